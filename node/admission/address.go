@@ -9,9 +9,9 @@ import (
 )
 
 // CheckMACs rejects a NIC whose MAC address another guest uses on the same bridge, because neither
-// guest would be reliably reachable. Networks with different names may still be connected, so a
-// duplicate there gives a warning. before is the spec being replaced, or nil; NICs that it already
-// has are not reported again.
+// guest would be reliably reachable. allowDuplicate turns that error into a warning. Networks with
+// different names may still be connected, so a duplicate there gives a warning. oldSpec is the spec
+// being replaced, or nil. NICs that oldSpec already has are not reported again.
 func (p Pair) CheckMACs(verb string, spec vm.Spec, before *vm.Spec, force bool) (a Result, err error) {
 	for i, nic := range spec.NICs {
 		if nic.Type == vm.NICUser || before != nil && hasNIC(*before, nic) { // user-mode networks are private to the guest

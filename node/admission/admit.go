@@ -12,7 +12,7 @@ import (
 // Result holds the warnings of an admission check that passed.
 type Result struct {
 	Warnings []string
-	Forced   []string // the warnings that would be errors without force
+	Forced   []string // the warnings that would have been errors without the user's --force
 }
 
 func (a *Result) warn(text string) { a.Warnings = append(a.Warnings, text) }
@@ -26,8 +26,8 @@ func (a *Result) force(text string) {
 // cluster; the remainder is for guests that are being created or removed.
 const MaxGuests = 1016
 
-// CheckDefine rejects a new guest that could never run on this host or that exceeds MaxGuests. The
-// memory of other guests is ignored, because a stopped guest uses none.
+// CheckDefine rejects a new guest that could never run on this host, or that would exceed
+// MaxGuests. The memory of other guests is ignored, because a stopped guest uses none.
 func (p Pair) CheckDefine(verb string, spec vm.Spec, ramDir string) error {
 	if len(p.Guests) >= MaxGuests {
 		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", verb, spec.Name, len(p.Guests)).
@@ -45,8 +45,9 @@ func (p Pair) CheckDefine(verb string, spec vm.Spec, ramDir string) error {
 	return nil
 }
 
-// CheckLocalMemory rejects a guest that does not fit on this host alongside its running guests and
-// the replicas of the peer's guests. With force, the guest is admitted with a warning.
+// CheckLocalMemory rejects a guest that does not fit on this host alongside the host's running
+// guests and the replicas of the peer's guests. With allowOvercommit, the guest is admitted with a
+// warning.
 func (p Pair) CheckLocalMemory(verb string, spec vm.Spec, force bool) (a Result, err error) {
 	short := shortage(p.NeededAlone(p.Self, spec), p.Host(p.Self).Capacity)
 	if short == "" {
@@ -61,9 +62,9 @@ func (p Pair) CheckLocalMemory(verb string, spec vm.Spec, force bool) (a Result,
 	return a, nil
 }
 
-// CheckFailoverCapacity rejects a guest with which one node could no longer run all protected
-// guests alone. verb names the operation for error messages. With force, the guest is admitted with
-// a single warning that covers both hosts.
+// CheckFailoverCapacity rejects a guest if adding it would leave one node unable to run all
+// protected guests alone. operation, such as "start", begins the error message. With
+// allowOvercommit, the guest is admitted with a single warning that covers both hosts.
 func (p Pair) CheckFailoverCapacity(verb string, spec vm.Spec, force bool) (a Result, err error) {
 	without := spec
 	without.Name = ""
@@ -88,7 +89,7 @@ func (p Pair) CheckFailoverCapacity(verb string, spec vm.Spec, force bool) (a Re
 	return a, nil
 }
 
-// CPUWarnings warns if a new guest would overcommit the CPUs of a node that is left alone.
+// CPUWarnings warns if a new guest would overcommit a node's CPUs after the other node fails.
 // Overcommitted guests still work, so the warning is not repeated for a node that was already
 // overcommitted.
 func (p Pair) CPUWarnings(spec vm.Spec) (warnings []string) {
@@ -115,7 +116,8 @@ func (p Pair) CPUWarnings(spec vm.Spec) (warnings []string) {
 	return warnings
 }
 
-// CPUOvercommitText describes a node that has fewer CPUs than its guests.
+// CPUOvercommitText returns the warning text for a node that has fewer CPUs than its guests have
+// vCPUs.
 func CPUOvercommitText(node string, need, has int) string {
 	return fmt.Sprintf("guests with %d CPUs must share the %d CPUs of %s", need, has, node)
 }
@@ -124,9 +126,9 @@ func checkpointOverhead(s vm.Spec) vm.Size {
 	return vm.Size(checkpoint.Overhead(int64(s.MemoryFileSize())))
 }
 
-// CheckpointMemoryWarning warns if this host's memory, less reserve, may be too small for its
-// guests, its replicas and the hashes and buffers of checkpoints once spec is added. It returns ""
-// if the memory suffices.
+// CheckpointMemoryWarning returns a warning if this host may run out of memory once the guest in
+// spec is added, or "" otherwise. It compares hostMemory, less hostReserve, with the memory of the
+// guests, of the replicas, and of the hashes and buffers that checkpoints need.
 func (p Pair) CheckpointMemoryWarning(spec vm.Spec, memory, reserve vm.Size) string {
 	if !spec.Protection.Resumes() {
 		return ""

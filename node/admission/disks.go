@@ -52,9 +52,9 @@ func roundSize(bytes int64) vm.Size {
 	return vm.Size(bytes) / vm.GiB * vm.GiB
 }
 
-// CheckGrowth rejects enlarging a disk by more than a host has free. Images allocate space as they
-// are written, so with force the user asserts that the space will not be used or will be available
-// by then.
+// CheckGrowth rejects enlarging a disk by more than a host has free. With allowOvercommit it only
+// warns: images allocate space as they are written, so the user may know that the space will not be
+// used or will be free in time.
 func CheckGrowth(guest, disk string, extraBytes int64, spaces []FreeSpace, force bool) (a Result, err error) {
 	for _, r := range spaces {
 		if extraBytes <= r.Free {

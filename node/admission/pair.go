@@ -7,11 +7,11 @@ import (
 	"vmctl/vm"
 )
 
-// Guest is a guest on either node.
+// Guest is a guest on either node, as the admission checks see it.
 type Guest struct {
 	Spec   vm.Spec
 	Owner  string
-	Wanted bool // running or meant to run
+	Wanted bool // the guest runs or is meant to run
 }
 
 // Host is a node's capacity for guests.
@@ -38,9 +38,9 @@ func (p Pair) Host(name string) Host {
 	return Host{Name: name}
 }
 
-// NeededAlone returns the resources that a node needs without its peer: those of its own wanted
-// guests and of the peer's wanted, protected guests. If extra has a name, it replaces the guest
-// with the same UUID, or is added, as a guest of p.Self.
+// NeededAlone returns the resources that a node needs if its peer fails: those of its own guests
+// and of the peer's protected guests. Only guests that run or are meant to run count. If addedGuest
+// has a name, it counts as a guest of p.Self and replaces any guest with the same UUID.
 func (p Pair) NeededAlone(node string, extra vm.Spec) (need vm.ResourceUse) {
 	add := func(spec vm.Spec, owner string) {
 		if owner == node || spec.Protection.Level != vm.ProtectNone {
@@ -73,8 +73,8 @@ func (p Pair) FitsAlone(node string) (need vm.ResourceUse, fits *bool) {
 }
 
 // CapacityProblem describes the nodes that could not run all protected guests alone, or returns "".
-// known is false if no problem was found but a node has not reported its capacity yet, as after an
-// agent restart.
+// conclusive is false if no problem was found but a node has not reported its capacity yet, as
+// after an agent restart.
 func (p Pair) CapacityProblem() (text string, known bool) {
 	if len(p.Hosts) < 2 {
 		return "", true

@@ -8,7 +8,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestCapacityProblem checks that a node of unknown capacity neither raises nor clears the alarm.
+// TestCapacityProblem checks that a node of unknown capacity neither raises nor clears the alarm
+// about failover capacity.
 func TestCapacityProblem(t *testing.T) {
 	for name, c := range map[string]struct {
 		alone                   bool

@@ -8,11 +8,11 @@ import "time"
 type Reservation struct {
 	Bytes       int64
 	Used        int64         // bytes already written
-	Unreachable time.Duration // how long the holder has been unreachable; 0 for this node
+	Unreachable time.Duration // how long the node that made the reservation has been unreachable; 0 for this node
 }
 
-// reservationTimeout is how long a reservation outlives the last contact with its holder. The
-// holder has aborted its migration long before, and reports that when it returns.
+// reservationTimeout is how long a reservation lasts after the last contact with the node that made
+// it. That node has aborted its migration long before, and reports the abort when it returns.
 const reservationTimeout = 10 * time.Minute
 
 // ReservedBytes returns how much of the free space the unexpired reservations still claim.

@@ -6,7 +6,7 @@ import (
 )
 
 // TestReservedBytes checks that bytes already written are not counted twice, and that a reservation
-// expires when its holder stays unreachable.
+// expires when the node that made it stays unreachable.
 func TestReservedBytes(t *testing.T) {
 	for name, c := range map[string]struct {
 		list []Reservation

@@ -20,8 +20,9 @@ const (
 	alarmGuestWaitsForBackup = "backup-needed"
 )
 
-// unreachableAlarmDelay is how long a copy may be pending before its unreachable target raises an
-// alarm. The delay tolerates removable disks that are attached only part of the time.
+// unreachableAlarmDelay is how long a snapshot may wait to be copied to an unreachable backup
+// target before an alarm is raised. The delay tolerates removable disks that are attached only part
+// of the time.
 const unreachableAlarmDelay = 12 * time.Hour
 
 // updateAlarms raises and clears the backup alarms for the guests that this node owns.
@@ -52,7 +53,7 @@ func (b *Backups) updateAlarms(now time.Time) error {
 	b.Alarms.Set(alarmTargetFull, "", len(full) > 0, "no free space for backups in "+targetReasonsText(targets, full))
 	low := b.lowSpaceText(targets, rows)
 	unchecked := func(p records.BackupTarget) bool { _, seen := b.lowSpace.Load(p.Name); return !seen }
-	if low != "" || !slices.ContainsFunc(targets, unchecked) { // otherwise keep the previous agent's alarm state
+	if low != "" || !slices.ContainsFunc(targets, unchecked) { // until every target is checked, keep the alarm as the previous agent left it
 		b.Alarms.Set(alarmTargetLow, "", low != "", "backups will soon run out of space in "+low)
 	}
 	plans := map[string][]records.BackupPlan{}
@@ -75,16 +76,16 @@ func (b *Backups) updateAlarms(now time.Time) error {
 			}
 		}
 		failedTest := lastFailedTest(rows, g.ID)
-		bad := failedTest != nil && g.IsOwner() && (isDamaged(failedTest) || hasBooted(g, loginPrompt)) // a silent backup of a silent guest proves nothing
+		bad := failedTest != nil && g.IsOwner() && (isDamaged(failedTest) || hasBooted(g, loginPrompt)) // a missing login prompt counts only if the original guest shows one
 		b.Alarms.Set(alarmRestoreTestFailed, g.Name(), bad, failedTestText(g.Name(), failedTest))
 		b.Alarms.Set(alarmLate, g.Name(), len(text) > 0, "the last backups of "+g.Name()+" were missed: "+strings.Join(text, ", "))
 	}
 	return nil
 }
 
-// lastFailedTest returns the latest failed restore test of a guest that still counts, or nil. A
-// newer backup that passed in another target supersedes a boot failure, but does not supersede
-// damage.
+// lastFailedTest returns a guest's latest failed restore test, or nil if there is none. A failure
+// to boot is ignored once a newer backup has passed its test in another target. A failure due to
+// damaged data is not.
 func lastFailedTest(rows []records.BackupStatus, vm string) (last *records.RestoreTest) {
 	for _, r := range rows {
 		t := r.Tried

@@ -31,7 +31,7 @@ type Backups struct {
 	restoreTestMu sync.Mutex // held while a test guest exists
 
 	lowSpace   sync.Map // target name -> low-space warning, or ""
-	needsPrune sync.Map // names of targets that may hold unreferenced data
+	needsPrune sync.Map // names of targets that may hold data that no backup uses
 	lastPrune  sync.Map // "target/repository ID" -> time of the last prune
 }
 
@@ -41,7 +41,7 @@ type storedBackup struct {
 	target records.BackupTarget
 	store  *snapshot.Store
 
-	provenance provenance // as stored with the backup
+	provenance provenance // the backup's origin and plan, as stored with the backup
 	origin     origin
 	foreign    bool // written by another cluster
 }
@@ -122,7 +122,7 @@ func (b *Backups) filterByGuest(list []storedBackup, name string) []storedBackup
 	return slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return t.Spec.Name != name })
 }
 
-// Backups implements api.BackupKeeper.
+// Backups lists the backups of a guest, or of all guests if guestName is empty.
 func (b *Backups) Backups(ctx context.Context, name string) (out api.BackupList, err error) {
 	list, unreachable, err := b.listTargets(ctx, "")
 	if err != nil {

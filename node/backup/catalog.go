@@ -59,7 +59,7 @@ func (c *Catalog) list(prefix string, each func(records.Backup)) error {
 	})
 }
 
-// mark stores a row without content; see records.BackupMarkPrefix.
+// mark stores a row that has only a key, which serves as a flag; see records.BackupMarkPrefix.
 func (c *Catalog) mark(key string) error {
 	return c.update(key, func(*records.Backup) error { return nil })
 }
@@ -134,7 +134,8 @@ func (c *Catalog) recordTest(test records.RestoreTest) error {
 }
 
 // recordCheck stores which of the checked backups are damaged. Damage recorded for other backups is
-// retained, because they may be on another of the disks that rotate through the target.
+// retained, because the user may rotate several disks through the target's path, and those backups
+// may be on another disk.
 func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []string) error {
 	if err := c.list(records.BackupDamageKey(target), func(r records.Backup) {
 		for _, id := range r.Damage.IDs {
@@ -164,7 +165,7 @@ func (c *Catalog) setDamaged(target string, ids []string) error {
 func (c *Catalog) guestStatus(vm, target string) (r records.BackupStatus, err error) {
 	r = records.BackupStatus{VM: vm, Place: target}
 	err = c.list(records.BackupStatusKey(vm, target), func(row records.Backup) {
-		if row.Guest.Place == target { // the prefix also matches longer names
+		if row.Guest.Place == target { // the key prefix also matches targets with longer names
 			r = *row.Guest
 		}
 	})

@@ -13,8 +13,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// CheckPlace implements api.BackupKeeper. It repairs damaged data from this node's snapshots where
-// they contain a good copy.
+// CheckPlace checks the integrity of the backups in a target. It repairs damaged data from this
+// node's snapshots where they contain a good copy.
 func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheckOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	target, err := b.Catalog.target(name)
 	if err != nil {
@@ -79,9 +79,9 @@ func (b *Backups) checkComplete(ctx context.Context, target records.BackupTarget
 	if err != nil {
 		return err
 	}
-	// Most repositories pruned by an older vmctl contain residual unreferenced data. This cluster
-	// knows which of its own backups it deleted, but not what other clusters deleted, so in a
-	// shared target the residue is only a warning.
+	// Unreferenced data may mean that a backup record was lost, but a prune by an older vmctl
+	// usually leaves a little of it too (Residue). This cluster cannot know what other clusters
+	// have deleted, so in a target that it shares with them, residue is only a warning.
 	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(ownBackups(list)) < len(list) {
 		check.Warnings = append(check.Warnings, describeLosses(f)[0]+". The target is not pruned until this is resolved. "+acceptHint(target.Name))
 		return nil

@@ -21,12 +21,12 @@ func listReadable(ctx context.Context, b *Backups, p records.BackupTarget) (list
 	return list, damaged, err
 }
 
-// removeDamagedCommand returns the command that removes an unreadable record. The record's guest is
-// unknown, so "damaged" is only a placeholder for the guest argument.
+// removeDamagedCommand returns the command line that removes an unreadable backup record. The
+// record's guest is unknown, so "damaged" is only a placeholder for the guest argument.
 func removeDamagedCommand(key string) string { return "`vmctl backup rm damaged " + key + "`" }
 
-// targetOfDamaged returns the name of the target whose listing error reports key as unreadable, or
-// "".
+// targetOfDamaged returns the name of the backup target in which the record with the given key is
+// unreadable, or "". It searches the listing errors in unreachable.
 func targetOfDamaged(unreachable map[string]error, key, from string) string {
 	for target, cause := range unreachable {
 		if (from == "" || from == target) && slices.Contains(snapshot.UnreadableKeys(cause), key) {
@@ -36,8 +36,9 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 	return ""
 }
 
-// removeDamagedBackup removes an unreadable record from a target. others are the readable backups.
-// The wording of the event is fixed, because unlistedRemoval matches it.
+// removeDamagedBackup removes an unreadable backup record from a target. others are the readable
+// backups. The text of the logged event must not change, because the pattern unlistedRemoval
+// matches it.
 func removeDamagedBackup(ctx context.Context, b *Backups, target, key string, others []storedBackup) error {
 	for _, g := range b.Commands.Guests.List() {
 		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Key == key {

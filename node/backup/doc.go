@@ -4,8 +4,8 @@
 //
 // # Snapshots
 //
-// [Snapshots] takes, restores and clones snapshots, and lists those of both nodes. Package guest
-// performs the final switch of a guest to a restored snapshot.
+// [SnapshotManager] takes, restores and clones snapshots, and lists those of both nodes. Package
+// guest performs the final switch of a guest to a restored snapshot.
 //
 // Invariants:
 //   - A guest keeps running until all data that a restore needs is on this node.
@@ -14,7 +14,7 @@
 // # Backups
 //
 // A backup is a snapshot that was copied to a backup target: a repository in a directory or an S3
-// bucket. The CLI, the API and the stored records call a target a "place". [Backups] creates,
+// bucket. The CLI, the API and the stored records call a target a "place". [Manager] creates,
 // prunes, tests and restores backups. Two catalogs exist: [Catalog] is the cluster's replicated
 // record of targets, plans and backup status, while the repository catalog is stored in each target
 // and lists the backups that the target should contain.
@@ -29,9 +29,9 @@
 //
 // # Export and import
 //
-// [Exports] writes a guest to a single file for use at another site, and creates guests from such
-// files, from other hypervisors' formats (V2V) and from running machines (P2V). Packages repository
-// and convert implement the file formats.
+// [ImportExporter] writes a guest to a single file for use at another site, and creates guests from
+// such files, from other hypervisors' formats (V2V) and from running machines (P2V). Packages
+// repository and convert implement the file formats.
 //
 // Invariants:
 //   - An exported guest keeps running, and an export file has its final name only when complete.

@@ -30,7 +30,7 @@ type Exports struct {
 // removing it.
 const exportSnapshotTTL = 24 * time.Hour
 
-// ExportGuest implements api.Exporter.
+// ExportGuest writes a guest to a file or a block device of this node.
 func (e *Exports) ExportGuest(ctx context.Context, name string, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	g, err := e.Commands.OwnedGuest(name)
 	if err != nil {

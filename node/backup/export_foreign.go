@@ -179,7 +179,8 @@ func selectDisk(g *guest.Guest, name string) (string, error) {
 // sparseDisk is a snapshot's disk that reports its holes.
 type sparseDisk struct{ *repository.Stream }
 
-// Data implements convert.SparseReader and nbd.Sparse.
+// Data returns the first range at or after from that is not a hole. It implements
+// convert.SparseReader and nbd.Sparse.
 func (c sparseDisk) Data(from int64) (start, end int64, err error) {
 	run, err := c.Stream.Data(from)
 	return run.Start, run.End, err
@@ -263,13 +264,14 @@ func (l *exportJob) convertDisk(ctx context.Context, name, format, path string) 
 	}()
 	err = (disk.Converter{Path: l.Commands.Host.QEMUImg}).CopyFromNBD(ctx, socket, format, path, func(fraction float64) { l.meter.report(int64(fraction * float64(l.meter.work.TotalBytes))) })
 	stop()
-	<-served // an error from the shutdown is not a failure
+	<-served // the NBD server's error after stop is not a failure
 	return err
 }
 
 // exportDevice writes a guest's disk to a block device of this host, so that a physical machine can
-// boot from it. Without o.Replace it only describes the device; o.Replace must repeat the Mark of
-// that description.
+// boot from it. If o.Replace is empty, exportDevice only returns a description of the device. To
+// overwrite the device, the caller sets o.Replace to that description's Mark, a checksum that shows
+// that the device is still the same.
 func (e *Exports) exportDevice(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	name, err := selectDisk(g, o.Disk)
 	if err != nil {

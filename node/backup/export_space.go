@@ -15,7 +15,8 @@ import (
 // transferSpaceInterval is how often free space is checked during an import or export.
 const transferSpaceInterval = 10 * time.Millisecond
 
-// watchTransferSpace calls cancel when the free space in dir falls below the reserve for guests.
+// watchTransferSpace calls cancel when the free space in dir falls below the amount that must stay
+// free for guest disks.
 func watchTransferSpace(ctx context.Context, dir string, cancel context.CancelCauseFunc) (stop func()) {
 	return task.Start(ctx, func(ctx context.Context) {
 		task.Every(ctx, transferSpaceInterval, func() {

@@ -11,7 +11,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// ImportGuest implements api.Exporter.
+// ImportGuest creates a guest from an export file, from another hypervisor's files or from a
+// running machine.
 func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	if strings.HasPrefix(o.Path, "ssh://") {
 		return e.importMachine(ctx, o, progress)
@@ -53,7 +54,7 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, progress
 		return work, err
 	}
 	var copied snapshot.Snapshot
-	if _, _, err := e.findLocal(ctx, snap.ID); err != nil { // otherwise the user's own snapshot or an earlier import is reused
+	if _, _, err := e.findLocal(ctx, snap.ID); err != nil { // copy the snapshot only if this node does not have it yet
 		if copied, err = from.Copy(ctx, snap, to, func(read int64) {
 			update := work
 			update.DoneBytes, update.Progress = read, float64(read)/float64(max(snap.Bytes, 1))
@@ -80,9 +81,9 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, progress
 	return work, err
 }
 
-// removeImportedSnapshot removes the snapshot that an import has read. A file exported from a
-// user's snapshot carries that snapshot's ID, so in that case only the copy that this import
-// created is removed.
+// removeImportedSnapshot removes the temporary snapshot from which an import created its guest. An
+// export file may instead hold one of the user's own snapshots, under the same ID. Then only the
+// local copy that this import made is removed. copied is the key of that copy, or "".
 func (e *Exports) removeImportedSnapshot(ctx context.Context, snap snapshot.Snapshot, copied string) error {
 	switch {
 	case snap.Passing:

@@ -31,7 +31,7 @@ type importJob struct {
 	progress func(api.ExportWork)
 
 	set       *convert.Bundle
-	diskSizes map[string]int64 // disk sizes of a Proxmox VE backup or P2V source; replaces set
+	diskSizes map[string]int64 // disk sizes of a Proxmox VE backup or P2V source, for which the field set is unused
 	guest     convert.Guest
 	spool     string // directory for unpacked disks; empty if none is needed
 	dataBytes int64  // estimated space that the disks will use
@@ -331,8 +331,8 @@ func (c *importJob) spec() vm.Spec {
 	return s
 }
 
-// spoolPrefix starts the names of spool directories. It begins with clonePrefix, so the next agent
-// removes any that are left behind.
+// spoolPrefix starts the names of the temporary directories into which imported disks are unpacked.
+// It begins with clonePrefix, so the next agent removes any that are left behind.
 const spoolPrefix = "clone-import-"
 
 // unpack extracts archived or compressed disks to the spool directory and inspects them again.
@@ -347,7 +347,8 @@ func (c *importJob) unpack(ctx context.Context) (err error) {
 	if err := c.set.Unpack(ctx, c.spool, c.diskFiles(), meter.report); err != nil {
 		return abortCauseOr(ctx, err)
 	}
-	// The client has printed the notes already, so it gets those of the unpacked disks as warnings.
+	// The client has already printed the import notes. Notes that arise from inspecting the
+	// unpacked disks are therefore sent as warnings.
 	printed := len(c.work.Foreign.Notes)
 	err = c.inspectDisks(ctx)
 	c.work.Warnings = append(c.work.Warnings, c.work.Foreign.Notes[printed:]...)

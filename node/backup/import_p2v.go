@@ -101,7 +101,7 @@ func connectSource(ctx context.Context, target string) (r p2vSource, err error) 
 		return r, err
 	}
 	return p2vSource{convert.NewP2VClient(out, in), func() error {
-		_ = in.Close() // EOF stops the sender
+		_ = in.Close() // closing its input makes the remote `vmctl sender` exit
 		if err := sender.Wait(); err != nil && ctx.Err() == nil {
 			return sshError(err, stderr.String())
 		}
@@ -159,7 +159,7 @@ func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, progre
 	if c.work.Phase = api.MigrationChecked; o.DryRun {
 		return c.work, nil
 	}
-	c.dataBytes = 0 // the space in use is known only during the copy
+	c.dataBytes = 0 // how much data the disks hold is not known before the copy
 	c.work.Phase = api.ExportReading
 	progress(c.work)
 	return c.createGuest(ctx, func(ctx context.Context, l vm.Layout) error { return c.copyInPasses(ctx, r, disks, l) })
@@ -223,7 +223,7 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 		}
 		c.work.RemainingSeconds = took.Seconds()
 	}
-	c.work.Phase = api.ExportFrozen // RemainingSeconds estimates the freeze time
+	c.work.Phase = api.ExportFrozen // RemainingSeconds now estimates how long the file systems stay frozen
 	c.progress(c.work)
 	for _, d := range disks {
 		if err := r.Freeze(d.Path); err != nil {

@@ -50,7 +50,7 @@ func (b *Backups) restoreInstant(ctx context.Context, found storedBackup, o api.
 	return work, nil
 }
 
-// Store returns the snapshot store of the named backup target.
+// Store opens the snapshot store of the named backup target.
 func (b *Backups) Store(ctx context.Context, name string) (*snapshot.Store, error) {
 	target, err := b.Catalog.target(name)
 	if err != nil {
@@ -67,7 +67,7 @@ func (b *Backups) beginStreaming(ctx context.Context, uuid string, found storedB
 		return err
 	}
 	from := records.InstantRestore{Place: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
-	if found.Spec.Restart.OnCrash == vm.CrashResume { // this policy requires checkpoints
+	if found.Spec.Restart.OnCrash == vm.CrashResume { // resuming after a crash needs checkpoints, which a streaming guest lacks
 		from.OnCrash = vm.CrashResume
 	}
 	for _, d := range found.Disks {

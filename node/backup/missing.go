@@ -76,9 +76,9 @@ func (b *Backups) missingWarnings(ctx context.Context, target records.BackupTarg
 	return []string{fmt.Sprintf("backups are missing from target %s (%d), the newest is %s: see `vmctl backup check %[1]s`", target.Name, len(missing), missing[len(missing)-1])}
 }
 
-// audit returns what is missing from a target, except backups that this cluster deleted with a
-// release that predates the repository catalog. If updateCatalog is set and nothing else is
-// missing, audit updates the repository catalog.
+// audit returns the backups and data that are missing from a target. It omits backups that this
+// cluster deleted with an older release, which did not update the repository catalog. If
+// updateCatalog is set and nothing else is missing, audit updates the repository catalog.
 func (b *Backups) audit(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) (repository.Findings, error) {
 	r, err := b.repositories().get(ctx, target)
 	if err != nil {
@@ -129,7 +129,7 @@ func acceptHint(target string) string {
 // repository. Pruning such a target is unsafe: the blocks of a missing record look unreferenced,
 // and retention would count backups that cannot be restored.
 func (b *Backups) requireComplete(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) error {
-	f, err := b.audit(ctx, target, thorough, updateCatalog) // first, because it reports an unreachable target
+	f, err := b.audit(ctx, target, thorough, updateCatalog) // before the directory check below, to report an unreachable target as such
 	if err != nil {
 		return err
 	}
@@ -180,10 +180,10 @@ func forgetMissing(b *Backups, target, vm, id string, all []storedBackup) error 
 }
 
 // newestAbsent returns the status rows of guests whose newest recorded backup is not in the target.
-// This alone is not a loss, because the backup may be on another disk that rotates through the same
-// path.
+// Such a backup is not necessarily lost: the user may rotate several disks through the target's
+// path, and the backup may be on another disk.
 func (b *Backups) newestAbsent(ctx context.Context, target records.BackupTarget) ([]records.BackupStatus, error) {
-	statuses, err := b.Catalog.guestStatuses("") // first: a backup is written before it is recorded
+	statuses, err := b.Catalog.guestStatuses("") // read before the listing, because a backup is written before its status is
 	if err != nil {
 		return nil, err
 	}
@@ -204,9 +204,10 @@ func absentText(name string, r records.BackupStatus) string {
 	return fmt.Sprintf("the newest backup of %s, from %s, is not in target %s. If you rotate disks there, it is on another disk", name, r.Last.Local().Format(time.DateTime), r.Place)
 }
 
-// abandonMissing removes the backup with the given ID from the catalogs of the first target from
-// which it is missing. all are the backups that exist; unreachable targets are skipped. The result
-// has an empty ID if the backup is not missing anywhere.
+// abandonMissing gives up on a lost backup. It finds the first reachable target from which the
+// backup with the given ID is missing, and removes the backup from that target's repository catalog
+// and from the cluster's Catalog. all are the backups that exist. The result has an empty ID if the
+// backup is not missing anywhere.
 func abandonMissing(ctx context.Context, b *Backups, id, from string, all []storedBackup, unreachable map[string]error) (removed storedBackup, err error) {
 	targets, err := b.Catalog.targets()
 	if err != nil {

@@ -56,9 +56,9 @@ type repositoryCache struct {
 	writer func(context.Context) (string, error)
 }
 
-// repositories returns the repository cache. The cache identifies this node to each repository by
-// the writer ID of the local snapshot store, so that the agent can continue at once after a power
-// failure.
+// repositories returns the repository cache. This node opens each repository under a stable writer
+// ID, that of its local snapshot store, so that the agent can use the repository again at once
+// after a power failure.
 func (b *Backups) repositories() *repositoryCache {
 	b.repos.mu.Lock()
 	defer b.repos.mu.Unlock()
@@ -80,7 +80,7 @@ func (o *repositoryCache) options(ctx context.Context, key string) repository.Op
 type cachedRepository struct {
 	target     records.BackupTarget
 	backend    repository.Backend
-	header     []byte // detects that another disk was rotated in
+	header     []byte // the repository's header; a change means that another disk is mounted at the target's path
 	repository *repository.Repository
 }
 
@@ -126,8 +126,8 @@ func (o *repositoryCache) load(ctx context.Context, p records.BackupTarget) (cac
 	return o.add(ctx, p, backend, r)
 }
 
-// openByAnyKey tries each of the target's keys, because rotating disks may be encrypted with
-// different keys.
+// openByAnyKey opens a target's repository with whichever of the target's keys fits. The user may
+// rotate several disks through the target's path, each encrypted with its own key.
 func (o *repositoryCache) openByAnyKey(ctx context.Context, p records.BackupTarget, backend repository.Backend) (r *repository.Repository, err error) {
 	for _, key := range targetKeys(p) {
 		if r, err = repository.Open(ctx, backend, o.options(ctx, key)); !errors.Is(err, repository.ErrWrongKey) {
@@ -147,7 +147,7 @@ func (o *repositoryCache) add(ctx context.Context, p records.BackupTarget, backe
 	if err != nil {
 		return cachedRepository{}, err
 	}
-	if !bytes.Contains(header, []byte(r.ID())) { // data encrypted under the overwritten header would be unreadable
+	if !bytes.Contains(header, []byte(r.ID())) { // another host overwrote the header, so data written through r would be unreadable
 		return cachedRepository{}, api.Errorf(api.Conflict, "another host initialized %s at the same time", backend).WithHint("Try again with the key that the other host used.")
 	}
 	o.mu.Lock()

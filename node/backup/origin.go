@@ -21,7 +21,8 @@ type origin struct {
 	Name string `json:"name"`
 }
 
-// unknownOrigin stands for all foreign backups written by releases that recorded no origin.
+// unknownOrigin is the origin of other clusters' backups that were written by a release that
+// recorded no origin.
 var unknownOrigin = origin{ID: "unknown", Name: "unknown"}
 
 // allOrigins selects every origin.
@@ -40,14 +41,15 @@ func (o origin) matches(selector string) bool {
 	return selector == o.Name || len(selector) >= 8 && strings.HasPrefix(strings.ToLower(o.ID), strings.ToLower(selector))
 }
 
-// provenance is stored with each backup. Fields may be added but never renamed.
+// provenance records which cluster wrote a backup and under which plan. It is stored with each
+// backup, so fields may be added but never renamed.
 type provenance struct {
 	Origin origin `json:"origin"`
 	// Formerly lists the IDs under which the origin's nodes wrote backups before they formed a
 	// cluster.
 	Formerly []string `json:"formerly,omitempty"`
-	// Nodes lists the node names by which the origin recognises its older backups of this guest,
-	// which record no origin.
+	// Nodes lists the node names by which the writing cluster recognises its own older backups of
+	// this guest. Those backups record no origin, only a node name.
 	Nodes []string `json:"nodes,omitempty"`
 	// Plan is the guest's backup plan in this target. OtherPlaces lists the other targets in which
 	// the guest had a schedule.
@@ -67,8 +69,8 @@ func provenanceOf(snap snapshot.Snapshot) (p provenance) {
 type site struct {
 	origin
 	clustered bool
-	nodes     []string        // this node first
-	marks     map[string]bool // see records.BackupOriginKey and records.BackupRestoredKey
+	nodes     []string        // names of the cluster's nodes, this node first
+	marks     map[string]bool // the Catalog's keys of the forms records.BackupOriginKey and records.BackupRestoredKey
 }
 
 func (b *Backups) site(ctx context.Context) (s site, err error) {
@@ -90,9 +92,9 @@ func (b *Backups) site(ctx context.Context) (s site, err error) {
 	return s, err
 }
 
-// nodesFor returns the node names that identify a guest's origin-less backups as this cluster's.
-// Two sites may use the same node names, so this node's name proves nothing for a guest that was
-// restored from another site.
+// nodesFor returns the node names that mark a backup of the guest as this cluster's, for older
+// backups that record no origin. Two clusters may use the same node names, so this node's name is
+// omitted for a guest that was restored from another cluster's backup.
 func (s site) nodesFor(vm string) []string {
 	if s.marks[records.BackupRestoredKey(vm, true)] {
 		return s.nodes[1:]
@@ -119,8 +121,8 @@ func (s site) owns(t storedBackup, known []records.BackupStatus, created time.Ti
 	return !t.Time.Before(created) || s.marks[records.BackupRestoredKey(t.VM, false)]
 }
 
-// assignOrigins sets the origin of each backup in list. Backups that a site wrote under an earlier
-// identity get the site's current identity.
+// assignOrigins sets the origin of each backup in list, that is, the cluster that wrote the backup.
+// A backup that a node wrote before it formed a cluster is assigned to that cluster.
 func (b *Backups) assignOrigins(ctx context.Context, list []storedBackup) error {
 	s, err := b.site(ctx)
 	if err != nil {
@@ -239,7 +241,7 @@ func (b *Backups) preferredBackups(list []storedBackup, name string) ([]storedBa
 	}
 	rows, err := b.Catalog.guestStatuses(list[0].VM)
 	rows = slices.DeleteFunc(rows, func(r records.BackupStatus) bool { return r.LastID == "" })
-	found := func(r records.BackupStatus) bool { // for example after the node left its cluster
+	found := func(r records.BackupStatus) bool { // the newest recorded backup is in list, under another origin if this node left its cluster
 		return slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID })
 	}
 	if len(rows) > 0 && !slices.ContainsFunc(rows, found) {

@@ -78,8 +78,8 @@ func TestSitesShareRepository(t *testing.T) {
 	}
 }
 
-// TestBackupsWithoutOrigin checks that such backups count as this cluster's only if its records
-// agree. A matching node name is not enough.
+// TestBackupsWithoutOrigin checks that a backup that records no origin counts as this cluster's
+// only if the cluster's Catalog agrees. A matching node name is not enough.
 func TestBackupsWithoutOrigin(t *testing.T) {
 	takenAt := time.Unix(1000, 0)
 	wrote := []records.BackupStatus{{LastID: "OTHER"}}
@@ -139,8 +139,8 @@ func TestMissingRecordStopsRetention(t *testing.T) {
 	}
 }
 
-// TestDamageOfAnotherDisk checks that checking one rotating disk preserves the damage recorded for
-// another.
+// TestDamageOfAnotherDisk rotates two disks through one target. Checking one disk must preserve the
+// damage recorded for the other.
 func TestDamageOfAnotherDisk(t *testing.T) {
 	b := newFixture(t)
 	b.addDirectoryTarget("usb")
@@ -152,8 +152,8 @@ func TestDamageOfAnotherDisk(t *testing.T) {
 	}
 }
 
-// TestOwnRemovalsExplainNoLoss checks that only events from releases without a repository catalog
-// can explain a missing record.
+// TestOwnRemovalsExplainNoLoss checks that a logged deletion excuses a missing backup record only
+// if an older release, which kept no repository catalog, logged it.
 func TestOwnRemovalsExplainNoLoss(t *testing.T) {
 	var stored storedBackup
 	stored.Spec.Name, stored.target.Name, stored.ID, stored.Time = "db", "nas", "ID", time.Unix(1000, 0)

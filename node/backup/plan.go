@@ -20,7 +20,7 @@ import (
 // minPlanInterval is the minimum time between two runs of a plan.
 const minPlanInterval = 5 * time.Minute
 
-// PlanBackups implements api.BackupKeeper.
+// PlanBackups sets the backup schedule and retention policy for a target.
 func (b *Backups) PlanBackups(_ context.Context, target string, plan api.BackupPlan) (api.BackupPlan, error) {
 	p, err := b.Catalog.target(target)
 	if err != nil {
@@ -55,9 +55,9 @@ func (b *Backups) PlanBackups(_ context.Context, target string, plan api.BackupP
 	})
 }
 
-// effectivePlan returns the plan that applies to a guest, or nil if there is none, another node
-// owns the guest, or it is a restore test guest. Since is moved forward to the guest's creation, so
-// that earlier runs do not count as missed.
+// effectivePlan returns the backup plan that applies to a guest. It returns nil if the guest has no
+// plan, is owned by another node, or exists only for a restore test. The plan's Since is moved
+// forward to the guest's creation, so that runs due before then do not count as missed.
 func effectivePlan(plans []records.BackupPlan, g *guest.Guest) *records.BackupPlan {
 	plan := matchPlan(plans, g.ID)
 	if plan == nil || !g.IsOwner() || isTestGuest(g.Spec()) {
@@ -77,7 +77,7 @@ func isDue(plan *records.BackupPlan, r records.BackupStatus, now time.Time) (sin
 		return since, false
 	}
 	calendar, err := schedule.Parse(plan.Schedule)
-	if err != nil { // written by a newer vmctl
+	if err != nil { // the schedule has the syntax of a newer vmctl
 		return since, false
 	}
 	last := r.Begun
@@ -188,7 +188,7 @@ func (b *Backups) copyPending(ctx context.Context, target records.BackupTarget, 
 	}
 	defer unlock()
 	found, err := b.findSnapshot(ctx, r.Waiting)
-	if errors.Is(err, errSnapshotGone) { // deleted or lost with a host: make a new backup due
+	if errors.Is(err, errSnapshotGone) { // the snapshot was deleted or lost with a host, so make a new backup due
 		return b.Catalog.updateStatus(r.VM, r.Place, func(r *records.BackupStatus) { r.Waiting, r.Failure, r.Full, r.Begun = "", "", false, time.Time{} })
 	}
 	if err != nil {

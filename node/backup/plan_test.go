@@ -63,7 +63,7 @@ func TestQuiesceFallback(t *testing.T) {
 	b := newFixture(t)
 	for _, test := range []struct {
 		name           string
-		wanted, freeze bool // freeze: freezing succeeds
+		wanted, freeze bool // wanted: the plan asks for quiescing; freeze: the guest's freeze succeeds
 		works          bool
 		tries          string
 	}{

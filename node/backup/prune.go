@@ -15,7 +15,7 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// PrunePlace implements api.BackupKeeper.
+// PrunePlace removes expired backups and unreferenced data from a target.
 func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPruneOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	target, err := b.Catalog.target(name)
 	if err != nil {
@@ -49,9 +49,10 @@ func (b *Backups) prune(ctx context.Context, target records.BackupTarget, o api.
 	return result, err
 }
 
-// applyRetention deletes the backups that the retention policy rejects, among those of this cluster
-// or of the origin that o names. Without a policy in o, backups of guests that have no plan are
-// retained. The newest good backup of each guest and origin is always retained.
+// applyRetention deletes the backups that the retention policy does not keep. It considers this
+// cluster's backups, or those of the origin that o names. If o has no policy, each guest's backup
+// plan applies, and guests without a plan keep all backups. The newest good backup of each guest
+// and origin is always kept.
 func (b *Backups) applyRetention(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
 	list, _, err := listReadable(ctx, b, target)
 	if err != nil {
@@ -122,7 +123,7 @@ func testResults(b *Backups, target string) ([]records.BackupStatus, error) {
 	})
 	err = b.Catalog.list(records.BackupDamageKey(target), func(r records.Backup) {
 		for _, id := range r.Damage.IDs {
-			if r.Damage.Place == target { // the prefix also matches longer names
+			if r.Damage.Place == target { // the key prefix also matches targets with longer names
 				results = append(results, records.BackupStatus{Tried: &records.RestoreTest{ID: id, Failed: "it is damaged"}})
 			}
 		}
@@ -154,8 +155,9 @@ func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBac
 		}
 		list = append(list, s)
 	}
-	// Apply the policy to the good backups alone, so that bad ones do not use up their slots. Bad
-	// backups are retained for their normal period, because they may still be repaired.
+	// Apply the policy to the good backups alone, so that a damaged backup never displaces a good
+	// one. Damaged backups are retained for their normal period, because they may still be
+	// repaired.
 	retained := map[string]bool{}
 	for _, d := range policy.Decide(slices.DeleteFunc(slices.Clone(list), func(s schedule.Snapshot) bool { return !s.Good })) {
 		retained[d.ID] = d.Keep()
@@ -193,7 +195,7 @@ func (b *Backups) pruneAfterBackup(ctx context.Context, target records.BackupTar
 	if err != nil {
 		return err
 	}
-	repoKey := target.Name + "/" + r.ID() // rotating disks are tracked separately
+	repoKey := target.Name + "/" + r.ID() // each disk that rotates through the target has its own prune time
 	freed, _ := b.lastPrune.Load(repoKey)
 	last, _ := freed.(time.Time)
 	if _, unused := b.needsPrune.Load(target.Name); !unused || time.Since(last) < pruneInterval {

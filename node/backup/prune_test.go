@@ -9,8 +9,8 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// TestDamagedDoNotCount checks that damaged backups use no retention slots, but are retained for
-// their normal period so that they can be repaired.
+// TestDamagedDoNotCount checks that damaged backups do not count towards the number of backups to
+// keep, but are retained for their normal period so that they can be repaired.
 func TestDamagedDoNotCount(t *testing.T) {
 	var backups []storedBackup
 	var known []records.BackupStatus

@@ -9,16 +9,16 @@ import (
 	"vmctl/node/api"
 )
 
-// removals holds the backups that this cluster deleted from a target without updating the
-// repository catalog, either before an upgrade or on a peer that is not upgraded yet. Only the
-// event logs distinguish such deletions from data loss.
+// removals holds the backups that an older vmctl of this cluster deleted from a target without
+// updating the repository catalog. That happened either before an upgrade or on a peer that is not
+// upgraded yet. Only the event logs distinguish such deletions from data loss.
 type removals struct {
-	// audited is when the repository catalog was last known to be complete. Earlier events are
-	// ignored: they explain nothing new, and they identify a backup only by its second, which
-	// another backup may share.
+	// audited is when the repository catalog was last known to be complete. Deletion events from
+	// before then are ignored. They explain nothing new, and they identify a backup only by a
+	// timestamp in whole seconds, which another backup may share.
 	audited time.Time
 	backups map[string]bool // keyed by guest and time, record key, or backup ID
-	last    time.Time       // latest deletion of a readable record
+	last    time.Time       // time of the latest deletion of a backup whose record was readable
 }
 
 // unlistedRemoval matches the events of deletions that bypassed the repository catalog. The wording
@@ -33,8 +33,9 @@ func removedText(t storedBackup, by string) string {
 	return fmt.Sprintf("the backup of %s of %s is removed from place %s%s (backup %s, origin %s)", t.Spec.Name, t.Time.Local().Format(time.DateTime), t.target.Name, by, t.ID, t.origin)
 }
 
-// unlistedRemovals collects the deletions from the event logs of both nodes. An unreadable log
-// explains no missing backup, which errs on the safe side.
+// unlistedRemovals searches the event logs of both nodes for backups that were deleted without an
+// update of the repository catalog. An unreadable log is skipped. That is safe, because the backups
+// then count as lost.
 func (b *Backups) unlistedRemovals(ctx context.Context, target string, audited time.Time) removals {
 	found := removals{audited: audited, backups: map[string]bool{}}
 	filters := []api.EventFilter{{}}

@@ -10,7 +10,8 @@ import (
 	"vmctl/node/records"
 )
 
-// RemoveBackup implements api.BackupKeeper. The next prune frees the backup's space.
+// RemoveBackup removes a backup and returns its description. The next prune frees the backup's
+// space.
 func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.BackupRemoveOptions) (api.Backup, error) {
 	if id == "" {
 		return api.Backup{}, api.Errorf(api.Usage, "the backup is missing")

@@ -62,8 +62,9 @@ func (b *Backups) peer(guest string) api.BackupClient {
 	return api.BackupClient{Client: b.Commands.PeerClient(b.Commands.Members.PartnerOf(guest))}
 }
 
-// KeepReplica implements api.BackupKeeper. The guest's owner calls it on the peer, first to
-// snapshot the replica and then, with o.Snapshot set, to copy that snapshot to a target.
+// KeepReplica backs up this node's replica of a guest on behalf of the guest's owner. The owner
+// calls it twice: first to snapshot the replica and then, with o.Snapshot set, to copy that
+// snapshot to a target.
 func (b *Backups) KeepReplica(ctx context.Context, name string, o api.ReplicaOptions, progress func(api.ReplicaWork)) (work api.ReplicaWork, err error) {
 	g, err := b.Commands.Guests.Lookup(name)
 	if err != nil {
@@ -101,7 +102,7 @@ func (b *Backups) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 		return work, nil
 	}
 	target, err := b.Catalog.target(o.Place)
-	if err != nil { // the target may not have been synced to this node yet
+	if err != nil { // this node may not have received the target's definition yet
 		return reportMissing(api.LacksPlace, err)
 	}
 	snap, err := b.findLocalSnapshot(ctx, o.Snapshot)

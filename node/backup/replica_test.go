@@ -16,7 +16,7 @@ import (
 // its replica. This includes ft guests, whose output would be buffered during a local snapshot.
 func TestReplicaBackupEligibility(t *testing.T) {
 	b := newFixture(t)
-	b.Commands.Core = lease.NewDriver(b.Commands.DB, slog.New(slog.DiscardHandler)) // has no peer contact
+	b.Commands.Core = lease.NewDriver(b.Commands.DB, slog.New(slog.DiscardHandler)) // a lease core that has never heard from the peer
 	for level, notApplicable := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
 		g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
 		statetest.Set(g, func(s *statetest.Fields) { s.Machine = &state.Machine{} })

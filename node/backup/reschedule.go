@@ -27,8 +27,8 @@ func (b *Backups) scheduledPlans(vm string) (list []records.BackupPlan, err erro
 	return list, nil
 }
 
-// reschedule applies the plan stored in a backup to a guest that a restore has created, and returns
-// warnings about the guest's future backups. A clone gets no schedule.
+// reschedule gives a guest that a restore has created the backup plan that is stored in the backup.
+// It returns warnings about the guest's future backups. A clone gets no schedule.
 func (b *Backups) reschedule(ctx context.Context, from storedBackup, uuid, name string, clone bool) (warnings []string, err error) {
 	if clone && !from.foreign {
 		return nil, nil

@@ -8,9 +8,9 @@ import (
 	"vmctl/node/api"
 )
 
-// TestResidueWithoutCatalog loses a record that shares all but one block with the next backup.
-// Another cluster cannot distinguish this from a deletion by an older release, so its check only
-// warns. Neither cluster may prune.
+// TestResidueWithoutCatalog deletes the record of a backup that shares all but one block with the
+// next backup. Another cluster cannot distinguish this loss from a deletion by an older release, so
+// its check only warns. Neither cluster may prune the target.
 func TestResidueWithoutCatalog(t *testing.T) {
 	b := newFixture(t)
 	dir, disk := b.addDirectoryTarget("nas"), randomBytes(1, 1<<20)

@@ -11,8 +11,9 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// RestoreBackup implements api.BackupKeeper. Data that is already on this node, for example from an
-// interrupted attempt, is not transferred again.
+// RestoreBackup restores a guest from a backup or, if o.As is set, creates a new guest from the
+// backup. Data that is already on this node, for example from an interrupted attempt, is not
+// transferred again.
 func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	found, warnings, err := b.selectWithWarnings(ctx, name, o)
 	if err != nil {
@@ -108,7 +109,7 @@ func (b *Backups) fetch(ctx context.Context, found storedBackup, progress func(r
 	if err := local.Repair(ctx, found.store); err != nil {
 		return snap, err
 	}
-	return download(ctx, b, found, local, progress) // copy again in case the record was the damaged part
+	return download(ctx, b, found, local, progress) // copy again, in case the local snapshot record was damaged
 }
 
 // download copies a backup into the local store, unless the store already has the snapshot.

@@ -32,7 +32,8 @@ const (
 	loginPrompt = "login:"
 )
 
-// TestBackup implements api.BackupKeeper.
+// TestBackup runs a restore test: it starts a guest from the backup on this node, without a
+// network, and then removes that guest.
 func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	found, err := b.selectBackup(ctx, name, api.BackupRestoreOptions{ID: o.ID, Place: o.Place, Origin: o.Origin})
 	if err != nil {
@@ -106,7 +107,7 @@ func verifyInTarget(ctx context.Context, b *Backups, found storedBackup, progres
 	if !errors.Is(err, repository.ErrDamaged) || errors.Is(err, repository.ErrUnreachable) {
 		return "", err
 	}
-	if _, err := found.store.Get(ctx, found.Key); err != nil && !errors.Is(err, repository.ErrDamaged) { // pruned during the read
+	if _, err := found.store.Get(ctx, found.Key); err != nil && !errors.Is(err, repository.ErrDamaged) { // the backup was pruned during the read
 		return "", err
 	}
 	reason, _, _ := strings.Cut(err.Error(), "\n")
@@ -127,7 +128,7 @@ func (b *Backups) checkTestResources(snap snapshot.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	if needs := 2*snap.Bytes + snapshot.ReservedSpace(total); left < needs { // once as a snapshot, once as disks
+	if needs := 2*snap.Bytes + snapshot.ReservedSpace(total); left < needs { // the data is stored twice: as a local snapshot and as the test guest's disks
 		return fmt.Errorf("it needs %v of disk space, and %v are free", vm.Size(needs)/vm.MiB*vm.MiB, vm.Size(left)/vm.MiB*vm.MiB)
 	}
 	return nil
@@ -201,8 +202,9 @@ func (s bootTimeoutError) Error() string {
 
 func (bootTimeoutError) Is(target error) bool { return target == errNoBootSignal }
 
-// lacksBootSignal reports whether the original guest shows no boot signal either, in which case a
-// silent backup may still work. Console text that the user specified is assumed to appear.
+// lacksBootSignal reports whether the original guest shows neither a login prompt nor a guest
+// agent. A backup that shows neither may then still work. It returns false if the user named
+// console text to wait for, because that text is assumed to appear.
 func lacksBootSignal(b *Backups, vm string, o api.BackupTestOptions) bool {
 	g := b.Commands.Guests.Get(vm)
 	return o.Console == "" && g != nil && !hasBooted(g, loginPrompt)
@@ -223,7 +225,7 @@ func hasGuestAgent(g *guest.Guest) bool {
 	return m != nil && m.Clock != nil && m.Clock.Status().Responding
 }
 
-// isTestGuest reports whether a spec is one that Snapshots.CreateTestGuest produces. The name alone
+// isTestGuest reports whether a spec is one that CreateTestGuest produces. The name alone
 // is not enough, because a user may give a guest such a name.
 func isTestGuest(s vm.Spec) bool {
 	id, named := strings.CutPrefix(s.Name, testGuestPrefix)
@@ -269,12 +271,12 @@ func testNextDue(ctx context.Context, b *Backups, now time.Time) {
 	}
 	for _, r := range dueForTest(rows, now) {
 		g := b.Commands.Guests.Get(r.VM)
-		if g == nil || !g.IsOwner() || !hasBooted(g, loginPrompt) { // the backup would show no boot signal either
+		if g == nil || !g.IsOwner() || !hasBooted(g, loginPrompt) { // without a login prompt or guest agent, a test could not detect the boot
 			continue
 		}
 		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{Place: r.Place}, func(api.BackupWork) {})
 		if err == nil || ctx.Err() != nil {
-			return // one test per round
+			return // at most one test per call
 		}
 		b.Commands.Log.Info("restore test postponed", "vm", g.Name(), "target", r.Place, "reason", err)
 	}

@@ -32,9 +32,9 @@ func TestRestoreTestReadsTarget(t *testing.T) {
 	}
 }
 
-// TestWeeklyRestoreTest checks that one guest is tested per round, that silent or oversized guests
-// are skipped, and that tests repeat after a week. The backups are damaged so that no guest has to
-// boot.
+// TestWeeklyRestoreTest checks that one guest is tested at a time and that tests repeat after a
+// week. Guests that are too large for the host, or that show no sign of having booted, are skipped.
+// The backups are damaged so that no guest has to boot.
 func TestWeeklyRestoreTest(t *testing.T) {
 	b := newFixture(t)
 	b.Commands.Budget = &host.MemoryBudget{}

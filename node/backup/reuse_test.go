@@ -28,8 +28,8 @@ func TestSnapshotReuseAcrossTargets(t *testing.T) {
 	}
 }
 
-// TestQuiescedSnapshotSatisfiesAnyPlan also checks that an unquiesced snapshot does not satisfy a
-// plan that requires quiescing.
+// TestQuiescedSnapshotSatisfiesAnyPlan checks that a quiesced snapshot satisfies every backup plan,
+// and that an unquiesced snapshot does not satisfy a plan that requires quiescing.
 func TestQuiescedSnapshotSatisfiesAnyPlan(t *testing.T) {
 	plain, frozen, quiescePlan := snapshot.Record{Memory: true}, snapshot.Record{Memory: true, Quiesced: true}, records.BackupPlan{Quiesce: true}
 	if satisfiesPlan(plain, quiescePlan) || !satisfiesPlan(frozen, quiescePlan) || !satisfiesPlan(frozen, records.BackupPlan{}) {

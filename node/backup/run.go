@@ -20,7 +20,7 @@ import (
 // backupSnapshotPrefix starts the names of snapshots that are taken for backups.
 const backupSnapshotPrefix = "backup-"
 
-// Backup implements api.BackupKeeper.
+// Backup takes a snapshot of a guest and copies it to a backup target.
 func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	g, err := b.Commands.OwnedGuest(name)
 	if err != nil {
@@ -88,7 +88,7 @@ func (b *Backups) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOpt
 	if err != nil {
 		return snap, nil, err
 	}
-	list, _ := store.List(ctx) // unreadable records have no name to collide with
+	list, _ := store.List(ctx) // ignore unreadable records: they have no name that the new one could repeat
 	name := snapshot.NewName(backupSnapshotPrefix, time.Now(), func(name string) bool {
 		return slices.ContainsFunc(list, func(s snapshot.Snapshot) bool { return s.VM == g.ID && s.Name == name })
 	})
@@ -129,8 +129,9 @@ func (b *Backups) findLocalSnapshot(ctx context.Context, id string) (snap Locate
 // errSnapshotGone means that the snapshot to be copied was not found.
 var errSnapshotGone = errors.New("the snapshot to be copied no longer exists")
 
-// queueCopy records a snapshot as pending for a target. It replaces and deletes an older pending
-// snapshot, so that a long outage of the target does not use more local space every day.
+// queueCopy records that a snapshot is waiting to be copied to a target. It replaces and deletes an
+// older waiting snapshot, so that a long outage of the target does not use more local space every
+// day.
 func (b *Backups) queueCopy(ctx context.Context, vm, target string, snap snapshot.Snapshot) error {
 	err := b.Catalog.updateStatus(vm, target, func(r *records.BackupStatus) {
 		if r.Waiting == "" {

@@ -113,7 +113,7 @@ func waitForShutdown(jobs *sync.WaitGroup) {
 type targetWorker struct {
 	*Backups
 	busy    atomic.Bool
-	retries map[string]retryState // by guest UUID or copyRetryKey; "" is the target itself
+	retries map[string]retryState // keyed by guest UUID, by copyRetryKey, or by "" for the target itself
 	space   spaceCheck
 }
 

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// selectBackup returns the guest's backup that matches the requested ID prefix, or else the newest
-// backup from the preferred origin.
+// selectBackup returns the guest's backup that matches the requested ID prefix. Without an ID it
+// returns the newest backup, preferring this cluster's backups to those of other clusters.
 func (b *Backups) selectBackup(ctx context.Context, name string, o api.BackupRestoreOptions) (storedBackup, error) {
 	found, _, err := b.selectWithWarnings(ctx, name, o)
 	return found, err
@@ -92,7 +92,8 @@ func (b *Backups) noBackupError(ctx context.Context, name string, o api.BackupRe
 	return api.Errorf(api.NotFound, "there is no backup of %s", name).WithHint("`vmctl backup ls` lists all backups. If the backup is in a target that this node does not know, add the target: `vmctl backup target add`.")
 }
 
-// checkNoNewerMissing fails if the record of a newer backup from the same origin is missing.
+// checkNoNewerMissing fails if the cluster that wrote found also wrote a newer backup whose record
+// is missing from its target.
 func (b *Backups) checkNoNewerMissing(ctx context.Context, found storedBackup, from string, unreachable map[string]error) error {
 	l, target := b.findMissing(ctx, from, unreachable, func(l catalogEntry) bool {
 		return l.Guest == found.VM && l.Time.After(found.Time) && (l.originID == found.origin.ID || l.originID == found.provenance.Origin.ID)

@@ -35,7 +35,7 @@ type Snapshots struct {
 	peerSyncMu sync.Mutex   // held during syncToPeer
 }
 
-// Snapshots implements api.Snapshotter.
+// Snapshots lists the snapshots of a guest, or of all guests if guestName is empty.
 func (s *Snapshots) Snapshots(ctx context.Context, name string) ([]api.Snapshot, error) {
 	var list []storedSnapshot
 	var err error
@@ -59,7 +59,7 @@ func (s *Snapshots) Snapshots(ctx context.Context, name string) ([]api.Snapshot,
 	return views, nil
 }
 
-// ShowSnapshot implements api.Snapshotter.
+// ShowSnapshot returns the named snapshot, including its spec.
 func (s *Snapshots) ShowSnapshot(ctx context.Context, vmName, name string) (api.Snapshot, error) {
 	snap, err := s.find(ctx, vmName, name)
 	if err != nil {
@@ -98,7 +98,7 @@ func (s *Snapshots) view(list []storedSnapshot, snap storedSnapshot) api.Snapsho
 	return v
 }
 
-// RemoveSnapshot implements api.Snapshotter.
+// RemoveSnapshot removes the named snapshot from both nodes.
 func (s *Snapshots) RemoveSnapshot(ctx context.Context, vmName, name string) error {
 	snap, err := s.find(ctx, vmName, name)
 	if err != nil {

@@ -3,8 +3,8 @@ package backup
 import "time"
 
 const (
-	// clockStepThreshold is the shift of the wall clock against uptime beyond which the clock
-	// counts as stepped.
+	// clockStepThreshold is how far the wall clock must jump, relative to the host's uptime, to
+	// count as stepped.
 	clockStepThreshold = time.Minute
 	// clockSettleTime is how long the wall clock must run without a step before it is trusted.
 	clockSettleTime = time.Hour
@@ -28,8 +28,8 @@ func (m *clockMonitor) observe(now time.Time, uptime time.Duration) {
 	m.known, m.boot = true, boot
 }
 
-// hasExpired reports whether the period from start to expiry is over. A recently stepped clock is
-// trusted only for periods that started after the step.
+// hasExpired reports whether a snapshot that was taken at start has reached its expiry. If the wall
+// clock was stepped recently, only snapshots taken after the step can expire.
 func (m *clockMonitor) hasExpired(start, expiry, now time.Time, uptime time.Duration) bool {
 	return !now.Before(expiry) && (uptime-m.steppedAt >= clockSettleTime || !start.Before(m.boot.Add(m.steppedAt)))
 }

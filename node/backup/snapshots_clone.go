@@ -16,7 +16,7 @@ import (
 	"vmctl/vm"
 )
 
-// CloneSnapshot implements api.Snapshotter.
+// CloneSnapshot creates a new guest from the named snapshot.
 func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, options api.CloneOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	if err := s.CheckNewName(options.Name); err != nil {
 		return work, err
@@ -32,7 +32,7 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, name).WithHint("Omit --memory to boot the new guest instead.")
 	}
 	work = api.SnapshotWork{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
-	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // Sweep removes it if the agent is killed
+	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // removed at the next start if the agent is killed
 	if err != nil {
 		return work, err
 	}
@@ -147,7 +147,8 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 	return spec, nil
 }
 
-// VerifySnapshots implements api.Snapshotter.
+// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if
+// snapshotName is empty.
 func (s *Snapshots) VerifySnapshots(ctx context.Context, vmName, name string, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	list, err := s.listForGuest(ctx, vmName)
 	if err != nil {
@@ -182,7 +183,7 @@ func (s *Snapshots) VerifySnapshots(ctx context.Context, vmName, name string, pr
 	if err != nil {
 		return work, err
 	}
-	for _, key := range keys { // it may be one of this guest
+	for _, key := range keys { // any unreadable record may be a snapshot of this guest
 		work.Warnings = append(work.Warnings, damagedText(s.Commands.Node, key))
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1

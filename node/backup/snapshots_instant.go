@@ -13,10 +13,10 @@ import (
 )
 
 // CreateForInstantRestore creates a guest from a snapshot in any store without copying its disks.
-// The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.Backing,
-// where the caller must export each disk under its name. The guest is unprotected until streaming
-// completes. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as in
-// Recreate.
+// The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.Backing.
+// The caller must export each disk there under its name. The guest is unprotected until all blocks
+// have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
+// in Recreate.
 func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.Snapshot, store *snapshot.Store, name string, sameIdentity, force bool) (v api.VM, err error) {
 	if err := snap.CheckComplete(); err != nil {
 		return v, err
@@ -37,7 +37,7 @@ func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.S
 		return v, err
 	}
 	spec.Accel, spec.Protection = vm.AccelAuto, vm.Protection{Level: vm.ProtectNone}
-	if spec.Restart.OnCrash == vm.CrashResume { // there are no checkpoints yet
+	if spec.Restart.OnCrash == vm.CrashResume { // this policy needs checkpoints, which the guest lacks until streaming completes
 		spec.Restart.OnCrash = ""
 	}
 	if sameIdentity {
@@ -67,7 +67,7 @@ func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.S
 			for _, hole := range holes {
 				ranges = append(ranges, [2]int64{hole.Start, hole.End - hole.Start})
 			}
-			if err := tool.ZeroRanges(ctx, path, ranges); err != nil { // the holes are then streamed like data
+			if err := tool.ZeroRanges(ctx, path, ranges); err != nil { // harmless: the holes are then streamed like data
 				s.Commands.Log.Info("cannot mark the holes of a disk that is streamed from a backup", "disk", path, "reason", err)
 			}
 		}

@@ -174,7 +174,7 @@ func (s *Snapshots) find(ctx context.Context, vmName, name string) (snap storedS
 		return list[i], nil
 	}
 	notFound := api.Errorf(api.NotFound, "%s has no snapshot %q", vmName, name)
-	_, all, _ := s.listLocal(ctx) // only needed for the hint
+	_, all, _ := s.listLocal(ctx) // the list only improves the error's hint
 	if i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
 		return snap, notFound.WithHint("A removed guest of that name has such a snapshot: use its UUID, %s, instead of the name.", all[i].VM)
 	}

@@ -55,7 +55,7 @@ func (s *Snapshots) syncToPeer(ctx context.Context) error {
 	}
 	for id, c := range copies {
 		gone := !slices.ContainsFunc(local, func(k storedSnapshot) bool { return k.ID == id }) && !slices.ContainsFunc(peerSnapshots, func(o snapshot.Snapshot) bool { return o.ID == id })
-		if (c.Remove || gone) && !partial { // an unreadable record may be this copy
+		if (c.Remove || gone) && !partial { // a peer record that cannot be read may be this copy, so keep tracking it
 			if err := s.setCopyRecord(id, nil); err != nil {
 				return err
 			}
@@ -76,7 +76,7 @@ func (s *Snapshots) syncToPeer(ctx context.Context) error {
 // needsPeerCopy reports whether the peer should have a copy of a local snapshot.
 func (s *Snapshots) needsPeerCopy(k storedSnapshot) bool {
 	g := s.Commands.Guests.Get(k.VM)
-	if k.Replica && g != nil && !g.IsOwner() { // spare the owner, which has the guest itself
+	if k.Replica && g != nil && !g.IsOwner() { // a snapshot of a replica is not copied to the owner, which has the guest itself
 		return false
 	}
 	return k.Node == s.Commands.Node && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
@@ -138,7 +138,7 @@ func (s *Snapshots) remove(ctx context.Context, snap storedSnapshot) error {
 		return err
 	}
 	onPeer := copies[snap.ID].Made || len(snap.nodes) > 1 || snap.Node != s.Commands.Node
-	if onPeer { // record this first, or a sync would copy the snapshot again
+	if onPeer { // record the removal first, or syncToPeer would copy the snapshot again
 		if err := s.setCopyRecord(snap.ID, &records.SnapshotCopy{Remove: true}); err != nil {
 			return err
 		}

@@ -15,14 +15,15 @@ import (
 	"vmctl/vm/disk"
 )
 
-// placement holds the destination files of a restore. A disk that the guest still has keeps its
-// directory and format. A disk outside the guest's directory also keeps its file name: a staged
-// file is renamed over it once the guest is stopped.
+// placement holds the files to which a restore writes a snapshot's disks. A disk that the guest
+// still has keeps its directory and format. A disk outside the guest's directory also keeps its
+// file name: the restore writes a temporary file and renames it over the disk once the guest is
+// stopped.
 type placement struct {
 	plan      records.Restore         // only Spec, Disks, Staged and Old are set
 	raw       []records.RelocatedDisk // raw files that the snapshot is written to
 	converted []vm.DiskFile           // the same files after format conversion
-	retain    []string                // user files whose old content must be preserved
+	retain    []string                // files supplied by the user (path=) whose old content must be preserved
 	warnings  []string
 }
 
@@ -52,7 +53,7 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 			p.plan.Staged = append(p.plan.Staged, records.StagedDisk{From: written.Path, To: target})
 		}
 		switch {
-		case diskSpec.Path != "" && (at < 0 || current.Disks[at].Path == ""): // the user has since detached that file
+		case diskSpec.Path != "" && (at < 0 || current.Disks[at].Path == ""): // the guest has stopped using the user's file since the snapshot
 			p.warnings = append(p.warnings, fmt.Sprintf("disk %s is restored to %s; %s is no longer a disk of the guest, and stays as it is", d.Name, final.Path, diskSpec.Path))
 			diskSpec.Path, diskSpec.Size, diskSpec.Format = "", vm.Size(d.Size), final.Format
 		case diskSpec.Path == final.Path:

@@ -15,9 +15,9 @@ import (
 )
 
 // Recreate restores a deleted guest from a local snapshot, with its name, UUID and MAC addresses.
-// The guest resumes from the snapshot's memory, or stays stopped if there is none. Until the peer
-// and the witness have acknowledged the deletion, the old UUID still denotes a guest to be deleted;
-// the guest then gets a new UUID and boots instead of resuming.
+// The guest resumes from the snapshot's memory, or stays stopped if there is none. The old UUID
+// cannot be reused until the peer and the witness have acknowledged the deletion. If they have not,
+// the guest gets a new UUID and boots instead of resuming.
 func (s *Snapshots) Recreate(ctx context.Context, id string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	snap, err := s.findLocalByID(ctx, id)
 	if err != nil {

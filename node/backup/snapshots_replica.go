@@ -17,7 +17,7 @@ import (
 )
 
 // SnapshotReplica takes a snapshot of the peer's guest from the local replica, without disturbing
-// the guest. The checkpoint used must not be older than after, by the owner's clock.
+// the guest. The replica's checkpoint must not be older than notBefore, by the owner's clock.
 func (s *Snapshots) SnapshotReplica(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, after time.Time, progress func(read int64)) (snapshot.Snapshot, error) {
 	store, err := s.Local.Open(ctx)
 	if err != nil {
@@ -51,7 +51,7 @@ func (s *Snapshots) storeReplicaView(ctx context.Context, g *guest.Guest, option
 			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.State().Record().Snapshots,
 			Spec: spec, QEMU: s.QEMU, RunState: replicaView.RunState, Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
 		},
-		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // the replica's view reports its own invalidation
+		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // replicaView reports by itself if it becomes invalid
 		StaticDisk: func(disk int) snapshot.SparseReader { return replicaView.Disks[disk] },
 		Changed: func(_ context.Context, disk int, id string) (repository.Extents, error) {
 			return changedExtents(&replicaView, disk, id)

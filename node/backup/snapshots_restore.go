@@ -16,7 +16,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// RestoreSnapshot implements api.Snapshotter.
+// RestoreSnapshot reverts a guest to the named snapshot.
 func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	g, err := s.Commands.OwnedGuest(vmName)
 	if err != nil {
@@ -86,7 +86,7 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 		m := g.State().Machine()
 		work.Resumed = m != nil && m.Restored
 	}
-	if g.State().Machine() == nil { // a running guest cleans up in the background
+	if g.State().Machine() == nil { // for a running guest, the old disk files are deleted in the background
 		g.Primary.Relocator.Sweep()
 	}
 	if resumes && !work.Resumed {

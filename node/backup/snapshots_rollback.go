@@ -11,9 +11,9 @@ import (
 	"vmctl/node/events"
 )
 
-// RollBackAfterCrash resumes a crashed guest from its newest snapshot with memory. If before is not
-// zero, the snapshot must be older than before. The crashed state is saved as a snapshot first. If
-// the rollback fails, the guest boots instead.
+// RollBackAfterCrash resumes a crashed guest from its newest snapshot with memory. If takenBefore
+// is not zero, the snapshot must be older than that time. The crashed state is saved as a snapshot
+// first. If the rollback fails, the guest boots instead.
 func (s *Snapshots) RollBackAfterCrash(ctx context.Context, uuid string, before time.Time) {
 	g := s.Commands.Guests.Get(uuid)
 	if g == nil {
@@ -49,9 +49,10 @@ func (s *Snapshots) rollbackSnapshot(ctx context.Context, uuid string, ancestors
 // preRestoreNamePattern matches the names of the snapshots that a restore takes automatically.
 var preRestoreNamePattern = regexp.MustCompile(`^before-restore-\d{8}-\d{6}(-\d+)?$`)
 
-// abandonedSnapshots returns the IDs of the automatic pre-restore snapshots, and of their ancestors
-// that are not also ancestors of the guest. Absence from ancestors alone does not abandon a
-// snapshot, because that list may be stale after a failover.
+// abandonedSnapshots returns the IDs of the snapshots whose state a restore has discarded. These
+// are the snapshots that a restore takes automatically beforehand, and their ancestors that are not
+// also ancestors of the guest. A snapshot is not abandoned merely because it is missing from
+// ancestors, which may be stale after a failover.
 func abandonedSnapshots(list []storedSnapshot, ancestors []string) map[string]bool {
 	ids := map[string]bool{}
 	for _, snap := range list {

@@ -21,7 +21,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// TakeSnapshot implements api.Snapshotter.
+// TakeSnapshot takes a snapshot of a guest that this node owns.
 func (s *Snapshots) TakeSnapshot(ctx context.Context, name string, options api.SnapshotOptions, progress func(api.SnapshotWork)) (api.SnapshotWork, error) {
 	g, err := s.Commands.OwnedGuest(name)
 	if err != nil {
@@ -216,8 +216,8 @@ const progressInterval = 200 * time.Millisecond
 // spaceCheckInterval is how often watchSpace checks the free space.
 const spaceCheckInterval = time.Second
 
-// watchSpace calls abort when the free space in dir falls below the reserve for guests. The first
-// check runs before watchSpace returns.
+// watchSpace calls abort when the free space in dir falls below the amount that must stay free for
+// guest disks. The first check runs before watchSpace returns.
 func watchSpace(ctx context.Context, dir string, abort context.CancelCauseFunc) (stop func()) {
 	abortIfLow := func() bool {
 		free, total, err := disk.Space(dir)

@@ -75,8 +75,8 @@ func (f *streamSet) end(id string) {
 }
 
 // RunStreaming completes instant restores until ctx is cancelled. It serves guests' disk reads from
-// their backups, and streams the remaining blocks while the guests run. After it returns, QEMU
-// blocks such reads until the next agent serves them.
+// their backups, and streams the remaining blocks while the guests run. After it returns, a read of
+// a block that is not streamed yet waits until the next agent serves it.
 func (b *Backups) RunStreaming(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer waitForShutdown(&jobs)

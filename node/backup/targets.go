@@ -21,7 +21,7 @@ import (
 
 var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// AddPlace implements api.BackupKeeper.
+// AddPlace adds a backup target to both nodes.
 func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.BackupPlace, error) {
 	op := "add target " + o.Name
 	if !targetNamePattern.MatchString(o.Name) {
@@ -41,13 +41,13 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 		return api.BackupPlace{}, api.Errorf(api.Usage, "%s: the CA is %d bytes long, and the limit is %d", op, len(p.CA), api.MostCA).WithHint("Pass --ca-file a file that contains only this server's CA.")
 	}
 	for _, old := range all {
-		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // renewing credentials keeps the CA
+		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // adding a target again, as for new credentials, keeps its CA
 			p.CA = old.CA
 		}
-		if old.Name == p.Name && old.URL == p.URL && p.Key == "" { // renewing credentials keeps the key
+		if old.Name == p.Name && old.URL == p.URL && p.Key == "" { // adding a target again keeps its encryption key
 			p.Key = old.Key
 		}
-		if old.Name == p.Name && old.URL == p.URL { // keep the keys of the other rotating disks
+		if old.Name == p.Name && old.URL == p.URL { // keep the keys of the other disks that rotate through this path
 			p.OtherKeys = strings.Join(slices.DeleteFunc(targetKeys(old), func(key string) bool { return key == p.Key }), "\x00")
 		}
 		if old.Name == p.Name && old.URL != p.URL {
@@ -87,7 +87,7 @@ func duplicateTarget(p records.BackupTarget, all []records.BackupTarget) (string
 	}
 	for _, other := range all {
 		otherBackend, err := newBackend(other)
-		if err != nil || other.Name == p.Name { // an error means a URL scheme of a newer vmctl
+		if err != nil || other.Name == p.Name { // on error, the other target has a URL scheme of a newer vmctl
 			continue
 		}
 		same := strings.TrimRight(backend.String(), "/") == strings.TrimRight(otherBackend.String(), "/")
@@ -138,7 +138,7 @@ func isReadOnly(p records.BackupTarget) bool {
 	return isDirectory && errors.Is(unix.Access(path, unix.W_OK), unix.EROFS)
 }
 
-// Places implements api.BackupKeeper.
+// Places lists the backup targets.
 func (b *Backups) Places(ctx context.Context) ([]api.BackupPlace, error) {
 	all, err := b.Catalog.targets()
 	views := make([]api.BackupPlace, len(all))
@@ -150,7 +150,7 @@ func (b *Backups) Places(ctx context.Context) ([]api.BackupPlace, error) {
 	return views, err
 }
 
-// RemovePlace implements api.BackupKeeper.
+// RemovePlace removes a backup target from both nodes. The data in the target is not deleted.
 func (b *Backups) RemovePlace(_ context.Context, name string) error {
 	if name == "" {
 		return api.Errorf(api.Usage, "the target name is empty")

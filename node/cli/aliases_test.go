@@ -10,15 +10,15 @@ import (
 	"vmctl/node/api"
 )
 
-// TestFormerNames checks that a command line with a released name sends the same request, and has
-// the same result, as the one with the current name.
+// TestFormerNames checks that a command line with a former command or flag name sends the same
+// request, and has the same result, as the command line with the current name.
 func TestFormerNames(t *testing.T) {
 	target := api.BackupPlace{Name: "nas"}
 	for _, test := range []struct {
 		former, current string
 		answer          any
 		code            int
-		request         string // part of the request
+		request         string // a substring of the expected request
 	}{
 		{"backup place add nas dir:/mnt/nas", "backup target add nas dir:/mnt/nas", target, 0, "POST /v1/backup/places"},
 		{"backup place ls", "backup target ls", []api.BackupPlace{target}, 0, "GET /v1/backup/places"},

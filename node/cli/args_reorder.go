@@ -57,7 +57,7 @@ type argSorter struct {
 	names      []string // command names and their flags
 	path       []string // command names only
 	arguments  []string
-	incomplete []string // command line to parse if a flag has no value
+	incomplete []string // if a flag lacks its value, the command line for which the parser reports that
 	seenFlags  []string // primary names of the single-value command flags seen
 }
 

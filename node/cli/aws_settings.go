@@ -66,7 +66,8 @@ func resolveAWSSettings(o awsOptions) (awsSettings, error) {
 	}
 	complete := s.AccessKey != "" && s.SecretKey != ""
 	for _, method := range []string{"role_arn", "sso_session", "sso_start_url", "credential_process"} {
-		// If the profile names a role, its key only serves to assume that role.
+		// vmctl cannot assume a role. If the profile names one, the profile's own key does not
+		// help, because that key serves only to assume the role.
 		if !fromEnv && setting(method) != "" && (!complete || method == "role_arn" && (o.File == "" || credentials[method] != "")) {
 			return awsSettings{}, fmt.Errorf("%s gets its access key by %s, which vmctl does not support: use a key that does not expire, "+
 				"or pass the output of `aws configure export-credentials --format env` with --credentials FILE", source, method)

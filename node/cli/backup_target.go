@@ -99,7 +99,7 @@ func targetAdd(c *cli.Context) error {
 	printWarnings(c, target.Warnings...)
 	stored := false
 	if file != "" && target.Key != "" {
-		if err := writeKeyFile(file, target.Key); err != nil { // not fatal: the key is still printed below, this one time
+		if err := writeKeyFile(file, target.Key); err != nil { // not fatal: the key is printed below, which is the user's only chance to save it
 			printWarnings(c, fmt.Sprintf("the key could not be stored: %v", err))
 		} else {
 			stored = true

@@ -101,7 +101,7 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, ifElse(x.Reachable, "yes", "NO"), formatAgo(x.SeenAgo))
 	case cluster.Mode == "none":
 		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic failover (see `vmctl witness add --help`)")
-	default: // fencing or bias is the tiebreaker
+	default: // instead of a witness, a fencing device or a preferred node breaks ties
 		fmt.Fprintln(w, "\n"+modeText(cluster))
 	}
 }

@@ -39,7 +39,8 @@ func exportCommand() *cli.Command {
 	}
 }
 
-// transferProgress is snapshotProgress for an export or import, with the time left.
+// transferProgress returns a callback that shows the progress and time left of an export or import
+// on a terminal, and a function that clears the progress line.
 func transferProgress(c *cli.Context) (onProgress func(api.ExportWork) error, done func()) {
 	line := newProgressLine(c)
 	return func(w api.ExportWork) error {

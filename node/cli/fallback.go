@@ -7,15 +7,15 @@ import (
 	"vmctl/node/api"
 )
 
-// fallbackText describes the state that an out-of-sync replica would fall back to if it were
-// promoted.
+// fallbackText describes the earlier state from which the guest would start if its out-of-sync
+// replica were promoted.
 func fallbackText(f api.Fallback) string {
 	what := map[string]string{
 		api.FallbackCheckpoint: "its last checkpoint",
 		api.FallbackDisks:      "its disks as they were when they were last complete",
 		api.FallbackNothing:    "disks that mix old and new data, because no older state is kept until the resync is complete",
 	}[f.To]
-	if what == "" { // a value from a newer node
+	if what == "" { // a newer node sent a value that this release does not know
 		what = f.To
 	}
 	if f.Time != nil && f.AgeSeconds != nil {

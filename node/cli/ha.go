@@ -129,7 +129,7 @@ func haTiming(c *cli.Context) error {
 
 func timingText(cluster api.Cluster) string {
 	text := fmt.Sprintf("a lease lasts %g s; guests fail over when their node is unreachable for %.1f s", cluster.LeaseSeconds, cluster.TakeoverSeconds)
-	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // longer than the current lease requires
+	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // the failover time still reflects an earlier, longer lease
 		text += fmt.Sprintf(", and sooner once the earlier, longer leases have expired, in at most %.0f s", math.Ceil(cluster.TakeoverSeconds))
 	}
 	return text

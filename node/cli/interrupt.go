@@ -15,7 +15,8 @@ import (
 // operation continues while the prompt is open. SIGTERM, a second Ctrl-C, or Ctrl-C without a
 // terminal cancels immediately.
 //
-// show calls write unless the prompt is open, because a progress line would erase the prompt.
+// Print progress through the returned function show. It skips its write callback while the prompt
+// is open, because a progress line would erase the prompt.
 func confirmInterrupt(c *cli.Context, question string) (ctx context.Context, show func(write func()), done func()) {
 	if !isTerminal(c.App.ErrWriter) || !isTerminal(c.App.Reader) {
 		return c.Context, func(write func()) { write() }, func() {}
@@ -50,7 +51,7 @@ func confirmInterrupt(c *cli.Context, question string) (ctx context.Context, sho
 					return
 				}
 				printText("\n"+question+" [y/N] ", true)
-				go func() { // may stay blocked until the process exits
+				go func() { // the read of the answer may stay blocked until the process exits
 					select {
 					case answers <- readConfirmation(c.App.Reader):
 					case <-ctx.Done():

@@ -50,7 +50,7 @@ func migrateGuest(c *cli.Context) error {
 	line := newProgressLine(c)
 	ctx, show, done := confirmInterrupt(c, fmt.Sprintf("Cancel the migration? %s stays where it was, unless it has already switched over.", args[0]))
 	defer done()
-	warned := 0 // number printed; each update repeats all earlier warnings
+	warned := 0 // warnings printed so far; each update repeats all earlier warnings
 	showUpdate := func(warnings []string, progress string) {
 		for ; warned < len(warnings) && !isJSONOutput(c); warned++ {
 			line.Clear()
@@ -125,7 +125,7 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 		}
 		*into = duration.Seconds()
 	}
-	switch { // an explicit flag overrides the other flag's default
+	switch { // if only one of --downtime and --max-downtime is set, the other's default yields to it
 	case !c.IsSet("max-downtime"):
 		options.MaxDowntimeSeconds = max(options.MaxDowntimeSeconds, options.DowntimeSeconds)
 	case !c.IsSet("downtime"):

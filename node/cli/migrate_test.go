@@ -60,8 +60,9 @@ func TestPrecopyProgressFitsLine(t *testing.T) {
 	}
 }
 
-// TestInterruptedMigrationText checks that a guest is not reported as staying after the switchover,
-// and that post-copy warns to keep the source node up.
+// TestInterruptedMigrationText checks the message after Ctrl-C. Once the guest has switched over,
+// the message must not say that the guest stays on the source. During post-copy it must warn to
+// keep the source node up.
 func TestInterruptedMigrationText(t *testing.T) {
 	for _, c := range [][3]string{
 		{api.MovePostcopy, "pre-copy", "web stays where it was"},

@@ -7,8 +7,8 @@ import (
 	"vmctl/node/api"
 )
 
-// printPromotionAdvice explains how to start guests manually and what each promotion costs. The
-// reader may just have been paged, so the text is limited to one question, the commands and one
+// printPromotionAdvice explains how to fail guests over manually and what each guest would lose.
+// The reader may just have been paged, so the text is limited to one question, the commands and one
 // warning.
 func printPromotionAdvice(w io.Writer, promotions ...api.Promotion) {
 	if len(promotions) == 0 {

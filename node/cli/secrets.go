@@ -33,8 +33,8 @@ func secretsIn(args []string) (secrets []string) {
 		}
 		if _, rest, ok := strings.Cut(arg, "://"); ok && strings.Contains(rest, "@") {
 			if _, password, ok := strings.Cut(rest[:strings.LastIndex(rest, "@")], ":"); ok && strings.ContainsAny(password, ", \t") {
-				// redact.Text handles other URL passwords, but it misses these, because options are
-				// split at commas.
+				// redact.Text masks most passwords in URLs, but not one with a comma or white
+				// space. Options are split at commas, so each part of the password is masked too.
 				secrets = append(secrets, password)
 				secrets = append(secrets, strings.Split(password, ",")...)
 			}

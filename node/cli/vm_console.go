@@ -69,7 +69,7 @@ func relayVNC(c *cli.Context, guest string) error {
 	ctx, cancel := context.WithCancel(c.Context)
 	defer cancel()
 	context.AfterFunc(ctx, func() { conn.Close() })
-	go func() { // ends with the process, as in relayConsole
+	go func() { // ends with the process, because a read of standard input cannot be cancelled
 		_, _ = io.Copy(conn, c.App.Reader)
 		cancel()
 	}()

@@ -58,8 +58,8 @@ func vmDiskMove(c *cli.Context) error {
 	return nil
 }
 
-// displacedText returns a note for a path= disk whose data is currently not in the user's file, or
-// "" for other disks.
+// displacedText returns a note for a disk that the user supplied as a file (path=) but whose data
+// is currently in another file. It returns "" for other disks.
 func displacedText(d api.DiskFile) string {
 	switch {
 	case d.Returning:

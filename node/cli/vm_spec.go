@@ -20,8 +20,8 @@ func specFlags(change bool) []cli.Flag {
 		}
 		return text
 	}
-	// `vm set` also accepts the flags for a guest's files, as hidden flags, so that the agent can
-	// explain what to do instead.
+	// A guest's files cannot be changed with `vmctl vm set`. It still accepts their flags, hidden,
+	// so that the agent can explain what to do instead.
 	return slices.Concat([]cli.Flag{
 		&cli.IntFlag{Name: "cpus", Usage: "`NUMBER` of virtual CPUs", DefaultText: defaultText("1")},
 		&cli.StringFlag{Name: "memory", Usage: "memory `SIZE`, such as 512M or 2GiB", DefaultText: defaultText("512M")},

@@ -12,8 +12,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// guardTimeout is how long a newly started agent waits for a guard to answer. It is well below the
-// lease time that the guest may have left.
+// guardTimeout is how long a newly started agent waits for a guard, QEMU's supervisor process, to
+// answer. It is short, so that the guest's remaining lease does not expire during the wait.
 const guardTimeout = time.Second
 
 // adopt attaches to the QEMU process that a previous agent left running. It returns a nil machine
@@ -57,10 +57,11 @@ func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
 }
 
 // adoptInterruptedResume handles a QEMU process in which a previous agent was resuming the guest
-// when that agent exited. If the replica was not activated yet, the disks do not match the loaded
-// memory, so the process must never run: it is killed and the failover starts over. If the replica
-// was activated, the process is the guest. It can then be paused only because the previous agent
-// did not get to continue it.
+// when that agent exited. There are two cases:
+//   - The replica's disks were not activated yet, so they do not match the loaded memory. The
+//     process must never run: it is killed and the failover starts over.
+//   - The disks were activated, so the process is adopted. If savedState is "running" and the guest
+//     is still paused, the guest is continued.
 func (g *Guest) adoptInterruptedResume(ctx context.Context, client *guard.Client, status guard.Status, savedState string) (*state.Machine, error) {
 	halfway, err := g.Secondary.IsFailoverIncomplete(ctx)
 	if err != nil {
@@ -81,7 +82,7 @@ func (g *Guest) adoptInterruptedResume(ctx context.Context, client *guard.Client
 		return nil, fmt.Errorf("finish the interrupted failover of the guest: %w", err)
 	}
 	g.Secondary.FinishResume()
-	m.ResumedConnections = []byte{} // the list was lost with the previous agent
+	m.ResumedConnections = []byte{} // the list of open TCP connections was lost with the previous agent
 	return m, nil
 }
 
@@ -94,8 +95,9 @@ func restoreRunState(ctx context.Context, m *state.Machine, savedState string) e
 	return m.Continue(ctx)
 }
 
-// adoptRunning serves the disk mirrors before it sends any QMP command, because QEMU may hang until
-// they are served. If the guest is frozen, adoptRunning first waits for a lease to thaw it.
+// adoptRunning takes over a running QEMU process from a previous agent. It accepts QEMU's disk
+// mirror connections before it sends any QMP command, because QEMU may hang until they are
+// accepted. If the guard has frozen the guest, adoptRunning first waits for a new lease.
 func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status guard.Status) (*state.Machine, error) {
 	if status.Frozen {
 		if err := g.thaw(ctx, client, status.Epoch); err != nil {
@@ -152,8 +154,8 @@ func (g *Guest) abortInterruptedSwitchover(ctx context.Context, m *state.Machine
 	return g.setSwitchoverEpoch(0)
 }
 
-// thaw waits for a lease for epoch and passes it to the guard. It returns errYielded if the epoch
-// or the owner changes first.
+// thaw waits for a lease in the given epoch and passes it to the guard, which then unfreezes the
+// guest. It returns errYielded if the epoch or the owner changes first.
 func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) error {
 	for {
 		st, changed := g.Watch()
@@ -175,9 +177,9 @@ func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) er
 	}
 }
 
-// attachGuard connects to the guard that a previous agent left. An unresponsive guard would not
-// freeze its guest when the lease expires, and no other process supervises QEMU at this point. In
-// that case attachGuard kills both and returns guard.ErrGone.
+// attachGuard connects to the guard process that a previous agent left. If the guard does not
+// answer, attachGuard kills the guard and QEMU and returns guard.ErrGone. Such a guard would not
+// freeze its guest when the lease expires, and no other process supervises QEMU at this point.
 func (g *Guest) attachGuard(ctx context.Context) (*guard.Client, error) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()

@@ -10,8 +10,9 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// TestNoProtectorOutlivesItsMachine checks that a protector ends with its QEMU process. A leftover
-// protector would not accept the mirrors of the next process.
+// TestNoProtectorOutlivesItsMachine checks that a checkpoint.Protector, which replicates a guest,
+// ends with the guest's QEMU process. A leftover Protector would not accept the disk mirror
+// connections of the next process.
 func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 	t.Parallel()
 	t.Run("yielded while it was adopted", func(t *testing.T) {

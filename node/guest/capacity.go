@@ -10,7 +10,8 @@ import (
 )
 
 // ReplicaImages returns the sizes of the memory images that this host holds for the peer's guests.
-// An image is evicted only with its owner's knowledge, by refusing the next checkpoint.
+// To free an image, this host refuses the guest's next checkpoint, so that the guest's owner always
+// knows of the loss.
 func (a *Manager) ReplicaImages() (list []host.RAMCopy) {
 	for _, g := range a.List() {
 		list = append(list, host.RAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})
@@ -31,9 +32,9 @@ func SpareMemory(budget *host.MemoryBudget, g *state.Guest) int64 {
 	return budget.Allowance(g.ID, replicaImageSize(g.State()) > 0, time.Now())
 }
 
-// SpareMemoryForImage is like SpareMemory, for an image that is stored in the RAM directory. Space
-// that other guests have not touched yet stays reserved for them, because a guest dies if one of
-// its pages cannot be allocated.
+// SpareMemoryForImage returns how many bytes this host can spare for a replica's memory image,
+// which is a file in the RAM directory. Space for pages that other guests have not touched yet
+// stays reserved for those guests, because a guest dies if one of its pages cannot be allocated.
 func (a *Manager) SpareMemoryForImage(budget *host.MemoryBudget, g *state.Guest) int64 {
 	spare := SpareMemory(budget, g)
 	if free, err := disk.FreeSpace(a.host.RAMDir); err == nil {

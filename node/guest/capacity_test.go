@@ -17,8 +17,9 @@ import (
 	"vmctl/vm/host"
 )
 
-// TestIsInSync checks that the owner decides by the replication phase and the peer by the lease
-// core. On the peer, the replica must be ready and not outdated, and the owner must be reachable.
+// TestIsInSync checks how each node decides that a replica is in sync. The owner uses the
+// replication phase. The peer asks its lease core: the replica must be ready and not outdated, and
+// the owner must be reachable.
 func TestIsInSync(t *testing.T) {
 	own := newTestGuest(t, "a")
 	for _, phase := range []state.Phase{state.Unreplicated, state.Resync, state.Outdated, state.Synced} {
@@ -31,7 +32,7 @@ func TestIsInSync(t *testing.T) {
 	cluster := ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"}
 	record := ha.Record{Guest: ha.GuestID(g.ID), Epoch: 4, Rev: 1, Owner: "b", Standby: "a", Run: true, Level: ha.LevelResume, Outdated: true}
 	seq := uint64(0)
-	submit := func(ready bool, events ...ha.Event) { // also waits until the core has processed them
+	submit := func(ready bool, events ...ha.Event) { // submits the events and waits until the lease core has processed them
 		for _, e := range events {
 			g.host.Core.Submit(e)
 		}

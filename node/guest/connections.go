@@ -39,7 +39,7 @@ func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
 	resumable := func(s *state.State) bool { return s.Record().Spec.Protection.Resumes() }
 	for nics := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
 		stop := task.Start(ctx, m.Connections.Load().Run)
-		_ = g.Await(ctx, func(s *state.State) bool { // a new protector appears once the new NICs are plugged
+		_ = g.Await(ctx, func(s *state.State) bool { // wait for a NIC change; replication restarts once the new NICs are plugged in
 			return s.Protector() != nil && !reflect.DeepEqual(nics, s.Record().Spec.NICs)
 		})
 		stop()

@@ -18,17 +18,17 @@ const crashSwitchoverTimeout = 5 * time.Second
 // a snapshot.
 const rollbackTimeout = time.Hour
 
-// crashLoopWindow is the time after a rollback within which another crash is blamed on the restored
-// state.
+// crashLoopWindow is how long after a rollback to a checkpoint or snapshot another crash is blamed
+// on the restored state. The guest then boots instead of being rolled back again.
 const crashLoopWindow = 10 * time.Minute
 
 // crashHandler groups the methods that handle a guest crash.
 type crashHandler struct{ *Guest }
 
 // rollBack resumes a crashed guest from an earlier state if its restart policy asks for that. from
-// is "checkpoint" or "snapshot", or empty if the guest should boot. The guest also boots if
-// rollBack fails, for example after a second crash within crashLoopWindow. lastAlive is the last
-// sign of life of a hung guest, and zero if the guest did not hang.
+// names that state, "checkpoint" or "snapshot", and is empty if the policy is to boot. The guest
+// also boots if rollBack fails, for example after a second crash within crashLoopWindow. lastAlive
+// is the last sign of life of a hung guest, and zero if the guest did not hang.
 func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
 	record := g.State().Record()
 	switch record.Spec.Restart.OnCrash {

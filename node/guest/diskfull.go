@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	spaceCheckInterval = time.Second // between checks for free space
-	maxRetryDelay      = time.Minute // between retries, if free space does not help
+	spaceCheckInterval = time.Second // time between checks for free space
+	maxRetryDelay      = time.Minute // longest time between attempts to continue the guest
 	// minFreeSpace is how much must be free on a previously full file system before the guest is
 	// continued. One percent of the file system also suffices.
 	minFreeSpace = 256 << 20
@@ -28,7 +28,7 @@ type diskFullHandler struct {
 
 	check     <-chan time.Time // next space check; nil unless paused for lack of space
 	lastRetry time.Time
-	backoff   time.Duration // delay after maxRetryDelay; doubles, since quotas are invisible
+	backoff   time.Duration // wait before the next retry; doubles up to maxRetryDelay, as free space does not reveal a quota
 }
 
 // onRunState raises the disk-error alarm while the guest is paused by an I/O error, and clears it

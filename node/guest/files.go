@@ -14,12 +14,12 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Removal returns the files that the guest's removal deleted and left on this node. The result is
-// valid once Cleaned is closed.
+// Removal returns the files that the guest's removal deleted on this node, and those that it left.
+// The result is valid once the channel from CleanupDone is closed.
 func (g *Guest) Removal() model.Removal { return g.removal }
 
-// deleteFiles deletes the local files of a removed guest. It leaves the user's files, and the
-// current copy of a path= disk if that copy is in another file.
+// deleteFiles deletes the local files of a removed guest. It leaves the disk files that the user
+// supplied (path=). If such a disk's current data is in another file, that file is left too.
 func (g *Guest) deleteFiles() error {
 	left, err := g.preserveUserDisks()
 	g.removal = model.Removal{Left: left}
@@ -56,8 +56,8 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil, nil
 	}
-	// Sweep and clear Unused first. It may list a file that must be preserved, or the half-written
-	// replacement of a user's file.
+	// First delete the files that LocalState.Unused lists, and clear the list. The list may name a
+	// file that must be preserved, or the half-written replacement of a user's file.
 	if err := g.SweepUnused(); err != nil {
 		return nil, err
 	}

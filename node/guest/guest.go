@@ -61,14 +61,14 @@ type Guest struct {
 	OpLock    sync.Mutex             // serializes operator commands
 
 	host         *Host
-	removal      model.Removal    // set by clean
+	removal      model.Removal    // the files that the guest's removal deleted and left; set by clean
 	cleaned      chan struct{}    // closed when the cleanup of a removed guest has finished
-	probed       chan struct{}    // closed once leftover processes have been checked for
+	probed       chan struct{}    // closed after the check for a QEMU process that a previous agent left
 	markProbed   func()           // closes probed; reconcile goroutine only
-	attempt      *scheduler.Start // the current or last start; reconcile goroutine only
+	attempt      *scheduler.Start // the current or last start attempt; reconcile goroutine only
 	lastLabel    labelInputs      // inputs of the last label written; guarded by WithStoreLock
-	retainedAt   time.Time        // when sweep retained the memory file, or zero; reconcile goroutine only
-	retainedTaps vm.Spec          // spec of the taps retained with it; reconcile goroutine only
+	retainedAt   time.Time        // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
+	retainedTaps vm.Spec          // spec of the tap devices kept for that restore; reconcile goroutine only
 }
 
 // New returns a Guest for the given stored state. Its goroutine starts when it is added to a
@@ -107,8 +107,9 @@ func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 	}
 }
 
-// roleContext returns a context that is canceled with errYielded when the guest is removed or when
-// this node's ownership no longer matches owner. The caller must call the returned function.
+// roleContext returns a context that lasts while this node keeps its role: the guest's owner if
+// owner is true, and its peer otherwise. The context is canceled with errYielded when the role
+// changes or the guest is removed. The caller must call the returned function.
 func (g *Guest) roleContext(ctx context.Context, owner bool) (context.Context, func()) {
 	roleCtx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
@@ -122,7 +123,7 @@ func (g *Guest) roleContext(ctx context.Context, owner bool) (context.Context, f
 	return roleCtx, func() { cancel(nil); <-done }
 }
 
-// runAsPeer is the role of the node that does not own the guest.
+// runAsPeer maintains the guest's replica for as long as this node does not own the guest.
 func (g *Guest) runAsPeer(ctx context.Context) {
 	roleCtx, endRole := g.roleContext(ctx, false)
 	defer endRole()

@@ -23,10 +23,10 @@ type hangDetector struct {
 	disks     uint64
 }
 
-// observe records a sample and returns how long the guest has been silent. A guest is not silent if
-// its guest agent port is closed, which means the guest agent exited cleanly, or if it uses its
-// disks, whatever blocks the guest agent. Silence is counted only up to the last unanswered
-// request, which may be a while ago.
+// observe records a sample and returns how long the guest has shown no sign of life. It returns 0
+// if the guest agent responds, if the guest uses its disks, or if the guest agent's port is closed,
+// which means that the guest agent exited cleanly. The time is counted only up to the last
+// unanswered request to the guest agent, which may be a while ago.
 func (s *hangDetector) observe(now time.Time, agent clock.Status, signs vm.Liveness) time.Duration {
 	if agent.LastSeen.After(s.lastAlive) {
 		s.lastAlive = agent.LastSeen

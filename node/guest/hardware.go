@@ -64,7 +64,7 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 		if missing, err := g.Pluggable(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
-		if g.OpLock.TryLock() { // must not block: the holder may be waiting for the guest's exit, and thus for this goroutine
+		if g.OpLock.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		task.Sleep(ctx, time.Second/5)
@@ -78,15 +78,16 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 	return err == nil
 }
 
-// ApplySpec adapts the guest's running machine, or its replica, to a spec that is about to be
-// stored.
+// ApplySpec adapts a guest to a spec that is about to be stored. For a running guest it hot-plugs
+// devices or changes the resource limits. Otherwise, if the number of disks changes, it marks the
+// peer's replica outdated.
 func ApplySpec(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
 	switch m := g.State().Machine(); {
 	case m != nil && records.HardwareDiffers(old, spec):
 		err = g.Primary.Hotplug(ctx, m, spec)
 	case m != nil && old.Limits != spec.Limits:
 		if err = vm.ApplyLimits(ctx, m.Machine, old, spec); err != nil {
-			_ = vm.ApplyLimits(ctx, m.Machine, spec, old) // best effort: a failure would have the same cause
+			_ = vm.ApplyLimits(ctx, m.Machine, spec, old) // best-effort undo: a failure would have the same cause as err
 		}
 	case len(old.Disks) != len(spec.Disks):
 		err = g.Detach(ctx, g.host.Core)

@@ -10,19 +10,20 @@ import (
 	"vmctl/node/state"
 )
 
-// Membership names this node's cluster and peer, for the labels in guest directories.
+// Membership names this node's cluster and peer, for the label files (records.Label) in guest
+// directories.
 type Membership struct{ Cluster, Peer string }
 
 // labelInputs holds the values on which a label depends, to detect when it must be rewritten.
 type labelInputs struct {
 	membership     Membership
-	epoch, version uint64 // of the guest record
+	epoch, version uint64 // epoch and version of the guest record
 	localEpoch     uint64 // last epoch in which the guest ran here
 	replica        bool
 	moved          string
 }
 
-// WriteLabels updates the labels of all guests on this node.
+// WriteLabels updates the label file (records.Label) in the directory of every guest on this node.
 func (a *Manager) WriteLabels(membership Membership) {
 	for _, g := range a.List() {
 		if err := g.WriteLabel(membership); err != nil {
@@ -31,8 +32,8 @@ func (a *Manager) WriteLabels(membership Membership) {
 	}
 }
 
-// WriteLabel writes the label that identifies the files in the guest's directory, if its content
-// has changed. A guest without a directory has no label.
+// WriteLabel writes the label file, which describes the guest whose files are in the directory, if
+// its content has changed. A guest without a directory has no label.
 func (g *Guest) WriteLabel(membership Membership) error {
 	return g.WithStoreLock(func(s state.State) error {
 		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.Local().Epoch, s.Local().Replica, fmt.Sprint(s.Local().Moved, s.Local().UserFiles)}

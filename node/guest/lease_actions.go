@@ -20,7 +20,7 @@ func (a *Manager) Renew(lease ha.Renew) {
 		g.Renew(lease)
 		return
 	}
-	if lease.Arm != 0 { // an unknown guest has no QEMU process here
+	if lease.Arm != 0 { // confirm at once: an unknown guest has no QEMU process whose guard must enforce the lease
 		a.tasks.Go(func() { a.host.Core.Submit(ha.Armed{Guest: lease.Guest, Arm: lease.Arm}) })
 	}
 }
@@ -47,7 +47,8 @@ func (a *Manager) ConfirmReplicaState(id ha.GuestID, epoch uint64, attached bool
 	}
 }
 
-// Settled records that a second voter has acknowledged the latest change of a guest's lease record.
+// Settled records that the peer or the witness has acknowledged the latest change of a guest's
+// lease record.
 func (a *Manager) Settled(settled ha.Settled) {
 	if g := a.Get(string(settled.Guest)); g != nil {
 		g.CountSettled()

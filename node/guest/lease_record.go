@@ -9,15 +9,16 @@ import (
 	"vmctl/node/task"
 )
 
-// reconcileLeaseRecord gives the lease protocol the stored protection level and desired state of a
-// running guest. A command changes the lease record first. If its agent died before it stored the
-// guest's record, the guest would be shown as protected although the peer would not take it over.
+// reconcileLeaseRecord copies a running guest's protection level and desired state from its guest
+// record to its lease record. A command changes the lease record first, so the two differ if the
+// agent died in between. The guest could then be shown as protected although the peer would not
+// take it over.
 func (g *Guest) reconcileLeaseRecord(ctx context.Context) {
 	for {
 		if !g.leaseRecordDiffers(ctx) {
 			return
 		}
-		if g.OpLock.TryLock() { // must not block: the lock's holder may be waiting for the guest's exit, and thus for this goroutine
+		if g.OpLock.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		task.Sleep(ctx, time.Second/5)

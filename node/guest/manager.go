@@ -220,11 +220,11 @@ func (a *Manager) NameOf(id ha.GuestID) string {
 func (a *Manager) MergeRecord(id string, record records.Guest) {
 	g := a.Get(id)
 	switch {
-	case !record.Removed && a.pendingRemoval(id) != nil: // recreated by a restore: delete the old files first
+	case !record.Removed && a.pendingRemoval(id) != nil: // a restore recreated a removed guest: delete the old files first
 		a.tasks.Go(func() { a.addAfterCleanup(id) })
 	case g == nil && !record.Removed:
 		g = New(a.host, id, record, a.loadLocalState(id))
-		g.Secondary.CheckPrerequisites() // so the reply to the creator lists missing prerequisites
+		g.Secondary.CheckPrerequisites() // now, so that the reply to the guest's creator lists what this host lacks
 		a.Add(g)
 		a.loadOwner(g)
 	case g != nil:
@@ -254,8 +254,8 @@ func (a *Manager) addAfterCleanup(id string) {
 }
 
 // loadLocalState reads the local state of a guest that this node may have known before. If the
-// database was lost, it falls back to the label next to the disks, which records whether this node
-// wrote to them. This keeps such disks from being overwritten by a replica.
+// database was lost, it falls back to the label file in the guest's directory. The label records
+// whether this node wrote to the disks, which keeps such disks from being overwritten by a replica.
 func (a *Manager) loadLocalState(id string) records.LocalState {
 	var row store.Row[records.LocalState]
 	err := a.host.DB.View(func(tx *store.Tx) (err error) {
@@ -320,8 +320,8 @@ func (a *Manager) Secondary(id string) *replication.Secondary {
 // Handlers returns the handlers for replication connections from the peer, keyed by purpose.
 func (a *Manager) Handlers() map[string]transport.Handler { return a.host.Secondary.Handlers() }
 
-// ExpirePostCopyMemory deletes the memory of guests that have migrated away, once the peer no
-// longer requests it.
+// ExpirePostCopyMemory deletes the memory that this node still holds for guests that left by
+// post-copy migration, once the peer has stopped requesting it.
 func (a *Manager) ExpirePostCopyMemory(ctx context.Context) {
 	a.host.Secondary.PrunePostCopyMemory(ctx)
 }
@@ -329,17 +329,17 @@ func (a *Manager) ExpirePostCopyMemory(ctx context.Context) {
 // WaitForPostCopy waits until the peer has pulled all guest memory that it needs from this node.
 func (a *Manager) WaitForPostCopy(ctx context.Context) { a.host.Secondary.WaitForPostCopy(ctx) }
 
-// NewFromFiles returns an unregistered Guest for files that already exist on this node. Register it
-// with Add.
+// NewFromFiles returns a Guest for files that already exist on this node. The Manager does not know
+// the guest until it is passed to Add.
 func (a *Manager) NewFromFiles(spec vm.Spec, local records.LocalState) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: 1, Version: 1}, local)
 }
 
-// New returns a new, unregistered Guest. Register it with Add.
+// New returns a new Guest. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) New(spec vm.Spec) *Guest { return a.NewAtEpoch(spec, 1) }
 
-// NewAtEpoch is like New, for a guest that reuses the UUID of a removed guest. epoch must be higher
-// than all epochs of the removed guest.
+// NewAtEpoch returns a new Guest that reuses the UUID of a removed guest. epoch must be higher than
+// all epochs of the removed guest. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewAtEpoch(spec vm.Spec, epoch uint64) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{})
 }

@@ -20,8 +20,8 @@ import (
 // alarmStart is raised while a guest should run but fails to start.
 const alarmStart = "guest-failed"
 
-// waitForFailoverState waits until the outcome for an open replica is known. The lease core reports
-// ownership shortly before it reports the failover.
+// waitForFailoverState waits until a new owner knows whether it must fail the guest over from its
+// open replica. The lease core reports the change of owner shortly before it reports the failover.
 func waitForFailoverState(ctx context.Context, g *state.Guest) error {
 	return g.Await(ctx, func(s *state.State) bool { return s.Replica() == nil || s.Failover() != nil || s.Deadline() != 0 })
 }
@@ -65,7 +65,7 @@ func (g *Guest) clearStartAlarm() {
 // bringUp waits until the guest should and may run, then adopts, resumes or boots it.
 func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 	g.attempt = nil
-	if !g.Secondary.HasStandby() { // a waiting standby means there is nothing to adopt
+	if !g.Secondary.HasStandby() { // if this agent has started a standby QEMU, no previous agent's process is left to adopt
 		if m, err := g.adopt(ctx); m != nil || err != nil {
 			return m, err
 		}
@@ -104,17 +104,17 @@ func (g *Guest) resumeMode() replication.StartMode {
 	return replication.BootFromDisks
 }
 
-// waitForStartPermission waits for a lease, the end of any start delay, and a start from the
-// planner, which becomes the current attempt. It returns the pending failover, if any. A
-// failed-over guest that should stay stopped needs no start from the planner, because only its
-// disks are activated.
+// waitForStartPermission waits until the guest has a lease, any start delay has ended, and the
+// planner permits a start. That start becomes g.attempt. It returns the pending failover, if any.
+// If a guest has failed over but should stay stopped, the planner's permission is not needed,
+// because only the guest's disks are activated.
 func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOver, err error) {
 	for {
 		st, changed := g.Watch()
 		if failover = st.Failover(); failover != nil && failover.Epoch != st.Epoch() {
 			failover = nil
 		}
-		if st.Arm() != 0 { // no QEMU process here could outlive a deadline
+		if st.Arm() != 0 { // confirm at once: there is no QEMU process whose guard must enforce the lease
 			g.ClearArm(st.Arm())
 			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.Arm()})
 		}
@@ -141,7 +141,7 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 		select {
 		case <-changed:
 		case <-timer.C:
-			if time.Since(g.retainedAt) > retainTimeout { // also true if nothing was retained
+			if time.Since(g.retainedAt) > retainTimeout { // also true if no memory file was kept for a restore
 				sweepRetained(g)
 			}
 		case <-ctx.Done():
@@ -165,9 +165,9 @@ func (g *Guest) beginStart(plan *scheduler.Start) (begun bool) {
 	return begun
 }
 
-// storeDesiredState copies the lease core's desired state into the guest record after a failover,
-// which moves the record to the new epoch. Later requests on the former owner, made without
-// knowledge of this epoch, must not affect the guest here.
+// storeDesiredState stores in the guest record whether the guest should run after a failover, as
+// the lease core reports it. The write also moves the record to the new epoch, so that later
+// commands on the former owner, which does not know of the failover, cannot affect the guest here.
 func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 	if g.State().Record().Epoch >= failover.Epoch {
 		return nil
@@ -182,8 +182,9 @@ func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 // durably marked outdated first, because the guest's writes will not be replicated right away.
 func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
-	// This also applies to protection level none: until another voter knows of that level, the peer
-	// could still take the guest over. Once a voter knows, Detach returns immediately.
+	// Even a guest with protection level none must outdate the replica: until the peer or the
+	// witness knows of that level, the peer could still take the guest over. Once either knows,
+	// DetachReplica returns immediately.
 	if err := g.Detach(ctx, g.host.Core); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
@@ -206,8 +207,9 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	return m, nil
 }
 
-// handleStartError records why the guest is not running. The planner schedules the retry of its own
-// attempts. Any other failure is delayed here.
+// handleStartError records why the guest is not running. If the planner ordered the failed start,
+// the planner schedules the retry. After any other failure, handleStartError delays the next start
+// itself.
 func (g *Guest) handleStartError(err error) {
 	attempt, name := g.attempt, g.Name()
 	switch {

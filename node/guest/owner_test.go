@@ -55,7 +55,7 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		var second *scheduler.Start
 		for _, event := range g.planned.events {
 			if _, fact := event.(scheduler.Guest); fact {
-				continue // describes the test node, which has no lease
+				continue // skip state updates: they would tell the planner that the guest has no lease
 			}
 			second = nextStart(t, planner, now, event)
 		}

@@ -24,7 +24,7 @@ func (g *Guest) clearPaused() error {
 // prelaunch. It also drops a pause request that the previous agent stored but never carried out,
 // and so never confirmed to the user.
 func (g *Guest) reconcileRunState(ctx context.Context, m *state.Machine) error {
-	if status, _ := m.QueryStatus(ctx); status == "prelaunch" { // was waiting for its output gate or userfaultfd
+	if status, _ := m.QueryStatus(ctx); status == "prelaunch" { // the previous agent died while setting up output blocking or userfaultfd
 		if err := m.AbandonTracking(ctx); err != nil {
 			return err
 		}

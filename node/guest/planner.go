@@ -36,7 +36,7 @@ type StartPlanner struct {
 
 	// These fields belong to the Run goroutine.
 	peer         scheduler.Peer
-	staleInfoSeq uint64 // peer info up to this sequence number predates the peer's loss
+	staleInfoSeq uint64 // info from the peer up to this sequence number was received before the peer went down
 	health       scheduler.Health
 	running      map[string]bool
 	failbacks    sync.WaitGroup
@@ -111,7 +111,7 @@ func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 	}
 }
 
-// publish makes the guests' planner states available to State.
+// publish makes the guests' planner states available to GuestState.
 func (p *StartPlanner) publish() {
 	states := map[ha.GuestID]scheduler.State{}
 	for _, g := range p.Guests.List() {
@@ -195,7 +195,8 @@ func (p *StartPlanner) observe(ctx context.Context) {
 			g.SetAlarm(text)
 		}
 	}
-	// The peer's state goes first, because a queued failover is a consequence of it.
+	// Queue the change of the peer's state first: a failover that is already queued was caused by
+	// it.
 	p.mu.Lock()
 	p.queue = append(changes, p.queue...)
 	p.mu.Unlock()

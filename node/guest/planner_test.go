@@ -35,7 +35,7 @@ type plannerFixture struct {
 	desk *eventstest.Fixture
 }
 
-// withPlanner runs test in a bubble. At first the peer is reachable and runs no guests.
+// withPlanner runs test in a synctest bubble. At first the peer is reachable and runs no guests.
 func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -74,9 +74,9 @@ func (f *plannerFixture) must(err error) {
 	}
 }
 
-// advanceLeaseClock moves the lease core's clock forward, without waking the planner. The driver
-// feeds the core CLOCK_BOOTTIME, which synctest does not fake. But a core never lets its clock go
-// back, so once it is ahead of the real one, only this function moves it.
+// advanceLeaseClock moves the lease core's clock forward, without waking the planner. The core
+// normally reads CLOCK_BOOTTIME, which synctest does not fake. However, the core ignores readings
+// that go backwards, so once its clock is ahead of the real clock, only this function moves it.
 func (f *plannerFixture) advanceLeaseClock(d time.Duration) {
 	synctest.Wait()
 	f.must(f.Core.Inspect(f.t.Context(), func(c *ha.Core) { c.Step(c.Status().Now+ha.Time(d), ha.Tick{}) }))
@@ -112,7 +112,8 @@ func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery)
 	return g
 }
 
-// reportRunning does the part of the guest's goroutine. A running guest has a replica in sync.
+// reportRunning reports to the planner, as the guest's goroutine would, whether the guest runs. A
+// running guest is reported with a replica in sync.
 func (f *plannerFixture) reportRunning(g *Guest, running bool) {
 	statetest.Set(g, func(s *statetest.Fields) {
 		if s.Probed = true; running {
@@ -122,7 +123,8 @@ func (f *plannerFixture) reportRunning(g *Guest, running bool) {
 	f.settle()
 }
 
-// wantStart checks how the planner lets a guest start. An empty method means not at all.
+// wantStart checks the method, such as boot or resume, with which the planner permits a guest to
+// start. An empty want means that no start is permitted.
 func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMethod) {
 	f.t.Helper()
 	f.settle()
@@ -250,7 +252,7 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 // and that a failed failback is reported and not repeated at once.
 func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		f.host.CheckPeerAccepts = func() error { return errors.New("the peer refuses") } // ends the switchover
+		f.host.CheckPeerAccepts = func() error { return errors.New("the peer refuses") } // makes every failback fail
 		f.Alarms.Set(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
 		f.Alarms.Set(alarmLimits, "web", true, "alarm of the guest")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})

@@ -9,9 +9,9 @@ import (
 	"vmctl/vm"
 )
 
-// plannerObserver returns a state observer that reports changes of a guest to the planner. The
-// observer ignores a removed guest: clean reports the removal once, and any later update would add
-// the guest to the planner again.
+// plannerObserver returns a callback that reports changes of a guest's state to the start planner.
+// The callback ignores a removed guest: Guest.clean reports the removal once, and any later update
+// would add the guest to the planner again.
 func plannerObserver(planner Planner, id string) func(*state.State) {
 	var lastSent scheduler.Guest
 	return func(s *state.State) {

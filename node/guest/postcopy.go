@@ -76,7 +76,7 @@ func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (complete boo
 	}
 	received, _ := m.PostCopy.Progress()
 	g.host.Journal.Record(events.Info, "memory-arrived", g.Name(), fmt.Sprintf("all of the memory of %s is here now, %d MiB", g.Name(), received>>20))
-	g.recordMemoryArrived(ctx) // must be last: the migration waits for this
+	g.recordMemoryArrived(ctx) // must be last: the migration counts as complete once this is recorded
 	return true
 }
 

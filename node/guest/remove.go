@@ -50,8 +50,8 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 		g.reportOrphanedFiles()
 		return
 	}
-	// Remove the label first, under the lock that label writers hold, so that leftover files do not
-	// look like a guest.
+	// Remove the label file first, so that leftover files do not look like a guest. The store lock
+	// keeps WriteLabel from recreating the file meanwhile.
 	err := g.WithStoreLock(func(state.State) error { return records.RemoveLabel(g.Layout.State) })
 	err = errors.Join(err, g.deleteFiles())
 	if err != nil {

@@ -88,9 +88,9 @@ func (g Restorer) finishInterrupted() error {
 	return nil
 }
 
-// readMemory writes the snapshot's memory to file and returns whether the guest was running, the
-// capture time and the device state. live maps file if the file still holds the guest's previous
-// memory, and is nil otherwise.
+// readMemory writes the snapshot's memory to file. It returns whether the guest was running, the
+// capture time and the device state. live is a memory mapping of file if the file still holds the
+// guest's previous memory, and nil otherwise.
 func (g Restorer) readMemory(ctx context.Context, from records.Restore, file *memory.File, live *memory.Image) (wasRunning bool, captured time.Time, devices []byte, err error) {
 	open := g.host.Snapshots.Open
 	if from.Place != "" {
@@ -122,8 +122,9 @@ func (g Restorer) memoryBaseline(ctx context.Context, live *memory.Image) *snaps
 	return &snapshot.KnownMemory{ID: last.ID, Changed: snapshot.PageExtents(changed.Runs())}
 }
 
-// openMemoryFile opens the file that will back the guest's memory. It reuses the file that sweep
-// retained, because most pages are usually unchanged, and otherwise creates a new file.
+// openMemoryFile opens the file that will back the guest's memory. If the file of the guest's
+// previous QEMU process was kept, it is reused, because most pages are usually unchanged. Otherwise
+// a new file is created.
 func (g Restorer) openMemoryFile() (file *memory.File, reused bool, err error) {
 	path, size := g.Layout.RAM(), int64(g.Spec().MemoryFileSize())
 	allocated := int64(0)
@@ -172,7 +173,8 @@ func sweep(g *Guest) {
 	g.host.Runner.Sweep(g.Guest)
 }
 
-// sweepRetained removes the memory file and taps that sweep retained, if no restore has used them.
+// sweepRetained removes the memory file and tap devices that were kept for a restore, if no restore
+// has used them.
 func sweepRetained(g *Guest) {
 	if !g.retainedAt.IsZero() {
 		g.retainedAt = time.Time{}
@@ -232,7 +234,8 @@ func (g Restorer) From(ctx context.Context, restore records.Restore) error {
 }
 
 // resume loads the snapshot's memory into a new QEMU process. The snapshot's disks must already be
-// installed. Until just before the guest continues, the next agent can repeat the restore.
+// installed. The restore stays pending until just before the guest continues, so the next agent can
+// repeat it if this agent dies.
 func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Machine, error) {
 	st, ram := g.State(), g.Layout.RAM()
 	if err := g.host.Runner.Platform.CheckPrerequisites(g.Spec()); err != nil {
@@ -276,7 +279,7 @@ func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Mach
 	return m, nil
 }
 
-// sameTaps reports whether the taps of one spec serve the other.
+// sameTaps reports whether two specs need identical tap devices.
 func sameTaps(a, b vm.Spec) bool {
 	return reflect.DeepEqual(a.NICs, b.NICs) && a.UsesVhost() == b.UsesVhost() && a.Queues == b.Queues
 }

@@ -20,7 +20,7 @@ import (
 // keeps running.
 func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	began := time.Now()
-	g.retainedAt = time.Time{} // any retained memory file and taps have been consumed
+	g.retainedAt = time.Time{} // QEMU now uses any memory file and taps that were kept for a restore
 	m.Clock = g.newClockSyncer(m)
 	m.Connections.Store(g.newConnectionWatch(m, m.ResumedConnections != nil))
 	g.FinishStart(m)
@@ -69,8 +69,9 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// confirmAdoptedFailover reports a pending failover of an adopted guest to the lease core as
-// complete. The agent that performed the failover may have died before that was stored.
+// confirmAdoptedFailover tells the lease core that the failover of an adopted guest is complete, if
+// the core still considers it pending. The agent that performed the failover may have died before
+// the completion was stored.
 func (g *Guest) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
 	pending := func(s *state.State) bool { return s.Failover() != nil && s.Failover().Epoch == m.Epoch }
 	if !m.Adopted || g.Await(ctx, pending) != nil {
@@ -148,11 +149,11 @@ func isFailure(exit vm.Exit) bool {
 	return true
 }
 
-// stopConfirmTimeout is how long a stop waits for a second voter to acknowledge it.
+// stopConfirmTimeout is how long a stop waits for the peer or the witness to acknowledge it.
 const stopConfirmTimeout = 2 * time.Second
 
 // SetRun stores whether the guest should run, both in the guest record and in the lease core, which
-// propagates the setting to the other voters.
+// propagates the setting to the peer and the witness.
 func (g *Guest) SetRun(ctx context.Context, run bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -168,8 +169,8 @@ func (g *Guest) SetRun(ctx context.Context, run bool) error {
 	if before.Record().Run == run {
 		return nil
 	}
-	// Until a second voter knows of the stop, a failover would restart the guest. The stop remains
-	// in effect even if no voter answers.
+	// Until the peer or the witness knows of the stop, a failover would restart the guest. The stop
+	// remains in effect even if neither answers.
 	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
 	defer cancel()
 	if g.Await(confirmCtx, func(s *state.State) bool { return s.Settled() != before.Settled() }) != nil {

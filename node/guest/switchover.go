@@ -24,8 +24,8 @@ func (g *Guest) SwitchOver(ctx context.Context) error {
 }
 
 // SwitchOverWithProgress is like SwitchOver. For a live switchover it calls onPhase when the
-// ownership transfer begins and when the peer has become the owner. At those points the protector's
-// last checkpoint is the one at which the guest was paused.
+// ownership transfer begins and when the peer has become the owner. During both calls, the guest's
+// latest checkpoint is the final one, taken after the guest was paused.
 func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate.Phase)) error {
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
@@ -38,7 +38,7 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 		return errors.New("it is not protected, so the peer has no copy of it")
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.CheckPeerAccepts() != nil: // last known state; a drain queries the peer itself
+	case g.host.CheckPeerAccepts() != nil: // by the peer's last known state; a node drain queries the peer beforehand
 		return g.host.CheckPeerAccepts()
 	case st.Phase() != state.Synced:
 		return errors.New("its replica is not complete")
@@ -81,8 +81,8 @@ func (g *Guest) TransferStopped(ctx context.Context) error {
 	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")
 	}
-	// Nothing writes to the disks. Record that they are released before the transfer, because this
-	// host may fail as soon as the peer owns them.
+	// The guest is stopped, so its disks are final. Record the switchover before the ownership
+	// transfer, because this host may fail as soon as the peer owns the guest.
 	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.Local().Epoch})
 	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 	if err != nil && g.IsOwner() {

@@ -8,9 +8,10 @@ import (
 	"vmctl/vm/guard"
 )
 
-// KillTransferred kills any local process of a guest whose ownership this node has transferred. It
-// must run before this agent tells the peer about the transfer. The previous agent may have
-// continued the guest without knowing whether the transfer had been stored.
+// KillTransferred kills any local QEMU process of a guest that this node has switched over to the
+// peer, according to the guest's lease record. A previous agent may have continued the guest
+// without knowing whether the switchover had been stored. KillTransferred must run before this
+// agent tells the peer about the switchover.
 func (a *Manager) KillTransferred(record ha.Record) {
 	g := a.Get(string(record.Guest))
 	if g == nil || !record.Handed {

@@ -8,8 +8,8 @@ const (
 )
 
 // Trial is the result of the compatibility check, which tests whether the peer's QEMU can load the
-// guest's machine state as saved by this node's QEMU. Until the check passes, the guest only counts
-// as protected at level "restart", because the peer would boot it.
+// guest's machine state as saved by this node's QEMU. Until the check passes, the peer would boot
+// the guest instead of resuming it, so the guest counts as protected only at level "restart".
 type Trial struct {
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`

@@ -1,6 +1,7 @@
 package model
 
-// MemberState is the service state that a node announces.
+// MemberState is the state that a node announces to its peer: in service, in maintenance or shut
+// down.
 type MemberState string
 
 // Values of MemberState.

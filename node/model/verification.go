@@ -9,8 +9,8 @@ type Verification struct {
 	ComparedBytes  int64  `json:"compared_bytes"`
 	TotalBytes     int64  `json:"total_bytes"`
 	DifferedBytes  int64  `json:"differed_bytes"`  // confirmed differences found before the repair began
-	RepairedBytes  int64  `json:"repaired_bytes"`  // sent by the repair, which compares all data
-	UnsettledBytes int64  `json:"unsettled_bytes"` // skipped because the guest kept writing there
+	RepairedBytes  int64  `json:"repaired_bytes"`  // bytes sent by the repair, which compares all data again
+	UnsettledBytes int64  `json:"unsettled_bytes"` // bytes not compared because the guest kept writing to them
 	// HoleBytes is the part of ComparedBytes that was skipped because it is a hole on both nodes.
 	HoleBytes        int64   `json:"hole_bytes,omitempty"`
 	BytesPerSecond   int64   `json:"bytes_per_second,omitempty"`  // set while disks are compared

@@ -9,7 +9,7 @@ import (
 // Backup is an entry of the backup catalog, which both nodes store. The last write wins.
 type Backup struct {
 	Changed time.Time `msgpack:"changed"`
-	Removed bool      `msgpack:"removed,omitempty"` // tombstone, because the peer may be unreachable
+	Removed bool      `msgpack:"removed,omitempty"` // the entry was deleted; the tombstone stays because the peer may be unreachable
 	// At most one of these fields is set.
 	Place *BackupTarget `msgpack:"place,omitempty"`
 	Guest *BackupStatus `msgpack:"guest,omitempty"`
@@ -19,9 +19,9 @@ type Backup struct {
 	Damage *BackupDamage `msgpack:"damage,omitempty"`
 }
 
-// NewerThan reports whether b supersedes o. An older agent stores a target without its session
-// token, CA and other keys, so after an upgrade the complete copy replaces a stripped copy of the
-// same version.
+// NewerThan reports whether b supersedes other. The later change wins. If both have the same time,
+// a backup target that has a session token, CA or further keys wins over one that has none, because
+// an older agent drops those fields.
 func (b Backup) NewerThan(o Backup) bool {
 	if b.Changed.Equal(o.Changed) && b.Place != nil && o.Place != nil {
 		return b.Place.SessionToken+b.Place.CA+b.Place.OtherKeys != "" && o.Place.SessionToken+o.Place.CA+o.Place.OtherKeys == ""
@@ -55,15 +55,15 @@ type BackupStatus struct {
 	// Last is the time of the newest backup on the target, or zero if there is none.
 	Last   time.Time `msgpack:"last,omitempty"`
 	LastID string    `msgpack:"last_id,omitempty"`
-	// Waiting is the snapshot that has yet to be copied to the target, if any.
+	// Waiting is the ID of the snapshot that has yet to be copied to the target, if any.
 	Waiting string    `msgpack:"waiting,omitempty"`
 	Since   time.Time `msgpack:"since,omitempty"`
 	Failure string    `msgpack:"failure,omitempty"` // why the copy has not succeeded yet
 	Full    bool      `msgpack:"full,omitempty"`    // the failure is due to a full target
 	// Begun is the start of the last scheduled run.
 	Begun time.Time `msgpack:"begun,omitempty"`
-	// Tried is the last restore test. It is stored in a separate record, because only the guest's
-	// owner writes this one and either node may run a test.
+	// Tried is the last restore test. It is stored in a separate record, because either node may
+	// run a test, while only the guest's owner writes the BackupStatus.
 	Tried *RestoreTest `msgpack:"-"`
 }
 
@@ -76,16 +76,16 @@ type BackupDamage struct {
 // BackupDamageKey returns the key of a target's BackupDamage.
 func BackupDamageKey(target string) string { return "damage/" + target }
 
-// BackupMarkPrefix starts the keys of records that have no content. An older peer drops fields that
-// it does not know, but passes such records on intact.
+// BackupMarkPrefix starts the keys of catalog entries that have no content and serve as flags. Such
+// a flag survives an older peer, which would drop a field that it does not know.
 const BackupMarkPrefix = "mark/"
 
-// BackupOriginKey returns the key that marks an ID under which a node of this cluster wrote backups
-// while it was standalone.
+// BackupOriginKey returns the key of a flag in the backup catalog. The flag says that a node of
+// this cluster wrote backups under originID while the node was standalone.
 func BackupOriginKey(id string) string { return BackupMarkPrefix + "origin/" + id }
 
-// BackupRestoredKey returns the key that marks a guest as created by a restore. foreign means that
-// the backup came from another cluster.
+// BackupRestoredKey returns the key of the flag in the backup catalog that says that a restore
+// created the guest.
 func BackupRestoredKey(vm string, foreign bool) string {
 	if foreign {
 		return BackupMarkPrefix + "foreign/" + vm

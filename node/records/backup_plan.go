@@ -21,7 +21,7 @@ type BackupPlan struct {
 type RestoreTest struct {
 	VM     string        `msgpack:"vm"`
 	Place  string        `msgpack:"place"`
-	ID     string        `msgpack:"id"`   // of the backup
+	ID     string        `msgpack:"id"`   // ID of the tested backup
 	Made   time.Time     `msgpack:"made"` // the point in time that the backup captures
 	Time   time.Time     `msgpack:"time"`
 	Took   time.Duration `msgpack:"took"` // from the start until the guest's first sign of life
@@ -29,7 +29,7 @@ type RestoreTest struct {
 }
 
 // BackupPlanKey returns the key of a guest's plan on a target, or of the target's default plan if
-// vm is empty.
+// guestUUID is empty.
 func BackupPlanKey(target, vm string) string { return "plan/" + target + "/" + vm }
 
 // RestoreTestKey returns the key of a guest's last RestoreTest on a target.

@@ -19,15 +19,15 @@ type Label struct {
 	Node    string  `json:"node"`              // the node that owns the directory
 	Cluster string  `json:"cluster,omitempty"` // the ID of that node's cluster
 	Peer    string  `json:"peer,omitempty"`    // that node's peer
-	Replica bool    `json:"replica,omitempty"` // as in LocalState
-	Epoch   uint64  `json:"epoch,omitempty"`   // as in LocalState
+	Replica bool    `json:"replica,omitempty"` // the disks are or were a replica; see LocalState.Replica
+	Epoch   uint64  `json:"epoch,omitempty"`   // the epoch in which the guest last ran here; see LocalState.Epoch
 	Left    string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
 	Spec    vm.Spec `json:"spec"`
 
-	Moved     []RelocatedDisk `json:"moved,omitempty"`      // as in LocalState
-	UserFiles []UserFile      `json:"user_files,omitempty"` // as in LocalState
+	Moved     []RelocatedDisk `json:"moved,omitempty"`      // disks that are not at their default path
+	UserFiles []UserFile      `json:"user_files,omitempty"` // disk files that the user supplied with path=
 
-	Filling *InstantRestore `json:"filling,omitempty"` // as in Guest
+	Filling *InstantRestore `json:"filling,omitempty"` // the instant restore that is streaming the disks, if any
 }
 
 // LabelName is the name of the label file in a guest's directory.

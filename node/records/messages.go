@@ -19,8 +19,9 @@ type OpenRequest struct {
 	Disks []DiskSize `msgpack:"disks"`
 	// Grow asks only to enlarge the replica's disks to the given sizes. No stream follows.
 	Grow bool `msgpack:"grow,omitempty"`
-	// From is the point at which the secondary switched the guest over to this primary, if all of
-	// the primary's disks descend from it. If nil, they may lack writes that the secondary has.
+	// From is the point at which the secondary, then the guest's owner, switched the guest over to
+	// this primary. It is set only if all of the primary's disks descend from that point. If From
+	// is nil, the primary's disks may lack writes that the secondary has.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Spec identifies the primary's record of the guest. Older versions do not send it.
 	Spec *Revision `msgpack:"spec,omitempty"`
@@ -35,7 +36,7 @@ type Revision struct {
 // Revision returns the revision of the record.
 func (g Guest) Revision() *Revision { return &Revision{g.Epoch, g.Version} }
 
-// IsAtLeast reports whether the record is at revision r or later.
+// IsAtLeast reports whether the record is at the given revision or a later one.
 func (g Guest) IsAtLeast(r Revision) bool {
 	return g.Epoch > r.Epoch || g.Epoch == r.Epoch && g.Version >= r.Version
 }
@@ -45,7 +46,8 @@ type OpenResponse struct {
 	Replica []byte `msgpack:"replica"`         // the replica's identity
 	Holds   bool   `msgpack:"holds,omitempty"` // the secondary retains its old data during a resync
 	Holes   bool   `msgpack:"holes,omitempty"` // the secondary reports the holes in its images
-	// Ledger describes the replica's generation. Older versions do not send it.
+	// Ledger describes which generation of the disks the replica holds, so that a resync can skip
+	// unchanged data. Older versions do not send it.
 	Ledger *ledger.Report `msgpack:"ledger,omitempty"`
 }
 
@@ -68,8 +70,9 @@ type BootWanted struct {
 	Names []string `msgpack:"names"`
 }
 
-// CompatRequest starts a compatibility check by asking for the identity of the secondary's QEMU.
-// The guest's state follows, unless the primary already knows the result for that combination.
+// CompatRequest starts the check whether the secondary's QEMU can load the guest's state. It asks
+// for the identity of that QEMU. The primary then sends the guest's state, unless it already knows
+// the result for that QEMU and the guest's hardware.
 type CompatRequest struct {
 	// Spec identifies the record whose hardware is checked. Older versions do not send it.
 	Spec *Revision `msgpack:"spec,omitempty"`
@@ -80,7 +83,7 @@ type CompatIdentity struct {
 	QEMU string `msgpack:"qemu"`
 }
 
-// CompatResult reports whether that QEMU can load the guest's state.
+// CompatResult reports whether the secondary's QEMU can load the guest's state.
 type CompatResult struct {
 	QEMU   string `msgpack:"qemu"`
 	Loads  bool   `msgpack:"loads"`

@@ -26,7 +26,7 @@ type PostCopyAbort struct{}
 // it.
 type PagesRequest struct {
 	Token string `msgpack:"token"`
-	// Given restricts the request to memory whose switchover is committed.
+	// Given asks the source to serve the memory only if it has committed the guest's switchover.
 	Given bool `msgpack:"given"`
 	// Arrived reports that all memory has been received. No page requests follow.
 	Arrived bool `msgpack:"arrived,omitempty"`

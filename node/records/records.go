@@ -40,7 +40,8 @@ type Guest struct {
 type Migration struct {
 	From       string        `msgpack:"from"` // the source node
 	Protection vm.Protection `msgpack:"protection"`
-	// Away is set if the source is being drained. The source then stays the guest's home.
+	// Away is set if the guest migrates because the source is being drained. The source then stays
+	// the guest's home node, the target of a failback.
 	Away bool `msgpack:"away,omitempty"`
 	// Still is set if the guest was paused for the migration and must be unpaused afterwards.
 	Still bool `msgpack:"still,omitempty"`
@@ -49,7 +50,7 @@ type Migration struct {
 	Takes int64 `msgpack:"takes,omitempty"`
 }
 
-// NewerThan reports whether r supersedes o. At the same epoch and version the record with more
+// NewerThan reports whether r supersedes other. At the same epoch and version the record with more
 // settings wins, because an older vmctl drops settings that it does not know.
 func (r Guest) NewerThan(o Guest) bool {
 	if r.Epoch != o.Epoch || r.Version != o.Version {
@@ -58,8 +59,9 @@ func (r Guest) NewerThan(o Guest) bool {
 	return r.newerSettings() > o.newerSettings()
 }
 
-// newerSettings counts the settings that an older vmctl drops. The balancing settings are counted
-// separately from the spec's additions, because they do not change the machine.
+// newerSettings counts the record's settings that an older vmctl does not know and would drop.
+// Spec.UsedNewFields covers those that change the machine. The others, such as the load balancing
+// settings, are counted here.
 func (r Guest) newerSettings() int {
 	n := len(r.Spec.UsedNewFields()) + len(r.Spec.Recovery.ApartFrom)
 	if r.Spec.Recovery.Pinned {
@@ -81,25 +83,28 @@ type LocalState struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// Sizes are the disk sizes when the guest last ran here with protection.
 	Sizes []DiskSize `msgpack:"sizes"`
-	// From is the point at which these disks were identical to the previous owner's. If nil, they
-	// may lack some of that owner's writes.
+	// From is the switchover or failover at which these disks were identical to the previous
+	// owner's. If From is nil, the disks may lack some of that owner's writes.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Left is the point at which this node switched the guest over to the peer. It is nil if there
 	// was no switchover, or if the disks here have been written to since.
 	Left *SwitchoverPoint `msgpack:"left,omitempty"`
-	// LeftAt is the time of Left, if Left is set.
+	// LeftAt is when this node switched the guest over to the peer. It is valid only if Left is
+	// set.
 	LeftAt time.Time `msgpack:"left_at,omitempty"`
 	// GaveUp is the reason why the agent no longer tries to start the guest, or "".
 	GaveUp string `msgpack:"gave_up,omitempty"`
-	// Resuming is the run state of the checkpoint from which the guest is being resumed under
-	// Epoch. A QEMU that is found while it is set may be only partly resumed.
+	// Resuming is set while the guest is being resumed from a checkpoint or snapshot. It holds the
+	// saved run state, such as "running". If the next agent finds it set, the guest's QEMU process
+	// may be only partly resumed.
 	Resuming string `msgpack:"resuming,omitempty"`
 	// Arriving is set while a post-copy migration to this node is still fetching memory.
 	Arriving *IncomingMemory `msgpack:"arriving,omitempty"`
-	// Giving is the epoch in which a switchover of the running guest began, or 0. The guest may
-	// have been left paused by it.
+	// Giving is the epoch in which a switchover of the running guest began, or 0. If that
+	// switchover was interrupted, the guest may still be paused.
 	Giving uint64 `msgpack:"giving,omitempty"`
-	// Prepared is the owner's epoch for which the replica's disks were prepared.
+	// Prepared is the epoch of the owner for which this node has set up the replica's disks, or 0
+	// if this node has no replica.
 	Prepared uint64     `msgpack:"prepared"`
 	Disks    []DiskSize `msgpack:"disks"` // sizes of the replica's disks
 	// Was holds the previous sizes while the replica's images are being enlarged to Disks, and is
@@ -110,8 +115,8 @@ type LocalState struct {
 	Moved []RelocatedDisk `msgpack:"moved,omitempty"`
 	// UserFiles are the files on this node that the user supplied with path=.
 	UserFiles []UserFile `msgpack:"user_files,omitempty"`
-	// Inodes maps the path of each user's file that the replica has opened to its disk.FileID. It is
-	// valid only while Prepared is set.
+	// Inodes maps the path of each user-supplied (path=) file that the replica has opened to the
+	// file's disk.FileID. It is valid only while Prepared is not 0.
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
 	// Former lists where the relocated disks were before this node deleted its copy of the guest.
 	// They go to the same directories if the guest returns.
@@ -121,11 +126,11 @@ type LocalState struct {
 	Unused []string `msgpack:"unused,omitempty"`
 	// Restore is the pending snapshot restore, if any.
 	Restore *Restore `msgpack:"restore,omitempty"`
-	// Retained is set while an earlier epoch's disks can be rebuilt from the replica and the
-	// diverged blocks.
+	// Retained is set while the disks that this node wrote before a failover can still be rebuilt,
+	// from the replica and a log of the blocks that differ.
 	Retained *Retained `msgpack:"retained,omitempty"`
-	// Standing is set while the running guest is paused until its disk has switched to the recorded
-	// file.
+	// Standing is set while a disk relocation keeps the running guest paused, until QEMU has
+	// switched to the file that this record names for the disk.
 	Standing bool `msgpack:"standing,omitempty"`
 }
 
@@ -133,12 +138,14 @@ type LocalState struct {
 // in which it owned the guest.
 func (p LocalState) HasDisks() bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }
 
-// Retained describes the log of diverged blocks that is kept up to date as the replica changes.
+// Retained describes the log of blocks in which a former owner's disks, as they were before a
+// failover, differ from the replica that replaced them. The log is kept up to date as the replica
+// changes.
 type Retained struct {
 	Epoch    uint64 `msgpack:"epoch"`
-	Resynced bool   `msgpack:"resynced"` // all blocks that had diverged are saved
-	Diverged int64  `msgpack:"diverged"` // their size in bytes
-	// BootID is the host boot during which further blocks are logged without fsync.
+	Resynced bool   `msgpack:"resynced"` // the resync has finished, so all blocks that had diverged are in the log
+	Diverged int64  `msgpack:"diverged"` // size of the diverged blocks in bytes
+	// BootID identifies the host boot during which blocks are added to the log without fsync.
 	BootID string `msgpack:"boot_id,omitempty"`
 }
 
@@ -151,7 +158,7 @@ type DiskSize struct {
 // SwitchoverPoint identifies the state at which an owner released a guest.
 type SwitchoverPoint struct {
 	Epoch    uint64 `msgpack:"epoch"`
-	Sequence uint64 `msgpack:"sequence"` // of the last checkpoint; 0 if the guest was shut down
+	Sequence uint64 `msgpack:"sequence"` // sequence number of the last checkpoint; 0 if the guest was shut down
 }
 
 var (
@@ -163,7 +170,8 @@ var (
 	Verifications = store.NewTable[Verification]("verified")
 )
 
-// EpochEnd records how the last epoch of a guest's former owner ended, as seen by this node.
+// EpochEnd records whether the failover that ended an epoch of a guest lost any acknowledged
+// writes, as far as this node knows.
 type EpochEnd struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// Whole is set if the replica that took over had every acknowledged write.

@@ -13,7 +13,8 @@ type RelocatedDisk struct {
 	Format string `msgpack:"format" json:"format"`
 }
 
-// DiskFiles returns the relocated disks and the user's files in use by disk name, for a vm.Layout.
+// DiskFiles returns, by disk name, the file of each disk that is not at its default path: the
+// relocated disks, and the up-to-date files that the user supplied with path=.
 func (p LocalState) DiskFiles() map[string]vm.DiskFile {
 	files := map[string]vm.DiskFile{}
 	for _, f := range p.UserFiles {
@@ -27,8 +28,9 @@ func (p LocalState) DiskFiles() map[string]vm.DiskFile {
 	return files
 }
 
-// SetDiskFile records that a disk is in file, or at its default path if file.Path is empty. The
-// disk no longer returns to a user's file afterwards.
+// SetDiskFile records that a disk is in file, or at its default path if file.Path is empty. It also
+// forgets any file that the user supplied for the disk (path=), so the disk is never copied back
+// there.
 func (p *LocalState) SetDiskFile(name string, file vm.DiskFile) {
 	p.ForgetUserFile(name)
 	moved := slices.DeleteFunc(slices.Clone(p.Moved), func(d RelocatedDisk) bool { return d.Name == name })

@@ -8,8 +8,8 @@ type Standby struct {
 	Reason string `msgpack:"reason"`
 }
 
-// StandbyFailed is the prefix of Reason if the standby's QEMU does not start. The peer matches it,
-// and release 74ae0454 sends it too, so it must not change.
+// StandbyFailed is the prefix of StandbyStatus.Reason if the standby's QEMU does not start. The
+// peer matches this text, and older releases send it too, so it must not change.
 const StandbyFailed = "it could not start"
 
 func (s Standby) String() string {
@@ -19,8 +19,9 @@ func (s Standby) String() string {
 	return s.Reason
 }
 
-// Fallback is the state from which a replica that lacks writes would be promoted. Only an operator
-// can order that. The secondary determines the state and reports it to the primary.
+// Fallback is the earlier state from which a guest would start if an operator promoted its
+// out-of-sync replica. Such a replica is never promoted automatically. The secondary determines the
+// state and reports it to the primary.
 type Fallback struct {
 	To    string    `msgpack:"to"` // such as model.FallbackCheckpoint; empty if the replica is in sync
 	Time  time.Time `msgpack:"time"`
@@ -36,10 +37,11 @@ type DivergedDisks struct {
 	Path  string    `msgpack:"path"`
 	Bytes int64     `msgpack:"bytes"` // space used
 	Since time.Time `msgpack:"since"`
-	// Whole is set if the node that took over had every acknowledged write. It then lacks only what
-	// any failover loses.
+	// Whole is set if the node that took over had every acknowledged write. That node then lacks
+	// only what any failover loses.
 	Whole bool `msgpack:"whole,omitempty"`
-	// Blocks and Inexact are described in api.Kept.
+	// Blocks is set if only the blocks that differ from the replica are retained. Inexact is set if
+	// those blocks have stopped tracking changes to the replica. See api.Kept.
 	Blocks  bool `msgpack:"blocks,omitempty"`
 	Inexact bool `msgpack:"inexact,omitempty"`
 }

@@ -6,9 +6,9 @@ import (
 	"vmctl/vm"
 )
 
-// Restore is a pending snapshot restore. It is recorded once the restore can no longer fail for
-// lack of the snapshot, and cleared just before the guest resumes. An agent that finds it completes
-// the restore first, and kills any QEMU of the guest that is still running.
+// Restore is a pending snapshot restore. It is recorded once the snapshot's data is available, and
+// cleared just before the guest resumes. If a newly started agent finds it, the agent kills any
+// QEMU process of the guest and completes the restore before anything else.
 type Restore struct {
 	Snapshot string          `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
 	Place    string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
@@ -16,7 +16,7 @@ type Restore struct {
 	Name     string          `msgpack:"name"`            // the snapshot's display name
 	Epoch    uint64          `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
 	Spec     vm.Spec         `msgpack:"spec"`            // the guest's spec after the restore
-	Disks    []RelocatedDisk `msgpack:"disks"`           // complete images in separate files
+	Disks    []RelocatedDisk `msgpack:"disks"`           // the snapshot's disks, already written to their own files
 	Old      []string        `msgpack:"old"`             // previous disk files, deleted afterwards
 	Memory   bool            `msgpack:"memory"`
 	// Staged lists files that are renamed to their paths in Disks once the guest has stopped.
@@ -29,7 +29,7 @@ type StagedDisk struct {
 	To   string `msgpack:"to"`
 }
 
-// Apply makes the snapshot's disks the guest's disks in p. It is idempotent. A restore without
+// Apply makes the snapshot's disks the guest's disks in local. It is idempotent. A restore without
 // memory is then complete and is cleared.
 func (r Restore) Apply(p *LocalState) {
 	p.Moved, p.Sizes = r.Disks, nil

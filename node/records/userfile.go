@@ -8,12 +8,12 @@ import (
 	"vmctl/vm/disk"
 )
 
-// UserFile is a file on this node that the user gave to the guest with path=. The spec alone
-// cannot tell this: the same path on the other node may be an unrelated file.
+// UserFile is a disk file on this node that the user supplied with path=. It is recorded per node,
+// because the same path on the other node may be an unrelated file.
 //
-// vmctl never deletes a UserFile. It holds the disk, or the disk's replica, whenever possible.
+// vmctl never deletes this file. Whenever possible, the file holds the disk or the disk's replica.
 type UserFile struct {
-	Name   string `msgpack:"name" json:"name"` // of the disk
+	Name   string `msgpack:"name" json:"name"` // the disk's name
 	Path   string `msgpack:"path" json:"path"`
 	Format string `msgpack:"format" json:"format"`
 	// Outdated is set while the disk is in another file, on either node.
@@ -28,8 +28,9 @@ func (f UserFile) IsIn(spec vm.Spec) bool {
 	return slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == f.Name && d.Path == f.Path })
 }
 
-// Overwritable reports whether the disk may be written to an outdated file: it is unchanged, or
-// it was deleted from a directory that still exists.
+// Overwritable reports whether vmctl may copy the disk's current data back to this outdated file.
+// The file must be unchanged since it became outdated, or have been deleted from a directory that
+// still exists.
 func (f UserFile) Overwritable() bool {
 	if f.Path != "" && disk.IsMissing(f.Path) {
 		return !disk.IsMissing(filepath.Dir(disk.LinkTarget(f.Path)))
@@ -37,7 +38,8 @@ func (f UserFile) Overwritable() bool {
 	return f.Fingerprint != "" && f.Fingerprint == disk.Fingerprint(f.Path)
 }
 
-// UserFile returns the user's file of a disk on this node.
+// UserFile returns the file on this node that the user supplied for a disk with path=, and reports
+// whether there is one.
 func (p LocalState) UserFile(name string) (UserFile, bool) {
 	i := slices.IndexFunc(p.UserFiles, func(f UserFile) bool { return f.Name == name })
 	if i < 0 {

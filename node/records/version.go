@@ -2,8 +2,8 @@ package records
 
 import "cmp"
 
-// Version holds the parts of a guest record that decide which of two records is newer. Words counts
-// the settings that an older vmctl drops.
+// Version holds the parts of a guest record that decide which of two records is newer. Its field
+// Words is the number of settings in the record that an older vmctl would drop.
 type Version struct {
 	Epoch   uint64 `msgpack:"e"`
 	Number  uint64 `msgpack:"n"`

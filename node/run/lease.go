@@ -39,7 +39,7 @@ func (r *Runner) ForwardLease(g *state.Guest, client vm.Guard, epoch uint64) (st
 	return task.Start(context.Background(), func(ctx context.Context) {
 		defer r.WatchGuard(client.Launch())()
 		var sent int64
-		enforced := client.Launch().DeadlineNS // the guest must be frozen after this; 0 once verified
+		enforced := client.Launch().DeadlineNS // the last deadline that the guard accepted; 0 once the freeze after it was checked
 		isolation := client.Launch().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
@@ -73,9 +73,9 @@ func (r *Runner) ForwardLease(g *state.Guest, client vm.Guard, epoch uint64) (st
 	})
 }
 
-// verifyFrozen backs up the guard after the lease has expired. If a stopped or stuck guard has not
-// frozen the guest, verifyFrozen kills the guest. It then kills the guard, which would otherwise
-// prevent the guest from starting again.
+// verifyFrozen checks that the guard has frozen the guest after its lease expired. If the guard is
+// stopped or stuck and has not, verifyFrozen kills the guest. It then kills the guard, which would
+// otherwise prevent the guest from starting again.
 func (r *Runner) verifyFrozen(ctx context.Context, g *state.Guest, client vm.Guard) {
 	var err error
 	for begin := guard.Now(); ; {
@@ -115,8 +115,9 @@ func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wante
 	}
 }
 
-// renew sends the current deadline to the guard. It waits for an unresponsive guard only until the
-// check after the enforced deadline is due.
+// renew sends the current lease deadline to the guard. enforced is the last deadline that the guard
+// accepted. renew gives up on an unresponsive guard shortly after that deadline, when the agent
+// must check that the guest is frozen.
 func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s state.State, enforced int64) error {
 	timeout := renewTimeout
 	if left := enforced - guard.Now(); left > 0 {
@@ -125,7 +126,7 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	if s.Arm() != 0 { // the new lease may be shorter than a former witness's, and a guard only shortens Forever
+	if s.Arm() != 0 { // a guard accepts an earlier deadline only after Forever, and a new witness's lease may be shorter
 		err = client.Renew(ctx, s.Epoch(), guard.Forever)
 	}
 	if err == nil {

@@ -115,8 +115,9 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	g.Desk.Want(t, "a late guard", nil, nil)
 }
 
-// TestArmedLeaseIsShorter checks that an armed lease can shorten the deadline granted by a former
-// witness, even if the guard missed the unlimited lease in between.
+// TestArmedLeaseIsShorter checks that the first lease from a new witness can shorten the deadline
+// that a former witness granted. This must work even if the guard missed the unlimited deadline
+// that applied in between.
 func TestArmedLeaseIsShorter(t *testing.T) {
 	t.Parallel()
 	path, short, long := runtest.Dir(t), guard.Now()+int64(time.Minute), guard.Now()+int64(time.Hour)

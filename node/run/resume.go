@@ -35,8 +35,8 @@ func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, sa
 		return nil, ErrNoLease
 	}
 	options.Incoming = true
-	// An unlimited deadline is safe: until it is claimed, QEMU only waits for its state and
-	// executes no guest code.
+	// An unlimited lease deadline is safe here: until Resume puts the process under the real lease,
+	// QEMU only waits for its state and executes no guest code.
 	request := r.Request(g, epoch-1, guard.Forever, options)
 	request.Layout.RAMFile = saved.RAM
 	m := &state.Machine{Epoch: epoch}
@@ -129,9 +129,10 @@ func mustBlockOutput(g *state.Guest) bool {
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// BlockOutput blocks the guest's NICs if it may send no output until it is protected. Such a guest
-// must not run if BlockOutput fails. The error wraps vm.ErrMissingPrerequisite, so the failure is blamed on the
-// host and the guest's saved state is retained.
+// BlockOutput blocks the guest's NICs if the guest may send nothing while it is unprotected, as at
+// level ft with degraded=hold. Such a guest must not run if BlockOutput fails. The error wraps
+// vm.ErrMissingPrerequisite, so the failure is blamed on the host and the guest's saved state is
+// retained.
 func BlockOutput(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !mustBlockOutput(g) {
 		return nil

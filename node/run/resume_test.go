@@ -57,7 +57,7 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 				}
 				return nil, err
 			})
-			held := 0 // filters added before the guest ran
+			held := 0 // output buffering filters that were added before the guest ran
 			server.Handle("object-add", func(*qmptest.Call) (any, error) {
 				if refused {
 					return nil, errors.New("no such filter")

@@ -75,7 +75,7 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 	return m, nil
 }
 
-// Request builds the start request for a guest. deadline is the lease deadline in CLOCK_BOOTTIME.
+// Request builds the start request for a guest. leaseDeadline is in nanoseconds of CLOCK_BOOTTIME.
 func (r *Runner) Request(g *state.Guest, epoch uint64, deadline int64, options vm.Options) vm.StartRequest {
 	return vm.StartRequest{
 		Spec: g.Spec(), Layout: g.DiskLayout(), Host: r.Host, Options: options,
@@ -92,7 +92,8 @@ func ExportSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "nbd.soc
 // writes.
 func MirrorSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "mirror.sock") }
 
-// IntentSocket returns the path of the socket on which the agent serves the activity log.
+// IntentSocket returns the path of the socket on which the agent serves the activity log, which
+// records the disk areas that QEMU is about to write.
 func IntentSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "intent.sock") }
 
 // DirtyMapFile returns the path of the file that lists the disk chunks that may differ from the

@@ -19,7 +19,7 @@ func TestAcceleratorChoice(t *testing.T) {
 	desk := eventstest.NewFixture(t, db)
 	for _, test := range []struct {
 		found        host.AccelResult
-		wanted, made string // made is empty if the spec is refused
+		wanted, made string // the requested and the resulting accelerator; made is empty if the spec is refused
 		wantEvents   []string
 	}{
 		{host.AccelResult{Accel: host.KVM}, "", host.KVM, nil},

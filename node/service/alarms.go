@@ -13,7 +13,8 @@ const peerAlarmsTimeout = 2 * time.Second
 // Alarms collects the active alarms of both nodes. It implements api.Alarmer.
 type Alarms struct{ Commands *Commands }
 
-// Standing implements api.Alarmer.
+// Standing returns the active alarms of this node and, unless localOnly is set, of a reachable
+// peer.
 func (a Alarms) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
 	c := a.Commands
 	all := []api.NodeAlarms{{Node: c.Node, Alarms: c.NodeStatus().Alarms}}

@@ -12,9 +12,9 @@ import (
 	"vmctl/node/task"
 )
 
-// Autostart marks this node's autostart guests as wanted, once per host boot. In maintenance mode
-// it waits until maintenance ends. bootID identifies the host boot, so restarting only the agent
-// starts nothing.
+// Autostart starts this node's autostart guests, once per host boot. In maintenance mode it waits
+// until maintenance ends. bootID identifies the host boot, so restarting only the agent starts
+// nothing.
 func (c *Commands) Autostart(ctx context.Context, bootID string) {
 	if c.Self.HostRebooted(bootID) {
 		for c.Self.InMaintenance() && ctx.Err() == nil {
@@ -55,8 +55,8 @@ func (c *Commands) autostart(ctx context.Context, g *guest.Guest) error {
 }
 
 // inStartOrder sorts guests so that each follows its dependencies, and otherwise by descending
-// priority. The order matters because the planner does not wait for a dependency that is not wanted
-// yet.
+// priority. The order matters because the planner makes a guest wait only for dependencies that are
+// already meant to run.
 func inStartOrder(guests []*guest.Guest) (ordered []*guest.Guest) {
 	slices.SortStableFunc(guests, func(a, b *guest.Guest) int {
 		return cmp.Compare(b.Spec().Recovery.Priority, a.Spec().Recovery.Priority)

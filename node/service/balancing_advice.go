@@ -35,7 +35,7 @@ func (b *Balancer) isAuto() bool {
 	return all["auto"]
 }
 
-// SetAuto implements api.Balancer.
+// SetAuto turns automatic load balancing on or off.
 func (b *Balancer) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
 	if err := sharedSettings[bool](b, "balance").Set("auto", &on); err != nil {
 		return api.Balance{}, err
@@ -43,7 +43,8 @@ func (b *Balancer) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
 	return b.Balance(ctx)
 }
 
-// Balance implements api.Balancer.
+// Balance returns the current recommendation of which guest to migrate, if any. It migrates
+// nothing.
 func (b *Balancer) Balance(ctx context.Context) (api.Balance, error) {
 	return b.advise(ctx, time.Second)
 }

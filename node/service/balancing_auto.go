@@ -25,7 +25,8 @@ func (b *Balancer) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			c.Log.Warn("skipping this round of load balancing", "error", err)
 		}
-		// The history may be missing the current minute and one minute at the start of the window.
+		// Act only if the load history covers the averaging period, window. Up to two minutes may
+		// be missing: the current minute and the first minute of the period.
 		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.isAuto() {
 			return
 		}

@@ -12,7 +12,7 @@ import (
 	"vmctl/vm"
 )
 
-// minHistoryWindow is the shortest window that the per-minute load history can average over.
+// minHistoryWindow is the shortest period over which the per-minute load history gives an average.
 const minHistoryWindow = 2 * time.Minute
 
 func (b *Balancer) usage(ctx context.Context) ([2]api.NodeUsage, error) {
@@ -86,8 +86,9 @@ func migrationBytes(v api.VM, used api.GuestUsage) int64 {
 	return used.ResidentBytes
 }
 
-// lastSeenOnPeer returns when the guest last ran on the host that does not own it now, whatever
-// caused it to move. It returns last if that is later.
+// lastSeenOnPeer returns when the guest last ran on the host that does not own it now, according to
+// the load history in past. It does not matter why the guest moved. If last is later than that
+// time, lastSeenOnPeer returns last.
 func lastSeenOnPeer(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
 	for _, point := range past {
 		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {

@@ -26,7 +26,7 @@ func parseService(s api.Service) (network.Service, error) {
 	return network.ParseService(s.Bridge, s.Address, s.Gateway, s.Check, s.Ports, s.To)
 }
 
-// SetService implements api.Balancer.
+// SetService adds a load-balanced service, or replaces the service with the same name.
 func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, error) {
 	s.Node, s.Healthy, s.Problem = "", nil, ""
 	parsed, err := parseService(s)
@@ -48,7 +48,7 @@ func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, er
 	return s, sharedSettings[api.Service](b, "service").Set(s.Name, &s)
 }
 
-// RemoveService implements api.Balancer.
+// RemoveService removes the named load-balanced service.
 func (b *Balancer) RemoveService(_ context.Context, name string) error {
 	if all, err := sharedSettings[api.Service](b, "service").All(); err == nil && all[name].Name == "" {
 		return api.Errorf(api.NotFound, "no service is named %q", name).WithHint("`vmctl balance service ls` lists them.")
@@ -56,14 +56,14 @@ func (b *Balancer) RemoveService(_ context.Context, name string) error {
 	return sharedSettings[api.Service](b, "service").Set(name, nil)
 }
 
-// Services implements api.Balancer.
+// Services lists the load-balanced services. If localOnly is set, it does not ask the peer.
 func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.Service, error) {
 	all, err := sharedSettings[api.Service](b, "service").All()
 	var peerServices []api.Service
 	if !localOnly && len(all) > 0 && b.Commands.Core.IsPeerReachable() {
 		peerCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		peerServices, _ = api.Loads{Client: b.Commands.PeerClient(b.Commands.Members.PeerName())}.Services(peerCtx) // on failure no node is shown
+		peerServices, _ = api.Loads{Client: b.Commands.PeerClient(b.Commands.Members.PeerName())}.Services(peerCtx) // on failure, a service that runs on the peer is shown without a node
 	}
 	list := []api.Service{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {

@@ -13,7 +13,8 @@ import (
 	"vmctl/vm"
 )
 
-// Change implements api.Machines.
+// Change applies a partial spec, in YAML or JSON, to a guest. skipAdmission turns failed checks of
+// failover capacity and MAC addresses into warnings.
 func (c *Commands) Change(ctx context.Context, name string, change []byte, force bool) (api.VM, error) {
 	return InternalAPI{c}.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
 		spec, err := vm.ChangeSpec(g.Spec(), change)
@@ -22,8 +23,8 @@ func (c *Commands) Change(ctx context.Context, name string, change []byte, force
 	})
 }
 
-// Reconfigure applies the change that plan returns. plan is called with the guest's operation lock
-// held.
+// Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
+// operation lock held.
 func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, plan func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
 	c := b.Commands
 	g, err := c.ownGuest(name)
@@ -78,7 +79,7 @@ func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, p
 			return api.VM{}, err
 		}
 	}
-	if spec.Protection.Level != vm.ProtectNone { // the peer must know before we reply
+	if spec.Protection.Level != vm.ProtectNone { // the peer must know the new spec before the command returns
 		if err := c.syncWithPeer(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 			g.Log.Info("the peer will learn of the change later", "reason", err)
 		}
@@ -108,7 +109,7 @@ func (b InternalAPI) applySpec(ctx context.Context, g *guest.Guest, old, spec vm
 	}
 	return g.UpdateRecord(func(r *records.Guest) {
 		r.Spec = spec
-		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // otherwise the peer deletes its new replica
+		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // a protected guest must not be Single, or the peer would delete its new replica
 	})
 }
 
@@ -125,7 +126,7 @@ func (c *Commands) validateChange(ctx context.Context, g *guest.Guest, old vm.Sp
 		spec = spec.WithTunedCPU(host)
 	}
 	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
-		spec.Vhost = nil // vhost was a default, and ft excludes it
+		spec.Vhost = nil // vhost was only a default, and level ft cannot use it
 	}
 	spec.CloudInit = spec.CloudInit.WithRevisionAfter(old.CloudInit)
 	if err := spec.ValidateChange(old, host); err != nil {
@@ -157,7 +158,7 @@ func (c *Commands) validateChange(ctx context.Context, g *guest.Guest, old vm.Sp
 		}
 	}
 	if spec.Recovery.Home == "" {
-		spec.Recovery.Home = c.Node // the spec predates home nodes
+		spec.Recovery.Home = c.Node // an older release wrote the spec without a home node
 	}
 	if err := c.checkClusterConstraints("change", spec, &old); err != nil {
 		return spec, nil, err

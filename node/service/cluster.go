@@ -16,7 +16,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Init implements api.Clusters.
+// Init creates a cluster with this node as its first member.
 func (c *Cluster) Init(ctx context.Context, name string) (api.Cluster, error) {
 	if err := c.Members.CreateCluster(name); err != nil {
 		return api.Cluster{}, err
@@ -25,13 +25,13 @@ func (c *Cluster) Init(ctx context.Context, name string) (api.Cluster, error) {
 	return c.Cluster(ctx)
 }
 
-// NewToken implements api.Clusters.
+// NewToken creates a token with which another node can join the cluster.
 func (c *Cluster) NewToken(context.Context) (api.Token, error) {
 	token, expires, err := c.Members.NewToken()
 	return api.Token{Token: token, Expires: api.Time{Time: expires}}, err
 }
 
-// Join implements api.Clusters.
+// Join adds this node to the cluster of the node at addr.
 func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, error) {
 	if err := transport.CheckAddr(addr, transport.NodePort); err != nil {
 		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
@@ -80,13 +80,15 @@ func (c *Cluster) reconnect(ctx context.Context, addr string) (api.Cluster, erro
 	return c.Cluster(ctx)
 }
 
-// joinBits is the number of low bits of an incarnation number that count agent starts between two
-// joins.
+// joinBits is the number of low bits that count agent starts in an incarnation number, which
+// identifies one run of a node's lease core. The bits above them change when the node joins a
+// cluster.
 const joinBits = 32
 
-// newIncarnation restarts the lease core with an incarnation higher than any that a node of this
-// name has had in the cluster. The peer and the witness discard messages from lower incarnations,
-// and a replacement host would otherwise count its starts from one.
+// newIncarnation restarts the lease core with a higher incarnation number than any node of this
+// name has had in the cluster. The number counts a node's agent starts, and the peer and the
+// witness discard messages with a lower number than they have seen. A replacement host would
+// otherwise count from one.
 func (c *Cluster) newIncarnation(ctx context.Context) error {
 	record, _ := c.Members.Current()
 	var failed error
@@ -115,7 +117,8 @@ func (c *Cluster) reloadCore() error {
 const joinTimeout = 3 * time.Second
 
 // awaitPeer waits until the peer and the tiebreaker mode are known, so that the reply to a join
-// shows them. A reachable peer is not enough: an acknowledgement does not carry the mode.
+// shows them. A reachable peer is not enough: the peer's acknowledgement of a heartbeat does not
+// carry the mode.
 func (c *Cluster) awaitPeer(ctx context.Context, mode ha.Mode) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
@@ -201,7 +204,7 @@ func (c *Cluster) configure(ctx context.Context, change func(*ha.Cluster)) error
 	return c.Core.Request(ctx, func(id uint64) ha.Event { return ha.SetCluster{ID: id, Cluster: cluster} })
 }
 
-// Cluster implements api.Clusters.
+// Cluster returns the cluster's configuration and members.
 func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 	record, id := c.Members.Current()
 	if id == nil {
@@ -236,7 +239,7 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 	return out, nil
 }
 
-// AddWitness implements api.Witnesses.
+// AddWitness enrols the cluster with the witness at addr and makes that witness the tiebreaker.
 func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witness, error) {
 	id := c.Members.Identity()
 	if id == nil {
@@ -273,7 +276,7 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witnes
 	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
 }
 
-// RemoveWitness implements api.Witnesses.
+// RemoveWitness removes the witness from the cluster.
 func (c *Cluster) RemoveWitness(ctx context.Context) error {
 	cluster, err := c.Cluster(ctx)
 	if err != nil {
@@ -292,8 +295,8 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 	return err
 }
 
-// lastContact reports whether a voter is reachable and how many seconds ago it was last seen, or
-// nil if never.
+// lastContact reports whether the peer or witness that was last seen at lastSeen is reachable. It
+// also returns how many seconds ago that was, or nil if never.
 func lastContact(core ha.Status, lastSeen ha.Time) (bool, *float64) {
 	if lastSeen == 0 {
 		return false, nil

@@ -11,8 +11,8 @@ import (
 	"vmctl/node/events"
 )
 
-// SetLease implements api.Thirds. It changes the lease duration, which determines how soon the
-// guests of an unreachable node fail over.
+// SetLease changes the lease duration, which determines how soon the guests of an unreachable node
+// fail over.
 func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Cluster, error) {
 	if c.Members.Identity() == nil {
 		return api.Cluster{}, cluster.NotInClusterError("set the lease duration")
@@ -64,8 +64,8 @@ func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration
 	return nil
 }
 
-// requireNoWatchdog returns an error if either node uses a watchdog. It guards leases so short that
-// a watchdog would reset a healthy host.
+// requireNoWatchdog returns an error if either node uses a watchdog. It is called for leases so
+// short that a watchdog would reset a healthy host.
 func (c *Cluster) requireNoWatchdog(ctx context.Context, length time.Duration) error {
 	devices := map[string]string{c.Node: c.Watchdog(ctx)}
 	if other, paired := c.Members.Peer(); paired {

@@ -24,7 +24,8 @@ func TestSetLease(t *testing.T) {
 		if config, _ := n.peer.status(""); config.Lease != 10*time.Second {
 			t.Errorf("the peer has a lease of %v", config.Lease)
 		}
-		// An older release knows only the default, and relays it as zero.
+		// The default lease of 2 s must be sent as zero, because an older release knows no other
+		// lease and relays it as zero.
 		mustSucceed(t, n.setLease(2))
 		if config, _ := n.peer.status(""); config.Lease != 0 {
 			t.Errorf("the default is sent as %v", config.Lease)

@@ -12,9 +12,9 @@ import (
 	"vmctl/vm"
 )
 
-// Leave implements api.Clusters. The peer is not notified, because leaving must work when the peer
-// is permanently gone. This node forgets the peer's guests, so that they do not appear in the next
-// cluster it joins.
+// Leave removes this node from its cluster. The peer is not notified, because leaving must work
+// when the peer is permanently gone. This node forgets the peer's guests, so that they do not
+// appear in the next cluster it joins.
 func (c *Cluster) Leave(ctx context.Context) error {
 	defer c.LockAdmission()()
 	record, id := c.Members.Current()
@@ -57,9 +57,10 @@ func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest,
 	return peerGuests, c.becomeStandalone(ctx, peerGuests)
 }
 
-// becomeStandalone reconfigures the lease core for a single node. A core cannot drop guests that
-// the peer owns, so it is reloaded without them, as after an agent restart. That is safe: the new
-// core waits one window before granting anything, and the remaining guests need no lease.
+// becomeStandalone reconfigures the lease core for a single node. A running core cannot drop guests
+// that the peer owns, so the core is reloaded without them, as after an agent restart. That is
+// safe: the new core grants nothing until all earlier leases have expired, and the remaining guests
+// need no lease.
 func (c *Cluster) becomeStandalone(ctx context.Context, peerGuests []*guest.Guest) error {
 	var failed error
 	err := c.Core.Inspect(ctx, func(core *ha.Core) {

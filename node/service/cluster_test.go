@@ -99,7 +99,8 @@ func TestJoin(t *testing.T) {
 			t.Fatal("a refused node is a member")
 		}
 		mustSucceed(t, errorOf(replacement.cluster.Join(t.Context(), addr, second)))
-		// The first host may have restarted its agent many times, and voters ignore lower incarnations.
+		// The first host may have restarted its agent many times, and the peer and the witness
+		// ignore a node whose boot count has gone down.
 		if boot := replacement.leaseStatus().Boot; boot < firstBoot+1e9 {
 			t.Errorf("the replacement has incarnation %d, and the first host began with %d", boot, firstBoot)
 		}
@@ -189,7 +190,7 @@ type fakeWitness struct {
 	enrolled    atomic.Int32
 }
 
-// startFakeWitness must be called outside a bubble.
+// startFakeWitness starts a fakeWitness. It must be called outside a synctest bubble.
 func startFakeWitness(t *testing.T) *fakeWitness {
 	t.Helper()
 	cert, key, err := transport.NewWitnessKeyPair("w")

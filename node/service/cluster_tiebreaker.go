@@ -37,8 +37,8 @@ func (c *Cluster) FencePeer(ctx context.Context, order ha.Fence) {
 	c.Core.Submit(result)
 }
 
-// CheckFence implements api.Thirds. It queries the peer's power state through this node's fencing
-// device, without changing it.
+// CheckFence queries the peer's power state through this node's fencing device, without changing
+// it.
 func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	check := api.FenceCheck{Node: c.Node}
 	other, _ := c.Members.Peer()
@@ -104,7 +104,8 @@ func (c *Cluster) WatchFence(ctx context.Context) {
 	}
 }
 
-// SetMode implements api.Thirds. It changes the tiebreaker mode.
+// SetMode changes the tiebreaker, which decides where guests run when the nodes cannot reach each
+// other.
 func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Cluster, error) {
 	other, paired := c.Members.Peer()
 	mode := ha.Mode(change.Mode)

@@ -33,7 +33,7 @@ func TestTiebreakerStaysWhilePeerIsLost(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		c, ctx := n.cluster, t.Context()
 		n.losePeer()
-		mustSucceed(t, errorOf(c.AddWitness(ctx, w.addr, w.token))) // no tiebreaker is deciding yet
+		mustSucceed(t, errorOf(c.AddWitness(ctx, w.addr, w.token))) // allowed without the peer, because the cluster has no tiebreaker yet
 		before := n.leaseStatus().Cluster
 		for _, err := range []error{
 			c.RemoveWitness(ctx), errorOf(c.AddWitness(ctx, other.addr, other.token)),
@@ -80,7 +80,7 @@ func TestFenceModeNeedsBothDevices(t *testing.T) {
 		n.cluster.Fence = &cluster.FenceDevice{Agent: filepath.Join(n.dir, "missing")}
 		wantRefusal(t, setFence(), api.Failed, "not installed")
 		setPower := n.attachFence()
-		setPower("OFF") // although the peer sends heartbeats
+		setPower("OFF") // the peer sends heartbeats, so a device that reports OFF controls another machine
 		wantRefusal(t, setFence(), api.Failed, "another machine")
 		setPower("ON")
 		wantRefusal(t, setFence(), api.Unreachable, "node b")

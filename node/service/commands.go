@@ -21,7 +21,7 @@ type Commands struct {
 	Node     string
 	StateDir string
 	RAMDir   string
-	Host     vm.Host // without the accelerator; see Accel
+	Host     vm.Host // Host.Accel is not set; call Accel instead
 	// Accel returns this host's accelerator. It waits briefly if the KVM probe has not finished.
 	Accel        func(context.Context) host.AccelResult
 	Memory       vm.Size // total host memory
@@ -58,7 +58,7 @@ type Commands struct {
 	PeerClient func(node string) *api.Client
 
 	admitMu sync.Mutex // serializes the admission of new guests
-	startMu sync.Mutex // held from a guest's memory check until it is marked as wanted
+	startMu sync.Mutex // held from a guest's memory check until its desired state is "running"
 }
 
 // LockAdmission blocks the admission and registration of guests until release is called. Guests
@@ -68,9 +68,9 @@ func (c *Commands) LockAdmission() (release func()) {
 	return c.admitMu.Unlock
 }
 
-// hostFor returns the host description for which a guest is configured. Call warnNoKVM once the
-// guest exists: it logs an event if the guest got emulation only because KVM is currently
-// unavailable.
+// hostFor returns the description of this host, with the accelerator that a guest with spec gets.
+// Call warnNoKVM once the guest exists: it logs an event if the guest got emulation only because
+// KVM is currently unavailable.
 func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKVM func()) {
 	host, warning := c.Host, ""
 	warnNoKVM = func() {
@@ -85,7 +85,7 @@ func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, war
 	host.Accel = found.Accel
 	switch {
 	case found.Pending && spec.Accel == vm.AccelKVM:
-		host.Accel = vm.AccelKVM // trust the user while the probe is pending
+		host.Accel = vm.AccelKVM // the spec asks for KVM, so assume that it works until the probe has finished
 	case found.Passing && spec.Accel != vm.AccelKVM:
 		warning = spec.Name + " is configured for slow emulation, because KVM cannot run guests here at present (" + found.Reason + "); " +
 			"once it can, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"

@@ -19,14 +19,15 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Create implements api.Machines.
+// Create creates a guest. skipAdmission turns failed checks of failover capacity, disk space and
+// MAC addresses into warnings.
 func (c *Commands) Create(ctx context.Context, spec vm.Spec, force bool) (api.VM, error) {
 	return InternalAPI{c}.CreateNew(ctx, spec, force, nil)
 }
 
 // createOptions controls how a guest is created.
 type createOptions struct {
-	fresh bool // not a clone or restore, so hardware may be chosen
+	fresh bool // the guest is not a clone or restore, so vmctl may choose its CPU and I/O settings
 	force bool
 }
 
@@ -42,7 +43,7 @@ func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spe
 	switch err := spec.CheckCPULevel(host); {
 	case err != nil && opts.fresh:
 		return spec, nil, err
-	case err != nil: // a backup must be restorable on any remaining host
+	case err != nil: // only warn: a backup must be restorable on a host with an older CPU
 		warnings = append(warnings, events.OneLine(err.Error())+". The guest boots without these features")
 	}
 	requested.Accel = spec.Accel
@@ -130,7 +131,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	}
 	g := c.Guests.New(spec)
 	if former > 0 {
-		g = c.Guests.NewAtEpoch(spec, former+2) // the peer may have used former+1
+		g = c.Guests.NewAtEpoch(spec, former+2) // skip one epoch, which the peer may have used for a failover
 	}
 	local, _ := images.RequiredSpace(spec)
 	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.PartialDir()) })()
@@ -140,7 +141,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	}
 	files := append(c.Guests.UsedDisks(""), c.Provisioning.Files()...)
 	endProvisioning := c.Provisioning.Begin(spec, vm.DiskPaths(spec, g.Layout, false))
-	release() // creating the disks may take hours
+	release() // do not block the admission of other guests: creating the disks may take hours
 	err = vm.Create(ctx, spec, g.Layout, c.Host, images, files, fill)
 	release = c.LockAdmission()
 	endProvisioning()

@@ -52,8 +52,8 @@ func (s *DiskSpace) unreserved(path string) (int64, error) {
 	return free - admission.ReservedBytes(s.reservationsOn(path)), err
 }
 
-// Reserve reserves bytes on the file system of dir until release is called. used returns how much
-// of the reservation has been written so far.
+// Reserve reserves bytes on the file system of dir until release is called. writtenBytes returns
+// how much of the reservation has been written so far.
 func (s *DiskSpace) Reserve(dir string, bytes int64, used func() int64) (release func()) {
 	reservation := &spaceReservation{dir, bytes, used}
 	s.mu.Lock()

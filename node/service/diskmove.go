@@ -24,8 +24,8 @@ const relocationProgressInterval = 200 * time.Millisecond
 // DiskMover relocates guest disks to other directories on this host.
 type DiskMover struct{ Commands *Commands }
 
-// MoveDisk implements api.DiskMover. The guest is not locked during the copy, so the user may stop
-// or start it meanwhile.
+// MoveDisk relocates a guest's disk on this host. The guest is not locked during the copy, so the
+// user may stop or start it meanwhile.
 func (d *DiskMover) MoveDisk(ctx context.Context, name, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
 	c := d.Commands
 	g, err := c.ownGuest(name)
@@ -81,7 +81,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 		status.Warnings = append(status.Warnings, retainOutdated(relocation.To.Path))
 	}
 	text := fmt.Sprintf("disk %s of %s is in %s now; before it was in %s", status.Disk, g.Name(), status.To, status.From)
-	if relocation.ToUserFile { // there may be no client to show the warnings
+	if relocation.ToUserFile { // log the warnings too: a background move has no client to show them
 		text = strings.Join(append([]string{text}, status.Warnings...), "; ")
 	}
 	c.Journal.Record(events.Info, "disk-moved", g.Name(), text)
@@ -144,7 +144,7 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 		file = diskSpec.Name
 	}
 	relocation.To = vm.DiskFile{Path: vm.NewDiskPath(dir, file, format), Format: format}
-	if relocation.To.Path == diskSpec.Path { // the user deleted this file; do not reuse its name
+	if relocation.To.Path == diskSpec.Path { // this is the path of the user's deleted path= file, so do not reuse it
 		relocation.To.Path = vm.NewDiskPath(dir, file+"-moved", format)
 	}
 	status.To = relocation.To.Path

@@ -15,8 +15,8 @@ import (
 	"vmctl/node/task"
 )
 
-// LocalDivergedDisks returns this node's diverged disks by guest UUID, to be advertised to the
-// peer.
+// LocalDivergedDisks returns, by guest UUID, the disks that this node retains as it last wrote them
+// before a failover. The result is advertised to the peer.
 func (c *Commands) LocalDivergedDisks() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range c.Guests.List() {
@@ -48,8 +48,8 @@ func (c *Commands) viewDivergedDisks(g *guest.Guest) []api.Kept {
 	return view
 }
 
-// RemoveKept implements api.Machines. It deletes the diverged disks of an epoch, on the peer if
-// they are there and localOnly is false.
+// RemoveKept deletes the diverged disks of an epoch, which a former owner retained after a
+// failover. If they are on the peer and localOnly is false, it asks the peer to delete them.
 func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {
@@ -82,7 +82,8 @@ func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, lo
 	return nil
 }
 
-// ExportKept implements api.KeptExporter.
+// ExportKept writes a guest's diverged disks, which a former owner retained after a failover, to
+// image files.
 func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExportOptions, progress func(api.KeptExport)) (result api.KeptExport, err error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {

@@ -2,13 +2,14 @@
 //
 // # Guests
 //
-// Commands creates, starts, stops, changes, resizes, removes and describes guests. It only records
-// the desired state and waits: each guest is started by its own goroutine, once the lease core and
-// the planner allow it. InternalAPI exposes the same operations to package backup.
+// GuestCommands creates, starts, stops, changes, resizes, removes and describes guests. It only
+// records the desired state and waits: each guest is started by its own goroutine, once the lease
+// core and the planner allow it. InternalAPI exposes the same operations to package backup.
 //
-// Migrator runs live and offline migrations, DiskMover relocates disks within a host, and Hardware
-// adds and removes disks and NICs. Creating disks can take hours and other commands run meanwhile,
-// so PendingGuests tracks the guests being provisioned and DiskSpace reserves space for them.
+// Migrator runs live and offline migrations, DiskMover relocates disks within a host, and
+// HardwareEditor adds and removes disks and NICs. Creating disks can take hours and other commands
+// run meanwhile, so PendingGuests tracks the guests being provisioned and DiskSpaceTracker reserves
+// space for them.
 //
 // # Cluster
 //
@@ -25,8 +26,8 @@
 //
 // # Monitoring
 //
-// Monitor reports the status and resource usage of this host and its guests from local data. Alarms
-// collects the alarms of both nodes, because the cluster is healthy only if neither has any.
-// Forecaster predicts the effect of losing a node or the witness by querying the lease cores that
-// would survive.
+// Monitor reports the status and resource usage of this host and its guests from local data.
+// AlarmCollector collects the alarms of both nodes, because the cluster is healthy only if neither
+// has any. FailureForecaster predicts the effect of losing a node or the witness by querying the
+// lease cores that would survive.
 package service

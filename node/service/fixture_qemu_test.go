@@ -109,7 +109,7 @@ func (q *fakeQEMU) ExecuteWithFile(ctx context.Context, command string, args, re
 	return q.Execute(ctx, command, args, reply)
 }
 
-func (q *fakeQEMU) PID() int                                       { return math.MaxInt32 } // no process has it
+func (q *fakeQEMU) PID() int                                       { return math.MaxInt32 } // a PID that no real process has
 func (q *fakeQEMU) Launch() guard.Launch                           { return q.config }
 func (q *fakeQEMU) Renew(context.Context, uint64, int64) error     { return nil }
 func (q *fakeQEMU) Terminate(context.Context, time.Duration) error { return q.exit(syscall.SIGTERM) }

@@ -57,13 +57,13 @@ const (
 	largeGuestMemory = 512 * vm.MiB
 )
 
-// withNode runs test in a bubble with node a, which is not in a cluster.
+// withNode runs test in a synctest bubble with node a, which is not in a cluster.
 func withNode(t *testing.T, test func(*testing.T, *testNode)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) { test(t, newTestNode(t, "a", "a:7440")) })
 }
 
-// withPair runs test in a bubble with node a, whose peer b is reachable.
+// withPair runs test in a synctest bubble with node a, whose peer b is reachable.
 func withPair(t *testing.T, test func(*testing.T, *testNode)) {
 	t.Helper()
 	withNode(t, func(t *testing.T, n *testNode) {
@@ -137,15 +137,15 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 
 func (n *testNode) layout(id string) vm.Layout { return vm.NewLayout(n.dir, n.dir, n.dir, id) }
 
-// advanceLeaseClock moves the lease core's clock forward. The driver feeds the core CLOCK_BOOTTIME,
-// which synctest does not fake. But a core never lets its clock go back, so once it is ahead of the
-// real one, only this function moves it.
+// advanceLeaseClock moves the lease core's clock forward. The core normally reads CLOCK_BOOTTIME,
+// which synctest does not fake. However, the core ignores readings that go backwards, so once its
+// clock is ahead of the real clock, only this function moves it.
 func (n *testNode) advanceLeaseClock(d time.Duration) {
 	n.t.Helper()
 	mustSucceed(n.t, n.Core.Inspect(n.t.Context(), func(core *ha.Core) {
 		for _, action := range core.Step(core.Status().Now+ha.Time(d), ha.Tick{}) {
 			switch action.(type) {
-			case ha.Send, ha.Alarm, ha.Note, ha.Renew: // without a new message, a Renew only repeats a lease
+			case ha.Send, ha.Alarm, ha.Note, ha.Renew: // safe to drop; a Renew after a mere tick only repeats the current lease
 			default:
 				n.t.Errorf("the fixture dropped the lease core's action %#v", action)
 			}
@@ -284,8 +284,8 @@ func (n *testNode) writeScript(name, body string) string {
 	return path
 }
 
-// fakePeer is node b. Its lease core is real, but its clock stands still, so it only reacts. Its
-// API gives canned replies.
+// fakePeer is node b. Its lease core is real, but its clock never advances, so it only answers
+// messages. Its API gives canned replies.
 type fakePeer struct {
 	deliver func(ha.Message)
 
@@ -347,8 +347,8 @@ func (p *fakePeer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(body)), Request: r}, err
 }
 
-// listenLoopback opens a port for serveOn. Both must be called outside a bubble, because a
-// goroutine that waits for a connection would stop the bubble's clock.
+// listenLoopback opens a port for serveOn. Both functions must be called outside a synctest bubble,
+// because a goroutine that waits for a connection would stop the bubble's clock.
 func listenLoopback(t *testing.T) net.Listener {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

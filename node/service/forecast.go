@@ -15,7 +15,8 @@ import (
 // api.Forecaster.
 type Forecaster struct{ Commands *Commands }
 
-// Without implements api.Forecaster.
+// Without predicts what happens to each guest if the named node or witness fails. If localOnly is
+// set, it does not ask the peer.
 func (o Forecaster) Without(ctx context.Context, lost string, localOnly bool) ([]api.Outlook, error) {
 	c := o.Commands
 	status, err := c.Status(ctx)

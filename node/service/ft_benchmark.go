@@ -24,10 +24,11 @@ type FTBenchmark struct{ *Commands }
 const (
 	minFTBenchmark  = 5 * time.Second
 	maxFTBenchmark  = time.Hour
-	baselineDivisor = 4 // the first quarter
+	baselineDivisor = 4 // the first quarter of a measurement is the baseline
 )
 
-// TryHeld implements api.Holder.
+// TryHeld buffers the guest's network output for a limited time, as level ft would, measures the
+// overhead and recommends a protection level.
 func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.HeldOptions, progress func(api.HeldTrial)) (api.HeldTrial, error) {
 	span := time.Duration(options.Seconds * float64(time.Second))
 	result := api.HeldTrial{VM: name, State: api.HeldMeasuring}

@@ -20,7 +20,7 @@ import (
 // api.Fitter.
 type Hardware struct{ Commands InternalAPI }
 
-// AddDisk implements api.Fitter.
+// AddDisk attaches a disk to a guest.
 func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
@@ -107,7 +107,8 @@ func (h *Hardware) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk
 	return warnings, images[d.Name].CopyTo(ctx, disk.Tool{Path: c.Host.QEMUImg}, request)
 }
 
-// RemoveDisk implements api.Fitter.
+// RemoveDisk detaches a disk from a guest. The disk's file is deleted only if deleteFile is set and
+// the user did not supply the file (path=).
 func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase bool) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, name, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()

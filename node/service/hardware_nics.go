@@ -11,7 +11,7 @@ import (
 	"vmctl/vm"
 )
 
-// AddNIC implements api.Fitter.
+// AddNIC attaches a NIC to a guest.
 func (h *Hardware) AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
@@ -22,7 +22,7 @@ func (h *Hardware) AddNIC(ctx context.Context, name string, n vm.NIC, force bool
 	})
 }
 
-// RemoveNIC implements api.Fitter.
+// RemoveNIC removes a guest's NIC, identified by its MAC address or its position in the spec.
 func (h *Hardware) RemoveNIC(ctx context.Context, name, which string) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, name, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()

@@ -15,7 +15,8 @@ import (
 // tuneTimeout is long enough for an emulated guest to rebuild its initramfs.
 const tuneTimeout = 30 * time.Minute
 
-// Tune implements api.Fitter.
+// Tune applies tuning steps inside a guest through the guest agent. With dryRun it only reports the
+// steps.
 func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tuned, error) {
 	g, err := h.Commands.OwnedGuest(name)
 	if err != nil {
@@ -27,7 +28,7 @@ func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tune
 	}
 	ctx, cancel := context.WithTimeout(ctx, tuneTimeout)
 	defer cancel()
-	withAgent := func(do func(*qga.Client) error) error { // connect per call: others need the agent too
+	withAgent := func(do func(*qga.Client) error) error { // connect for each call, because other tasks need the guest agent too
 		return m.Clock.WithAgent(ctx, func(ctx context.Context) error {
 			agent, err := qga.Dial(ctx, g.Layout.GuestAgent())
 			if err != nil {

@@ -15,7 +15,7 @@ func viewImage(e disk.LibraryEntry) api.Image {
 	return api.Image{Name: e.Name, URL: e.URL, Path: e.Path, Checksum: e.Checksum, Fetched: api.Time{Time: e.Fetched}, Bytes: e.Bytes}
 }
 
-// FetchImage implements api.ImageKeeper.
+// FetchImage downloads a disk image, unless the image is already cached.
 func (i *Images) FetchImage(ctx context.Context, options api.ImageOptions, progress func(api.ImageWork)) (api.ImageWork, error) {
 	work := api.ImageWork{URL: options.URL}
 	entry, err := i.Library.Fetch(ctx, options.URL, options.Checksum, func(p disk.FetchProgress) {
@@ -33,7 +33,7 @@ func (i *Images) FetchImage(ctx context.Context, options api.ImageOptions, progr
 	return work, nil
 }
 
-// ListImages implements api.ImageKeeper.
+// ListImages lists the cached disk images.
 func (i *Images) ListImages(context.Context) ([]api.Image, error) {
 	list := []api.Image{}
 	entries, err := i.Library.List()
@@ -43,7 +43,7 @@ func (i *Images) ListImages(context.Context) ([]api.Image, error) {
 	return list, err
 }
 
-// RemoveImage implements api.ImageKeeper.
+// RemoveImage deletes a cached disk image, identified by its name or URL.
 func (i *Images) RemoveImage(ctx context.Context, name string) error {
 	err := i.Library.Remove(ctx, name)
 	if errors.Is(err, disk.ErrImageNotFound) {

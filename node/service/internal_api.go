@@ -11,8 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// InternalAPI exposes the building blocks of Commands to other features, such as snapshots, backups
-// and imports.
+// InternalAPI exposes the building blocks of GuestCommands to other features, such as snapshots,
+// backups and imports.
 type InternalAPI struct{ *Commands }
 
 // OwnedGuest returns the named guest, or an error if this node does not own it.
@@ -24,19 +24,20 @@ func (b InternalAPI) CheckAcceptsGuests(verb, name string) error {
 	return b.refuseIfUnavailable(verb, name)
 }
 
-// CreateNew creates a guest, choosing the best hardware where the spec leaves it open. If fill is
-// not nil, it is called to write the disks before the guest is registered.
+// CreateNew creates a guest, choosing the best hardware where the spec leaves it open. If
+// writeDisks is not nil, it is called to write the disks before the guest is registered.
 func (b InternalAPI) CreateNew(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
 	return create(ctx, b.Commands, b.WithNewGuestDefaults(spec), createOptions{fresh: true, force: force}, fill)
 }
 
-// Create is like CreateNew for a cloned or restored guest, which keeps its hardware.
+// Create creates a cloned or restored guest, which keeps the hardware in spec. If writeDisks is not
+// nil, it is called to write the disks before the guest is registered.
 func (b InternalAPI) Create(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
 	return create(ctx, b.Commands, spec, createOptions{force: force}, fill)
 }
 
-// CheckHardware returns an error if a guest cannot go back from its current spec to an earlier one
-// on this host.
+// CheckHardware returns an error if a restore on this host cannot change a guest's hardware from
+// currentSpec back to snapshotSpec.
 func (b InternalAPI) CheckHardware(ctx context.Context, earlier, current vm.Spec) error {
 	host, _ := b.hostFor(ctx, earlier)
 	return specError(earlier.ValidateChange(current, host))
@@ -48,9 +49,9 @@ func (b InternalAPI) CheckMemory(verb string, spec vm.Spec) error {
 	return err
 }
 
-// CheckPrerequisites returns an error if this host lacks something the guest needs, such as a
-// bridge. Call it before copying large amounts of data. Forwarded ports are not checked, because
-// this guest or another may still hold them.
+// CheckPrerequisites returns an error if this host lacks something that the guest's NICs need, such
+// as a bridge. Call it before copying large amounts of data. Forwarded ports are not checked,
+// because this guest or another may still be using them.
 func (b InternalAPI) CheckPrerequisites(what string, spec vm.Spec, force bool) error {
 	if force || b.CheckHost == nil {
 		return nil
@@ -65,8 +66,9 @@ func (b InternalAPI) CheckPrerequisites(what string, spec vm.Spec, force bool) e
 	return nil
 }
 
-// CheckSettled returns an error if the guest cannot be captured or changed in its current state. If
-// the guest has just stopped, it first waits for the cleanup to finish.
+// CheckSettled returns an error if the guest cannot be captured or changed now, because it is
+// frozen, migrating or streaming its disks from a backup. If the guest has just stopped,
+// CheckSettled first waits for the cleanup to finish.
 func (b InternalAPI) CheckSettled(ctx context.Context, g *guest.Guest, verb string) error {
 	if err := refuseIfFrozen(ctx, g, verb); err != nil {
 		return err
@@ -86,8 +88,8 @@ func (b InternalAPI) CheckSettled(ctx context.Context, g *guest.Guest, verb stri
 	return refuseIfStreaming(verb, g)
 }
 
-// StartGuest starts a guest and waits until it runs. wanted tells whether the guest was already
-// meant to run.
+// StartGuest starts a guest and waits until it runs. alreadyMeantToRun says that the guest's
+// desired state was "running" before this call.
 func (b InternalAPI) StartGuest(ctx context.Context, g *guest.Guest, wanted bool) error {
 	return b.StartGuestWithin(ctx, g, wanted, guest.StartTimeout)
 }
@@ -98,7 +100,7 @@ func (b InternalAPI) StartGuestWithin(ctx context.Context, g *guest.Guest, wante
 		return err
 	}
 	err := b.orderStart(ctx, g, func() (err error) {
-		if !wanted { // otherwise its memory is already counted
+		if !wanted { // a guest that is meant to run is already counted in the memory check
 			_, err = b.admitHere("start", g.Spec(), false)
 		}
 		return err

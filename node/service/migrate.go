@@ -13,9 +13,10 @@ import (
 	"vmctl/node/guest"
 )
 
-// Migrator migrates guests to the peer. A guest without checkpoints gets them for the duration of a
-// live migration. Its own protection level is stored in its record, so whichever node owns the
-// guest afterwards restores that level, even after a crash.
+// Migrator migrates guests to the peer. A live migration copies memory by checkpoints, so it
+// temporarily raises the protection level of a guest that has none. The guest's own level is stored
+// in its record, so whichever node owns the guest afterwards restores that level, even after a
+// crash.
 type Migrator struct {
 	Commands *Commands
 
@@ -31,8 +32,8 @@ const (
 	evacuatePollInterval = 200 * time.Millisecond // between checks that another migration has ended
 )
 
-// migrationJob connects one migration to this node. It implements the interfaces of package
-// migrate, which decides what happens when.
+// migrationJob is this node's side of one migration. Package migrate decides the order of the
+// steps, and migrationJob implements that package's interfaces to carry them out.
 type migrationJob struct {
 	*Migrator
 	guest     *guest.Guest
@@ -43,7 +44,8 @@ type migrationJob struct {
 	diskBytes int64 // bytes that the disks need on the destination
 }
 
-// Migrate implements api.Migrator.
+// Migrate migrates a guest to the peer or, in a dry run, only checks that the guest can be
+// migrated.
 func (m *Migrator) Migrate(ctx context.Context, name string, options api.MigrationOptions, progress func(api.Migration)) (api.Migration, error) {
 	g, err := m.Commands.ownGuest(name)
 	if err != nil {
@@ -138,7 +140,7 @@ func migrationAPIError(err error) error {
 	return &api.Error{Code: code, Message: failure.Message, Hint: failure.Hint}
 }
 
-// Progress implements migrate.Observer.
+// Progress sends the migration's status to the API client. It implements migrate.Observer.
 func (j *migrationJob) Progress(s migrate.Status) { j.progress(j.apiStatus(s)) }
 
 // Failed implements migrate.Observer.

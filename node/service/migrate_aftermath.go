@@ -9,8 +9,9 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Aftermath implements migrate.Source. During a migration even an unprotected guest needs a lease,
-// and it gets none while its host is cut off from both the peer and the witness.
+// Aftermath returns a suffix for the error of an aborted migration, and a hint, if the guest is not
+// running as before. During a migration even an unprotected guest needs a lease, so the guest
+// freezes if its host is cut off from both the peer and the witness.
 func (j *migrationJob) Aftermath() (text, hint string) {
 	g := j.guest
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)

@@ -13,8 +13,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Check implements migrate.Reserver. It reports together all the problems that would keep the guest
-// from running on the destination.
+// Check returns one error that lists all the problems that would keep the guest from running on the
+// destination. It implements migrate.Reserver.
 func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	c, options, name, now := j.Commands, j.options, j.guest.Name(), j.guest.State()
 	if j.status.To == "" {
@@ -23,7 +23,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	if !now.IsRunning() && (now.MayBeStarting() || now.ShouldRun()) {
 		return nil, errStillStarting(j.guest)
 	}
-	if restore := now.PendingRestore(); restore != nil && !now.IsRunning() { // the new epoch would invalidate the restore
+	if restore := now.PendingRestore(); restore != nil && !now.IsRunning() { // a migration begins a new epoch, which would invalidate the restore
 		return nil, api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).WithHint("Complete it with `vmctl vm start %s`.", name)
 	}
 	if err := refuseIfStreaming("migrate", j.guest); err != nil {
@@ -58,7 +58,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 			warnings = append(warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, c.Node))
 		}
 		compat := now.CompatCheck()
-		if options.DryRun && compat.State == api.TrialUnknown { // otherwise it is checked during pre-copy
+		if options.DryRun && compat.State == api.TrialUnknown { // a real migration checks QEMU compatibility during pre-copy
 			var err error
 			if compat, err = j.guest.Primary.CheckCompat(ctx); err != nil {
 				warnings = append(warnings, fmt.Sprintf("it is not known whether the QEMU of node %s can load its state: %v", j.status.To, err))
@@ -79,9 +79,9 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	return warnings, nil
 }
 
-// requiredFlags returns the flags needed to migrate to a node that predates migration support, or
-// "" if none are missing. Such a node never finalizes a migration, so the guest stays as it
-// arrives.
+// requiredFlags returns the flags that the user must add to migrate to a node whose release
+// predates migration support, or "" if none are missing. Such a node never restores the guest's own
+// protection level and run state, so the guest keeps those that it had during the migration.
 func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs bool) string {
 	var flags []string
 	if runs && (options.Mode == api.MoveStopped || options.Mode == api.MovePostcopy) {
@@ -93,8 +93,10 @@ func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs 
 	return strings.Join(flags, " ")
 }
 
-// divergedAtRisk describes the destination's diverged blocks that hold acknowledged writes and that
-// a migration would make inexact.
+// divergedAtRisk describes the data that a migration would put at risk. After an earlier failover,
+// the destination may retain acknowledged writes that exist nowhere else, as blocks that differ
+// from its replica. After the migration, the old disks could not be rebuilt exactly from those
+// blocks.
 func divergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
 	for _, k := range diverged {
 		if k.Blocks && !k.Inexact && !k.Whole {

@@ -14,7 +14,8 @@ import (
 // IsReachable implements migrate.Destination.
 func (j *migrationJob) IsReachable() bool { return j.Commands.Core.IsPeerReachable() }
 
-// Standby implements migrate.Destination.
+// Standby reports whether the destination has yet to start a standby QEMU for the guest, and why
+// its latest attempt failed, if it did.
 func (j *migrationJob) Standby() (pending bool, failure string) {
 	peerInfo, _ := j.Commands.Exchange.PeerInfo()
 	standby := peerInfo.Standbys[j.guest.ID]
@@ -24,10 +25,12 @@ func (j *migrationJob) Standby() (pending bool, failure string) {
 	return standby.State != api.StandbyReady && j.guest.Spec().NoStandbyReason() == "", failure
 }
 
-// AwaitDiskFiles implements migrate.Destination.
+// AwaitDiskFiles waits briefly for the migrated guest's disks to reach their final files on the
+// destination, and returns a warning for each disk that has not.
 func (j *migrationJob) AwaitDiskFiles(ctx context.Context) []string { return j.awaitReturned(ctx) }
 
-// Connect implements migrate.Destination.
+// Connect returns a connection for polling the guest's state on the destination. The caller must
+// close it.
 func (j *migrationJob) Connect() migrate.Connection {
 	return peerGuest{j.Commands.PeerClient(j.status.To), j.guest}
 }

@@ -12,12 +12,13 @@ import (
 	"vmctl/vm"
 )
 
-// drainOptions are the defaults of `vmctl migrate`. Their Check method fills in the rest.
+// drainOptions are the migration options for draining a node: the defaults of `vmctl migrate`.
+// Their Check method fills in the fields that are unset here.
 var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 
-// Evacuate migrates a guest away because this node is being drained. The guest keeps its home node.
-// Evacuate first waits for any migration in progress, but not for the guest to run on the peer: the
-// caller waits for all guests at the end.
+// Evacuate migrates a guest to the peer because this node is being drained. The guest keeps its
+// home node, so it can fail back. Evacuate first waits for any migration in progress. It does not
+// wait until the guest runs on the peer, because the caller waits for all guests at the end.
 func (m *Migrator) Evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
 	for m.isMigrating(g.ID) {
 		if task.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {

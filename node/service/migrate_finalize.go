@@ -14,9 +14,10 @@ import (
 	"vmctl/vm"
 )
 
-// Run finalizes the migrations of guests that this node owns, whichever node started them, until
-// ctx is done. Guests are finalized concurrently, so none waits for another's disks to be flushed.
-// Run also returns displaced disks to their users' files.
+// Run restores each guest's own protection level and run state after a migration, until ctx is
+// done. It handles the guests that this node owns, whichever node started the migration. Guests are
+// handled concurrently, so none waits for another's disks to be flushed. It also copies disks back
+// to the files that the user supplied (path=).
 func (m *Migrator) Run(ctx context.Context) {
 	var finalizing sync.Map // UUIDs being finalized
 	var workers sync.WaitGroup
@@ -41,9 +42,9 @@ func (m *Migrator) Run(ctx context.Context) {
 }
 
 // needsFinalizing reports whether a migration has ended with this node as the owner, so that the
-// guest's own settings can be restored. That includes a guest that fails to start: the user could
-// not otherwise change what keeps it from starting. It excludes a frozen guest, whose QEMU does not
-// respond.
+// guest's own settings can be restored. It returns true even if the guest fails to start, because
+// until then the user cannot change the setting that prevents the start. It returns false for a
+// frozen guest, whose QEMU does not respond.
 func needsFinalizing(now state.State) bool {
 	if now.Record().Move == nil || !now.IsOwner() || now.Failover() != nil || !now.HasLease() {
 		return false
@@ -55,8 +56,8 @@ func needsFinalizing(now state.State) bool {
 // finalize ends a migration: it restores the guest's protection level and run state and clears the
 // migration record.
 func (m *Migrator) finalize(g *guest.Guest) error {
-	// The source then deletes an unprotected guest's disks, so the copy here must be durable first.
-	// Flush before taking the lock, so that other commands do not wait.
+	// After finalization, the source deletes an unprotected guest's disks, so the copy here must be
+	// durable first. Flush before taking the lock, so that other commands do not wait.
 	before := g.State()
 	if migration := before.Record().Move; migration != nil && migration.From != m.Commands.Node && migration.Protection.Level == vm.ProtectNone {
 		if err := flushDisks(g); err != nil {
@@ -87,7 +88,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	return g.UpdateRecord(func(r *records.Guest) {
 		r.Spec.Protection, r.Move, r.Single = migration.Protection, nil, unprotected
 		if migration.From != m.Commands.Node && r.Spec.Recovery.Home == migration.From && !migration.Away {
-			r.Spec.Recovery.Home = m.Commands.Node // the user chose this node
+			r.Spec.Recovery.Home = m.Commands.Node // the user moved the guest here, so it must not fail back to the source
 		}
 	})
 }

@@ -15,14 +15,15 @@ import (
 	"vmctl/vm"
 )
 
-// ReuseReplica implements migrate.OfflineSource. With ledgers, a resync copies only what changed and
-// verifies the seals of both copies, so it is never skipped.
+// ReuseReplica reports whether the destination's replica can be used without a resync. It always
+// returns false if the peer keeps disk ledgers, which track written areas. A resync then copies
+// only what changed, and also detects outside changes to either copy.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
 	peerInfo, _ := j.Commands.Exchange.PeerInfo()
 	return !peerInfo.Ledgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
 }
 
-// CopyDisks implements migrate.OfflineSource.
+// CopyDisks copies the disk data that the destination lacks.
 func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.DiskProgress)) error {
 	return j.guest.Primary.SyncOffline(ctx, func(now mirror.State) {
 		fraction := 1.0
@@ -33,19 +34,20 @@ func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.Disk
 	})
 }
 
-// TransferStopped implements migrate.OfflineSource.
+// TransferStopped makes the destination the guest's owner, unless the guest has been started.
 func (j *migrationJob) TransferStopped(ctx context.Context) error {
 	return j.guest.TransferStopped(ctx)
 }
 
-// AllowStart implements migrate.OfflineSource.
+// AllowStart lifts the block that an offline migration puts on starting the guest.
 func (j *migrationJob) AllowStart() {
 	j.guest.EndOfflineMigration()
 }
 
-// mayBeEdited reports whether a disk may have been changed since QEMU ended, as by fsck or
-// guestfish. The replica lacks such writes, although it is not marked outdated. A user's own
-// file always counts, because cp -p and mv replace it without a newer mtime.
+// mayBeEdited reports whether a disk may have been changed since QEMU exited, as by fsck or
+// guestfish. The replica lacks such writes, although it is not marked outdated. A file that the
+// user supplied (path=) always counts as changed, because cp -p and mv replace a file without a
+// newer mtime.
 func (j *migrationJob) mayBeEdited() bool {
 	exitInfo, exitErr := os.Stat(j.guest.Layout.Exit())
 	return slices.ContainsFunc(j.guest.Spec().Disks, func(d vm.Disk) bool {
@@ -72,7 +74,7 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 // the replica now has all of the guest's disks at their current sizes.
 func (j *migrationJob) growPeer(ctx context.Context) bool {
 	if peerInfo, _ := j.Commands.Exchange.PeerInfo(); !peerInfo.Grows {
-		return true // a resize is refused with such a peer
+		return true // a peer that cannot enlarge replicas has missed nothing, because resizes are refused
 	}
 	sizes, err := j.guest.Primary.DiskSizes(ctx)
 	if err == nil {
@@ -87,7 +89,7 @@ func (j *migrationJob) growPeer(ctx context.Context) bool {
 // detachReplica stops relying on the peer's replica of a stopped, unprotected guest that stays on
 // this node, because that replica is about to be deleted.
 func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from string) error {
-	if from != m.Commands.Node || g.IsRunning() { // a running guest detaches when its mirrors stop
+	if from != m.Commands.Node || g.IsRunning() { // a running guest's replica is marked outdated when its disk mirrors stop
 		return nil
 	}
 	return errors.Join(g.Detach(ctx, m.Commands.Core), g.Primary.ClearSwitchover())

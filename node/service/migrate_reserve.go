@@ -13,8 +13,8 @@ import (
 	"vmctl/vm"
 )
 
-// Reserve implements migrate.Reserver. The destination reserves space for the guest as long as the
-// migration record exists.
+// Reserve stores the migration in the guest's record, and prepares the guest for the given kind of
+// migration. The destination reserves space for the guest as long as that migration record exists.
 func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 	g := j.guest
 	g.OpLock.Lock()
@@ -44,7 +44,7 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 		return j.reserveOffline(record)
 	case kind == migrate.KindPreCopy:
 		spec = withCheckpoints
-	case spec.Protection.Level == vm.ProtectNone: // post-copy needs only the disks, but keeps any checkpoints
+	case spec.Protection.Level == vm.ProtectNone: // post-copy needs only the disks replicated; a protected guest keeps its level
 		spec.Protection.Level = vm.ProtectRestart
 		spec = spec.Defaults(j.Commands.Host)
 	}
@@ -59,7 +59,7 @@ func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *re
 		return err
 	}
 	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Single, r.Move = spec, false, record })
-	if err != nil { // without the migration record, no finalization will lower the level again
+	if err != nil { // undo the lease level here: without a migration record, finalize never would
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
 		if undoErr := changeLeaseLevel(ctx, g, spec.Protection.Level, before); undoErr != nil {
@@ -102,7 +102,8 @@ func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) erro
 	})
 }
 
-// CheckCapacity implements migrate.Reserver.
+// CheckCapacity returns an error if the destination cannot provide the capacity that it reserved
+// for the guest.
 func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	if err := j.Commands.Exchange.Sync(ctx, j.status.To); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
@@ -119,5 +120,6 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	return nil
 }
 
-// Release implements migrate.Reserver.
+// Release restores the guest's own protection level and run state, and ends the destination's
+// reservation.
 func (j *migrationJob) Release() error { return j.finalize(j.guest) }

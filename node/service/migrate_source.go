@@ -41,7 +41,8 @@ func migrationState(now state.State) migrate.GuestState {
 	return s
 }
 
-// guestReplication implements migrate.Replication for a state that has a protector.
+// guestReplication implements migrate.Replication from the state of a guest. The guest must be
+// replicating, so that the state's Protector is not nil.
 type guestReplication struct{ now state.State }
 
 func (r guestReplication) DiskProgress() migrate.DiskProgress {
@@ -78,7 +79,8 @@ func (j *migrationJob) ChangePace(change func(*migrate.Pace)) {
 	j.guest.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { change((*migrate.Pace)(p)) })
 }
 
-// Pause implements migrate.PreCopySource. The node that finalizes the migration unpauses the guest.
+// Pause pauses the guest for the whole migration and returns when it did so. Whichever node owns
+// the guest afterwards unpauses it.
 func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
 	g := j.guest
 	g.OpLock.Lock()
@@ -98,18 +100,20 @@ func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
 	return pausedAt, err
 }
 
-// SwitchOver implements migrate.PreCopySource.
+// SwitchOver sends the last pre-copy round and makes the destination the guest's owner.
 func (j *migrationJob) SwitchOver(ctx context.Context, onPhase func(migrate.Phase)) error {
 	return j.guest.SwitchOverWithProgress(ctx, onPhase)
 }
 
-// SwitchOverPostCopy implements migrate.PostCopySource.
+// SwitchOverPostCopy makes the destination the guest's owner without sending the guest's memory
+// first.
 func (j *migrationJob) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
 	return j.guest.SwitchOverPostCopy(ctx, onPhase)
 }
 
-// ServedBytes implements migrate.PostCopySource.
+// ServedBytes returns how much memory this node has served in all post-copy migrations of the
+// guest.
 func (j *migrationJob) ServedBytes() int64 { return j.guest.Secondary.PostCopy().ServedBytes() }
 
-// IsServing implements migrate.PostCopySource.
+// IsServing reports whether this node still holds guest memory for the destination to fetch.
 func (j *migrationJob) IsServing() bool { return j.guest.Secondary.PostCopy().IsServing() }

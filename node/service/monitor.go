@@ -41,7 +41,8 @@ func (m *Monitor) Status(ctx context.Context) (api.Status, error) {
 	return status, nil
 }
 
-// Usage implements api.Measurer. Guests that do not respond are omitted.
+// Usage returns the resource counters of this node and its guests. Guests that do not respond are
+// omitted.
 func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	out := api.NodeUsage{Node: m.Commands.Node, Time: api.Time{Time: time.Now()}, Guests: []api.GuestUsage{}}
 	host, err := vm.SystemStats{}.Host()
@@ -100,7 +101,7 @@ func (m *Monitor) usageOf(ctx context.Context, machine *state.Machine, nics map[
 	return used, err
 }
 
-// PeerUsage implements api.Measurer.
+// PeerUsage returns the resource counters that the peer reports.
 func (m *Monitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	if _, paired := m.Commands.Members.Peer(); !paired {
 		return api.NodeUsage{}, api.Errorf(api.NotFound, "get the peer's resource usage: this node has no peer")

@@ -11,7 +11,7 @@ import (
 	"vmctl/node/guest"
 )
 
-// List implements api.Machines. The peer's guests are described by the peer if it is reachable.
+// List describes all guests. The peer describes its own guests if it is reachable.
 func (c *Commands) List(ctx context.Context) ([]api.VM, error) {
 	guests := c.Guests.List()
 	var peerViews map[string]api.VM
@@ -74,7 +74,7 @@ func (c *Commands) peerVMs(ctx context.Context) map[string]api.VM {
 	return views
 }
 
-// Show implements api.Machines.
+// Show describes the named guest.
 func (c *Commands) Show(ctx context.Context, name string) (api.VM, error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {
@@ -83,7 +83,7 @@ func (c *Commands) Show(ctx context.Context, name string) (api.VM, error) {
 	return c.view(ctx, g), nil
 }
 
-// Status implements api.Observer.
+// Status returns the status summary of the node, the cluster and the guests.
 func (c *Commands) Status(ctx context.Context) (api.Status, error) {
 	vms, err := c.List(ctx)
 	if err != nil {
@@ -97,7 +97,8 @@ func (c *Commands) Status(ctx context.Context) (api.Status, error) {
 	return status, nil
 }
 
-// Events implements api.Observer.
+// Events yields the events that match filter. If filter.Follow is set, it continues with new events
+// until ctx is done.
 func (c *Commands) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
 	if filter.Peer {
 		return peerEvents(ctx, c, filter)

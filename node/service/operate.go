@@ -18,7 +18,7 @@ import (
 // DefaultStopTimeout is how long a guest has to shut down if the user gives no timeout.
 const DefaultStopTimeout = time.Minute
 
-// Act implements api.Operator.
+// Act starts, stops, kills, resets, pauses or unpauses a guest.
 func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option api.Option) (api.VM, error) {
 	g, err := c.ownGuest(name)
 	if err != nil {
@@ -77,9 +77,9 @@ func isFrozen(ctx context.Context, g *guest.Guest) bool {
 	return m != nil && isFrozenByGuard(ctx, m.Guard())
 }
 
-// start marks the guest as wanted and waits until it runs.
+// start sets the guest's desired state to "running" and waits until the guest runs.
 func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
-	if g.IsRunning() && g.ShouldRun() { // otherwise this undoes an interrupted stop
+	if g.IsRunning() && g.ShouldRun() { // a running guest that is meant to stop may be started, which cancels the stop
 		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
 	}
 	if err := refuseIfMigratingOffline("start", g); err != nil {
@@ -91,8 +91,8 @@ func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warni
 	if err := c.awaitLease(ctx, g); err != nil {
 		return nil, err
 	}
-	// The previous exit must be handled according to the desired state at that time, not this
-	// request.
+	// If QEMU has just exited, wait until the agent has handled the exit. It must do so under the
+	// old desired state, which this request is about to change.
 	if err := g.WaitForExitHandling(ctx); err != nil {
 		return nil, err
 	}
@@ -107,8 +107,8 @@ func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warni
 	return warnings, c.awaitStarted(ctx, g, wanted, guest.StartTimeout)
 }
 
-// orderStart marks a guest as wanted if admit allows it. Concurrent starts are admitted one at a
-// time, so that two guests are not promised the same memory.
+// orderStart sets a guest's desired state to "running" if admit allows it. Concurrent starts are
+// admitted one at a time, so that two guests are not promised the same memory.
 func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
 	c.startMu.Lock()
 	defer c.startMu.Unlock()
@@ -120,8 +120,9 @@ func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() 
 	return g.SetRun(ctx, true)
 }
 
-// awaitStarted waits until a guest that the user started is running. If the start fails, the guest
-// is marked as stopped again, unless it was already wanted; then the agent keeps retrying.
+// awaitStarted waits until a guest that the user started is running. If the start fails, the
+// guest's desired state returns to "stopped". The exception is a guest that was meant to run before
+// the command (wanted), for which the agent keeps retrying.
 func (c *Commands) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -194,7 +195,7 @@ const stateKnownTimeout = time.Second
 func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
 	known, cancel := context.WithTimeout(ctx, stateKnownTimeout)
 	defer cancel()
-	_ = g.Await(known, func(s *state.State) bool { return s.Probed() }) // unknown just after creation or an agent restart
+	_ = g.Await(known, func(s *state.State) bool { return s.Probed() }) // just after creation or an agent restart, it is not known yet whether QEMU runs
 	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
@@ -233,14 +234,15 @@ func (c *Commands) onRunning(g *guest.Guest, verb string, act func(*state.Machin
 	return nil
 }
 
-// Promote implements api.Operator.
+// Promote fails a guest over to this node at an operator's request. confirmPeerOff is the
+// operator's confirmation that the peer's host is powered off.
 func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool) (api.VM, error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return api.VM{}, err
 	}
-	// The lease core cannot tell an outdated replica from none. Promoting none would take the guest
-	// from the only node that has its disks.
+	// Refuse if this node has no disks of the guest. The lease core cannot tell a missing replica
+	// from an outdated one, and would take the guest from the only node that has its disks.
 	if now := g.State(); confirmPeerOff && !c.Core.IsPeerReachable() && string(now.Owner()) != c.Node && !now.Local().HasDisks() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), c.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
@@ -278,7 +280,7 @@ func promoteError(name string, confirmed bool, reason string, err error) error {
 	return &e
 }
 
-// Console implements api.Operator.
+// Console connects to the guest's serial console or, if vnc is set, to its VNC server.
 func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.ReadWriteCloser, error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {
@@ -301,7 +303,7 @@ func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.Re
 	return line, nil
 }
 
-// SerialLog implements api.Operator.
+// SerialLog returns the path of the guest's serial log on this node.
 func (c *Commands) SerialLog(_ context.Context, name string) (string, error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {

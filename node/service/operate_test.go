@@ -165,8 +165,8 @@ func TestStopKillsAfterTimeout(t *testing.T) {
 	})
 }
 
-// TestStartWithoutLeaseNeedsPromotion checks that a protected guest does not start while no voter
-// grants its lease, until the user confirms that the peer is off.
+// TestStartWithoutLeaseNeedsPromotion checks that a protected guest does not start while neither
+// the peer nor the witness grants its lease, until the user confirms that the peer is off.
 func TestStartWithoutLeaseNeedsPromotion(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		mustSucceed(t, errorOf(n.cluster.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"})))

@@ -19,7 +19,7 @@ type pendingGuest struct {
 	files []string
 }
 
-// Begin tracks a guest and its disk files until end is called.
+// Begin tracks a guest and its disk files until untrack is called.
 func (g *PendingGuests) Begin(spec vm.Spec, files []string) (end func()) {
 	added := &pendingGuest{spec, files}
 	g.mu.Lock()

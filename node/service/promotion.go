@@ -57,10 +57,10 @@ func isolationWarning(core ha.Status, node, peer string) string {
 	return fmt.Sprintf("%s reaches neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
 }
 
-// ownerPromotionCost describes what a guest loses if its last owner runs it without a lease.
-// peerOutdated means that a second voter knows the peer's replica is outdated, so the peer cannot
-// have taken over. Otherwise this node cannot know; if the peer did take over, its epoch is higher
-// and its copy wins.
+// ownerPromotionCost describes what a guest loses if an operator makes its last owner run it
+// without a lease. peerOutdated means that the peer or the witness has stored that the peer's
+// replica is outdated, so the peer cannot have taken over. Otherwise the peer may have taken over.
+// Its copy then has a higher epoch and replaces this node's.
 func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
 	cost := name + " boots from its own disks, and loses nothing that it had written"
 	if frozen {
@@ -75,9 +75,10 @@ func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
 // PromoteCommand returns the command line that promotes a guest.
 func PromoteCommand(name string) string { return "vmctl ha promote " + name + " --confirm-peer-off" }
 
-// needsManualPromotion reports whether only an operator can get a guest running. Either its lease
-// has expired and no voter is left to renew it, or its owner is unreachable and a persistent
-// condition blocks the failover.
+// needsManualPromotion reports whether only an operator can get a guest running. That is so in two
+// cases:
+//   - The guest's lease has expired, and neither the peer nor the witness is left to renew it.
+//   - The guest's owner is unreachable, and a persistent condition blocks the failover.
 func needsManualPromotion(core ha.Status, id ha.GuestID) bool {
 	raised := func(kind ha.AlarmKind) bool {
 		return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind, Guest: id})
@@ -92,8 +93,8 @@ func needsManualPromotion(core ha.Status, id ha.GuestID) bool {
 	return i >= 0 && IsPersistentVerdict(core.Guests[i].Verdict)
 }
 
-// IsPersistentVerdict reports whether a secondary's verdict will stay the same for as long as the
-// owner is unreachable.
+// IsPersistentVerdict reports whether the lease core's reason for not failing a guest over will
+// stay the same for as long as the guest's owner is unreachable.
 func IsPersistentVerdict(verdict ha.Verdict) bool {
 	switch verdict {
 	case ha.NoTiebreaker, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:

@@ -74,8 +74,8 @@ func TestNeedsManualPromotion(t *testing.T) {
 	}
 }
 
-// TestIsolationWarning checks that only a host that reaches no voter is told to suspect its own
-// network.
+// TestIsolationWarning checks that a host is told to suspect its own network only if it reaches
+// neither the peer nor the witness.
 func TestIsolationWarning(t *testing.T) {
 	peer, witness := ha.AlarmStatus{Kind: ha.AlarmPeerLost}, ha.AlarmStatus{Kind: ha.AlarmWitnessLost}
 	for name, c := range map[string]struct {

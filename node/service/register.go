@@ -31,7 +31,7 @@ type Registrar struct {
 type orphanDir struct {
 	api.Unregistered
 	label records.Label
-	known *guest.Guest // set if the peer has sent its record
+	known *guest.Guest // set if the peer has sent its record of the guest
 }
 
 const (
@@ -42,7 +42,7 @@ const (
 // Run keeps the labels in the guest directories up to date, and raises an alarm while a directory
 // belongs to no known guest. It returns when ctx is done.
 func (r *Registrar) Run(ctx context.Context) {
-	before := map[string]bool{} // require two scans in a row, to skip transient states
+	before := map[string]bool{} // the previous scan's orphans; a directory must appear in two scans in a row
 	task.Every(ctx, orphanScanInterval, func() {
 		r.Commands.Guests.WriteLabels(r.membership())
 		list, err := r.findOrphans()
@@ -112,7 +112,7 @@ func (r *Registrar) isRecorded(id string) bool {
 	return !errors.Is(err, store.ErrNotFound)
 }
 
-// Unregistered implements api.Registrar.
+// Unregistered lists the guests that have files on this node but no record in its database.
 func (r *Registrar) Unregistered(context.Context) ([]api.Unregistered, error) {
 	list, err := r.findOrphans()
 	out := []api.Unregistered{}
@@ -122,7 +122,7 @@ func (r *Registrar) Unregistered(context.Context) ([]api.Unregistered, error) {
 	return out, err
 }
 
-// Register implements api.Registrar.
+// Register creates a stopped guest from files that are already on this node.
 func (r *Registrar) Register(ctx context.Context, name string, option api.Registration) (api.VM, error) {
 	c := r.Commands
 	if err := c.refuseIfUnavailable("register", name); err != nil {
@@ -147,7 +147,7 @@ func (r *Registrar) Register(ctx context.Context, name string, option api.Regist
 	if err != nil {
 		return api.VM{}, err
 	}
-	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // the peer may have used epoch+1
+	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // skip one epoch, which the peer may have used for a failover
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s was registered from its files in %s", g.Name(), f.Path))
@@ -230,8 +230,9 @@ func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) 
 	return f.label.Epoch, nil
 }
 
-// reclaim makes this node the owner of a guest that it owned before losing its database, whatever
-// the state of the guest's files. It does not change the owner of any other guest.
+// reclaim makes this node the owner of a guest that it owned before it lost its database, whatever
+// the state of the guest's files. It does nothing if the guest's owner is known or the peer is
+// unreachable.
 func (r *Registrar) reclaim(ctx context.Context, name string) error {
 	g, err := r.Commands.Guests.Lookup(name)
 	if err != nil || g.State().Owner() != "" || !r.Commands.Core.IsPeerReachable() {
@@ -266,7 +267,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 		if record, _ := c.Members.Current(); !isMember(record, spec.Recovery.Home) {
 			spec.Recovery.Home = c.Node
 		}
-		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // its source images may be gone
+		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // validate as a change, because the images that the disks were created from may be gone
 			return nil, nil, refuse(err)
 		}
 		warnNoKVM()
@@ -287,7 +288,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 			return nil, nil, err
 		}
 	}
-	addresses, err := c.AdmissionState().CheckMACs("register", spec, nil, true) // the guest already had these addresses
+	addresses, err := c.AdmissionState().CheckMACs("register", spec, nil, true) // only warn of duplicates: the guest already had these MAC addresses
 	return g, addresses.Warnings, err
 }
 

@@ -13,13 +13,14 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Remove implements api.Machines.
+// Remove deletes a guest, its disks and its replica. A running guest is removed only if
+// killIfRunning is set.
 func (c *Commands) Remove(ctx context.Context, name string, force bool) error {
 	_, err := c.RemoveVM(ctx, name, force)
 	return err
 }
 
-// RemoveVM implements api.Remover.
+// RemoveVM is like Remove, but also reports which files were deleted and which were left.
 func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (report api.Removal, err error) {
 	if force {
 		if err := (&Registrar{Commands: c}).reclaim(ctx, name); err != nil {
@@ -45,7 +46,7 @@ func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (repor
 	}
 	deleted, left := c.peerRemovalFiles(g)
 	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
-	if err != nil && api.AsError(err).Code != api.NotFound { // already forgotten by an earlier attempt
+	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record
 		return report, err
 	}
 	if err := g.Remove(); err != nil {
@@ -91,9 +92,9 @@ func (c *Commands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Removal
 	return deleted, left
 }
 
-// stopForRemoval ensures that a guest is not running and will not be started. A running guest is
-// killed with force, and is an error without it. A QEMU that this agent has not adopted yet, such
-// as a frozen one, exits when its files are removed.
+// stopForRemoval ensures that a guest is not running and will not be started. If the guest is
+// running, stopForRemoval kills it if force is set, and fails otherwise. A QEMU that this agent has
+// not adopted yet, such as a frozen one, exits when its files are removed.
 func (c *Commands) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
 	if !force {
 		if err := refuseIfMigratingOffline("remove", g); err != nil {

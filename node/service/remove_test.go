@@ -41,8 +41,9 @@ func TestRemoveWhilePeerIsLost(t *testing.T) {
 	})
 }
 
-// TestUUIDReuseAfterRemoval checks that no voter can mistake a new guest for a removed one. The new
-// guest gets a higher epoch, or another UUID if the peer does not know of the removal.
+// TestUUIDReuseAfterRemoval checks that neither the peer nor the witness can mistake a new guest
+// for a removed one. The new guest gets a higher epoch, or another UUID if the peer does not know
+// of the removal.
 func TestUUIDReuseAfterRemoval(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		spec := guestSpec("web", vm.ProtectRestart)

@@ -15,7 +15,8 @@ import (
 	"vmctl/vm"
 )
 
-// ResizeDisk implements api.Resizer.
+// ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an increment,
+// such as "+5G".
 func (c *Commands) ResizeDisk(ctx context.Context, name, diskName, size string, force bool) (api.VM, error) {
 	growth, err := vm.ParseDiskResize(size)
 	if err != nil {
@@ -74,7 +75,8 @@ func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, 
 	if err != nil {
 		return nil, err
 	}
-	// After a failover the spec may be ahead of the file, which grows when the guest starts.
+	// After a failover, the size in the spec may exceed that of the file, which grows when the
+	// guest starts.
 	oldSize := max(sizes[i].Size, int64(g.Spec().Disks[i].Size))
 	newSize, err := growth.TargetSize(oldSize)
 	switch {

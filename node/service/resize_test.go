@@ -65,7 +65,7 @@ func TestResizeConsidersReplica(t *testing.T) {
 		n.syncFromPeer(cluster.SyncMessage{Node: info})
 		wantRefusal(t, n.resizeDisk("disk0", "8M", false), api.Unsafe, "b has only")
 		wantSize(4 * vm.MiB)
-		n.losePeer() // it catches up later
+		n.losePeer() // an unreachable peer enlarges its replica later
 		mustSucceed(t, n.resizeDisk("disk0", "8M", true))
 		wantSize(8 * vm.MiB)
 	})

@@ -12,13 +12,14 @@ import (
 // SpecChange is a requested change to a guest's spec.
 type SpecChange struct {
 	Spec vm.Spec
-	// Wrap creates or removes the files of added or removed disks, before or after it calls change
-	// to apply the spec. If Wrap is nil, the set of disks must not change.
+	// Wrap, if set, is called instead of applying the spec directly. It must call change, which
+	// applies the spec, and it creates or removes disk files before or after that call. If Wrap is
+	// nil, the set of disks must not change.
 	Wrap func(complete vm.Spec, change func() error) (warnings []string, err error)
 }
 
-// WithNewGuestDefaults applies the defaults for new guests (see vm.WithCreationDefaults), unless the peer is not
-// known to support them.
+// WithNewGuestDefaults applies the defaults for new guests (see vm.WithCreationDefaults). In a
+// cluster, it does so only if the peer is known to support them.
 func (b InternalAPI) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 	if _, paired := b.Members.Peer(); paired {
 		if peerInfo, _ := b.Exchange.PeerInfo(); peerInfo.CheckSupports(vm.WithCreationDefaults(vm.Spec{})) != nil {

@@ -107,7 +107,7 @@ func unprotectedReason(v api.VM, peerDown string) string {
 		return "would not work on " + v.Replica.Node + ": " + v.Replica.Lacks
 	case peerDown != "":
 		return "is not protected, because " + peerDown
-	case v.Replica != nil && v.Replica.Reason != "" && v.Replica.Node != "": // for example, its disk is full
+	case v.Replica != nil && v.Replica.Reason != "" && v.Replica.Node != "": // for example, the peer's disk is full
 		return "is not protected, because its replica on " + v.Replica.Node + " is not complete: " + v.Replica.Reason
 	case v.Replica != nil && v.Replica.Reason != "":
 		return "is not protected, because its replica is not complete: " + v.Replica.Reason

@@ -146,7 +146,7 @@ func TestSummaryPeerShuttingDown(t *testing.T) {
 	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but b was shut down on purpose, and cannot take over" {
 		t.Errorf("%t, %s", protected, text)
 	}
-	s.VMs[0].Owner = "b" // about to move to a
+	s.VMs[0].Owner = "b" // a guest on b, the node that shuts down, can still fail over to a
 	if protected, text := protectionSummary(s); !protected {
 		t.Error(text)
 	}

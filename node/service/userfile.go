@@ -24,14 +24,15 @@ import (
 )
 
 const (
-	returnPollInterval  = 250 * time.Millisecond // between scans for disks that are due to return
-	returnRetryInterval = time.Minute            // after a failed attempt
-	returnTimeout       = 10 * time.Second       // how long a migration waits for its disks to return
+	returnPollInterval  = 250 * time.Millisecond // time between scans for disks to copy back to the user's files (path=)
+	returnRetryInterval = time.Minute            // wait after a failed attempt to copy a disk back
+	returnTimeout       = 10 * time.Second       // how long a migration waits for its disks to be copied back
 )
 
-// shownSpec is the spec as users see it. A path= disk that is not in the user's file appears as
-// an ordinary disk, so the spec never names a file that the guest does not use. The stored spec
-// keeps the path, because the disk returns there.
+// shownSpec returns the spec as users see it. If a disk's data is currently not in the file that
+// the user supplied (path=), the disk appears without its path, so that the spec never names a file
+// that the guest does not use. The stored spec keeps the path, because the data is later copied
+// back there.
 func shownSpec(g *guest.Guest) vm.Spec {
 	now := g.State()
 	spec := now.Record().Spec
@@ -50,7 +51,8 @@ func shownSpec(g *guest.Guest) vm.Spec {
 	return spec
 }
 
-// storedDisks reverses shownSpec for the disks that a change repeats as they were shown.
+// storedDisks restores the paths that shownSpec hides. Each disk in changed whose name, path,
+// format and size are still as shown gets its stored path, format and size back.
 func storedDisks(changed, shown, stored []vm.Disk) []vm.Disk {
 	changed = slices.Clone(changed)
 	for i, d := range changed[:min(len(changed), len(shown), len(stored))] {
@@ -89,7 +91,7 @@ func dueToReturn(now state.State) int {
 // RunDiskReturns copies path= disks back to the user's files after their guests have returned to
 // this node, until ctx is done.
 func (d *DiskMover) RunDiskReturns(ctx context.Context) {
-	var active sync.Map // of UUIDs
+	var active sync.Map // UUIDs of the guests whose disks are being copied back
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
 	task.Every(ctx, returnPollInterval, func() {
@@ -122,7 +124,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	now := g.State()
 	i := dueToReturn(now)
 	begun := i >= 0 && g.Primary.Relocator.TryBeginBackground(cancel)
-	g.OpLock.Unlock() // a command may hold the lock while it waits for this relocation
+	g.OpLock.Unlock() // unlock before the copy: a command may take the lock and then wait for the copy to end
 	if !begun {
 		return nil
 	}
@@ -179,7 +181,7 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	f, known := g.State().Local().UserFile(diskSpec.Name)
 	relocation = replication.Relocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
 	relocation.KeepOutdated = !disk.IsMissing(diskSpec.Path) && (!known || !f.Overwritable() || disk.HasSnapshots(diskSpec.Path, diskSpec.Format))
-	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may still hold the user's file under its temporary name
+	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may have renamed the user's file with OutdatedSuffix
 		relocation.KeepOutdated = !disk.IsMissing(disk.LinkTarget(diskSpec.Path) + state.OutdatedSuffix)
 	}
 	if err := d.admit(ctx, g, &status, &relocation, options.Force); err != nil {
@@ -213,14 +215,14 @@ func (d *DiskMover) checkReplaceable(g *guest.Guest, path string) error {
 		return err
 	}
 	defer file.Close()
-	if errors.Is(unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) { // such as the other node's replica, on a shared file system
+	if errors.Is(unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) { // the other node's replica may hold the lock, on a shared file system
 		return fmt.Errorf("%s is in use by another process", path)
 	}
 	return disk.CheckReplaceable(path)
 }
 
-// retainOutdated gives a permanent name to the file that a returned disk has replaced, and returns
-// a message with that name.
+// retainOutdated gives a permanent name to the user's outdated file after a disk was copied back to
+// its path. It returns a message with that name.
 func retainOutdated(path string) string {
 	name := disk.LinkTarget(path) + state.OutdatedSuffix
 	if old := disk.UnusedPath(disk.LinkTarget(path) + ".old"); disk.Rename(name, old) == nil {

@@ -49,7 +49,7 @@ func (b InternalAPI) CheckUserDisks(what string, added ...vm.Disk) error {
 	}
 	for _, d := range added {
 		if other, err := disk.FindSameFile(d.Path, used); err != nil || other != "" {
-			continue // the caller's conflict check reports this
+			continue // the caller reports a file that is already in use as a disk
 		}
 		const hint = "Use image= for a copy of it, or move the file to a directory of your own."
 		if b.CheckUserPath(what, d.Path) != nil || disk.IsDownloaded(d.Path) {

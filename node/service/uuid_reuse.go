@@ -13,11 +13,12 @@ import (
 // A guest that is recreated after its removal keeps its UUID. Nodes and witnesses that knew the
 // removed guest recognize the new one by its higher epoch.
 
-// uuidReleaseTimeout is how long to wait for all voters to learn of a removal.
+// uuidReleaseTimeout is how long to wait for the peer and the witness to learn of a guest's
+// removal.
 const uuidReleaseTimeout = 5 * time.Second
 
-// AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or all voters
-// know that its guest was removed. It waits briefly for a removal to propagate.
+// AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or the peer
+// and the witness know that its guest was removed. It waits briefly for a removal to propagate.
 func (b InternalAPI) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
 	if free, err = b.isUUIDFree(ctx, uuid); free || err != nil || b.Guests.Get(uuid) != nil {
 		return free, err
@@ -60,7 +61,7 @@ func (b InternalAPI) isUUIDFree(ctx context.Context, uuid string) (free bool, er
 	}
 	free = true
 	err = b.Core.Inspect(ctx, func(c *ha.Core) {
-		for _, g := range c.Status().Guests { // a removed guest is listed until all voters know
+		for _, g := range c.Status().Guests { // a removed guest is listed until the peer and the witness know
 			free = free && string(g.Guest) != uuid
 		}
 	})

@@ -11,7 +11,7 @@ import (
 	"vmctl/node/state"
 )
 
-// Verify implements api.Verifier.
+// Verify compares a guest's replica with the owner's copy and repairs any differences.
 func (c *Commands) Verify(ctx context.Context, name string, progress func(api.Verification)) (api.Verification, error) {
 	g, err := c.ownGuest(name)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 func TestIsVerifyDue(t *testing.T) {
 	now := time.Date(2026, 3, 9, 12, 0, 0, 0, time.UTC)
 	for _, test := range []struct {
-		last time.Duration // before now
+		last time.Duration // time since the last verification
 		want bool
 	}{
 		{0, false}, {verifyInterval - time.Second, false}, {verifyInterval, true}, {50 * verifyInterval, true},

@@ -26,8 +26,8 @@ func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
 	return v
 }
 
-// reasonTakingOver is shown for a stopped guest until its new owner has sealed the disks. The
-// source of an offline migration compares this text, so it must not change.
+// reasonTakingOver is shown for a stopped guest until its new owner has turned the replica into the
+// guest's own disks. The source of an offline migration compares this text, so it must not change.
 const reasonTakingOver = "this node is taking it over"
 
 // viewBrief is like view without the IP addresses, which require reading the kernel's whole
@@ -69,7 +69,7 @@ func viewBrief(ctx context.Context, c *Commands, g *guest.Guest, query stateQuer
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}
-	if !now.IsRunning() && !v.Run && (now.Failover() != nil || now.Local().Prepared != 0) { // Taking is set only with the first lease
+	if !now.IsRunning() && !v.Run && (now.Failover() != nil || now.Local().Prepared != 0) { // Prepared covers the time before the first lease, when no failover is pending yet
 		v.Reason = cmp.Or(v.Reason, reasonTakingOver)
 	}
 	return v
@@ -179,8 +179,8 @@ func viewAgent(k *clock.Syncer) *api.GuestAgent {
 	return view
 }
 
-// viewFallback returns the state to which a replica that lacks writes could be rolled back, or nil
-// if there is nothing to report. It works on both nodes.
+// viewFallback returns the earlier state from which the guest would start if its out-of-sync
+// replica were promoted, or nil if there is nothing to report. It works on both nodes.
 func (c *Commands) viewFallback(g *guest.Guest) *api.Fallback {
 	now := g.State()
 	fallback, ok := replication.Fallback(&now)

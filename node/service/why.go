@@ -12,7 +12,7 @@ import (
 	"vmctl/vm"
 )
 
-// HA implements api.Observer.
+// HA returns the state of the lease protocol as this node sees it.
 func (c *Commands) HA(ctx context.Context) (api.HAStatus, error) {
 	cluster, _ := c.Cluster.Cluster(ctx)
 	var core ha.Status
@@ -48,7 +48,7 @@ func (c *Commands) haGuest(g *guest.Guest, core ha.Status) api.HAGuest {
 	return out
 }
 
-// Why implements api.Observer.
+// Why explains why a guest does or does not run on this node.
 func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {
@@ -80,8 +80,9 @@ func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
 	return why, nil
 }
 
-// currentReason returns a verdict's reason with up-to-date times. The stored reason dates from when
-// the verdict was reached, so it would claim that an unreachable owner was seen 0.0 s ago.
+// currentReason returns the lease core's explanation of its latest decision about a guest, with
+// up-to-date times. The stored text dates from the decision, so it would claim that an unreachable
+// owner was seen 0.0 s ago.
 func currentReason(verdict ha.Note, owner string, core ha.Status) string {
 	if verdict.Verdict != ha.LeaseAlive || core.PeerLastSeen == 0 {
 		return verdict.Reason

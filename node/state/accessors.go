@@ -25,37 +25,40 @@ func (s State) Epoch() uint64 { return s.epoch }
 // Deadline returns the lease expiry in CLOCK_BOOTTIME, or 0 if there is no lease yet.
 func (s State) Deadline() int64 { return s.deadline }
 
-// Arm returns the number of the lease core's open request to arm the guard, or 0.
+// Arm returns the ID of the lease core's pending request to make the guard enforce a lease, or 0 if
+// there is none. The core makes this request when a guest that ran without a lease gets one.
 func (s State) Arm() uint64 { return s.arm }
 
 // Failover returns the pending failover to this node, or nil.
 func (s State) Failover() *ha.TakeOver { return s.failover }
 
-// Detached reports whether the peer's replica is durably outdated.
+// Detached reports whether the peer's replica is durably marked outdated, so that it cannot take
+// over.
 func (s State) Detached() bool { return s.detached }
 
 // Attached reports whether the peer's replica is eligible for failover, and the peer knows.
 func (s State) Attached() bool { return s.attached }
 
-// Settled returns the number of lease record changes that a second voter has acknowledged.
+// Settled returns the number of lease record changes that the peer or the witness has acknowledged.
 func (s State) Settled() uint64 { return s.settled }
 
 // Verdict returns the lease core's explanation of its latest decision.
 func (s State) Verdict() ha.Note { return s.verdict }
 
-// Plan returns the permitted start that has not begun, or nil.
+// Plan returns the start that the planner has permitted and that has not begun yet, or nil.
 func (s State) Plan() *scheduler.Start { return s.plan }
 
 // Machine returns the guest's QEMU process on this node, or nil.
 func (s State) Machine() *Machine { return s.machine }
 
-// Protector returns what replicates the machine, or nil while the guest is unprotected.
+// Protector returns the object that replicates the running guest to the peer, or nil while the
+// guest is unprotected.
 func (s State) Protector() *checkpoint.Protector { return s.protector }
 
 // Replica returns the open replica of a peer's guest, or nil.
 func (s State) Replica() *checkpoint.Replica { return s.replica }
 
-// Probed reports whether the check for a previous agent's process is done.
+// Probed reports whether the agent has checked for a QEMU process that a previous agent left.
 func (s State) Probed() bool { return s.probed }
 
 // Starting reports whether a start attempt is in progress.
@@ -94,7 +97,7 @@ func (s State) StreamedFraction() float64 { return s.streamedFraction }
 // Phase returns the replication state of the peer's replica.
 func (s State) Phase() Phase { return s.phase }
 
-// Reason returns the explanation of Phase.
+// Reason returns why replication is in its current phase, such as why the replica is outdated.
 func (s State) Reason() string { return s.reason }
 
 // ResyncFailure returns why the resync keeps failing, or "".
@@ -109,7 +112,8 @@ func (s State) Verifying() *model.Verification { return s.verifying }
 // CompatCheck returns the result of the check whether the peer can resume the guest.
 func (s State) CompatCheck() model.Trial { return s.compatCheck }
 
-// Pace returns the pace of the guest's migration, or nil if there is none.
+// Pace returns the checkpoint interval and CPU throttling that the guest's migration requests, or
+// nil if there is no migration.
 func (s State) Pace() *checkpoint.MigrationPace { return s.pace }
 
 // Sequence returns the sequence number of the replica's newest checkpoint.
@@ -121,10 +125,12 @@ func (s State) ImageSize() int64 { return s.imageSize }
 // MemoryLost reports whether a host reboot lost the replica's memory, so the guest can only boot.
 func (s State) MemoryLost() bool { return s.memoryLost }
 
-// Standby returns the status of the standby QEMU process on this node.
+// Standby returns the status of the standby, the QEMU process on this node that waits to take the
+// guest over.
 func (s State) Standby() records.Standby { return s.standby }
 
-// Fallback returns the earlier state that the replica could roll back to.
+// Fallback returns the earlier state from which the guest would start if its out-of-sync replica
+// were promoted.
 func (s State) Fallback() records.Fallback { return s.fallback }
 
 // MissingPrerequisites returns what this host is missing to run the guest, or "".

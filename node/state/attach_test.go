@@ -18,8 +18,9 @@ func (c fakeCore) Submit(e ha.Event) {
 	}
 }
 
-// TestAttachWaitsForPeer checks that Attach succeeds only once the peer knows that its replica is
-// in sync. A peer that does not know would not take over, so the guest would be unprotected.
+// TestAttachWaitsForPeer checks that AttachReplica succeeds only once the peer knows that its
+// replica is in sync. A peer that does not know would not take over, so the guest would be
+// unprotected.
 func TestAttachWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, began := statetest.New(t, "a"), time.Now()
@@ -35,8 +36,8 @@ func TestAttachWaitsForPeer(t *testing.T) {
 	})
 }
 
-// TestOutdatedDuringAttach checks that Attach fails if the replica becomes outdated before the peer
-// has confirmed.
+// TestOutdatedDuringAttach checks that AttachReplica fails if the replica becomes outdated before
+// the peer has confirmed.
 func TestOutdatedDuringAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := statetest.New(t, "a")

@@ -12,25 +12,27 @@
 // requests change independently. The usual transitions are:
 //
 //	From                   Transition                          To
-//	Probing                FinishProbe                         Stopped, StartPending, Failed, Remote
+//	Probing                FinishLeftoverCheck                 Stopped, StartPending, Failed, Remote
 //	Probing                FinishStart (adoption)              Running
-//	Remote                 SetOwner, Renew, TakeOver           Stopped, StartPending
+//	Remote                 SetOwner, RenewLease, TakeOver      Stopped, StartPending
 //	Stopped                UpdateRecord (run)                  StartPending
 //	StartPending, Failed   PermitStart, then BeginStart        Starting
 //	StartPending, Failed   UpdateRecord (stop)                 Stopped
 //	Starting               FinishStart                         Running
 //	Starting               AbortStart                          StartPending, Failed
-//	StartPending           Fail, FailAndDelayStart             Failed
+//	StartPending           MarkFailed, FailAndDelayStart       Failed
 //	Failed                 ResetFailures                       StartPending
-//	Running                UpdateRecord (stop), Yield,         Stopping
-//	                       BeginPlannedStop, BeginShutdownStop
+//	Running                UpdateRecord (stop),                Stopping
+//	                       YieldOwnership, BeginPlannedStop,
+//	                       BeginShutdownStop
 //	Stopping               EndPlannedStop                      Running
 //	Running, Stopping      ReleaseMachine                      Exiting
 //	Exiting                FinishExit                          Stopped, StartPending, Failed, Remote
 //	Stopped                BeginOfflineMigration               MigratingOffline
 //	MigratingOffline       EndOfflineMigration                 Stopped
-//	any without QEMU       SetOwner, Yield                     Remote
-//	any                    MarkRemoved, Leave, MergeRecord     Removed
+//	any without QEMU       SetOwner, YieldOwnership            Remote
+//	any                    MarkRemoved, MarkLeftCluster,       Removed
+//	                       MergeRecord
 //
 // Invariants:
 //   - One lock guards the whole state, and no code blocks while holding it.

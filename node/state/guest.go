@@ -23,7 +23,8 @@ type Guest struct {
 	onChange func(*State)
 	storeMu  sync.Mutex // serializes writes of the guest's stored records
 
-	// Ledger returns the metadata of this node's copy of the disks. The first call loads it.
+	// Ledger returns the metadata that records which generation of the disks this node holds and
+	// which areas were written since. The first call loads it.
 	Ledger func() *ledger.Ledger
 
 	mu      sync.Mutex
@@ -87,7 +88,7 @@ func (g *Guest) Watch() (State, <-chan struct{}) {
 	return g.state, g.changed
 }
 
-// Await waits until test returns true or ctx is done. test is called under the lock.
+// Await waits until condition returns true or ctx is done. condition is called under the lock.
 func (g *Guest) Await(ctx context.Context, test func(*State) bool) error {
 	for {
 		g.mu.Lock()
@@ -177,8 +178,8 @@ func (g *Guest) UpdateLocal(change func(*records.LocalState)) error {
 	return g.UpdateLocalIf(func(State) error { return nil }, change)
 }
 
-// UpdateLocalIf is like UpdateLocal, but first calls allowed and returns its error, if any. No
-// other write of the record or the local state can happen between the check and the update.
+// UpdateLocalIf is like UpdateLocal, but first calls check and returns its error, if any. No other
+// write of the record or the local state can happen between the check and the update.
 func (g *Guest) UpdateLocalIf(allowed func(State) error, change func(*records.LocalState)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()

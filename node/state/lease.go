@@ -73,16 +73,17 @@ func (g *Guest) Yield(a ha.Yield) {
 	})
 }
 
-// ConfirmReplicaState records the lease core's confirmation that the replica is durably attached or
-// outdated. A confirmation that does not match the latest request is ignored. Accepting it could
-// let the guest make unreplicated writes while the replica is still eligible for failover.
+// ConfirmReplicaState records the lease core's confirmation that the replica is durably marked as
+// in sync (attached) or as outdated. A confirmation that does not match the latest request is
+// ignored. Accepting it could let the guest make unreplicated writes while the replica is still
+// eligible for failover.
 func (g *Guest) ConfirmReplicaState(epoch uint64, attached bool) {
 	g.update(func(s *State) {
 		if s.epoch != epoch || s.requestedInSync != attached {
 			return
 		}
 		s.attached, s.detached = attached, !attached
-		if !attached && s.phase == Synced { // even if replication is still waiting for an acknowledgement
+		if !attached && s.phase == Synced { // show the replica as outdated even if replication has not given up on the peer yet
 			s.phase, s.reason = Outdated, "the peer did not acknowledge in time"
 		}
 	})
@@ -121,7 +122,7 @@ func (g *Guest) Detach(ctx context.Context, core EventSink) error {
 const attachTimeout = 10 * time.Second
 
 // Attach marks the peer's replica in sync and waits until the peer knows. If this node fails any
-// time after Attach succeeds, the peer takes the guest over.
+// time after the call succeeds, the peer takes the guest over.
 func (g *Guest) Attach(ctx context.Context, core EventSink) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
@@ -136,7 +137,8 @@ func (g *Guest) Attach(ctx context.Context, core EventSink) error {
 	return nil
 }
 
-// ClearArm records that the arm request with the given number has been fulfilled.
+// ClearArm records that the guard now enforces the lease, as the lease core asked in the request
+// with the given ID.
 func (g *Guest) ClearArm(arm uint64) {
 	g.updateQuietly(func(s *State) {
 		if s.arm == arm {
@@ -145,7 +147,8 @@ func (g *Guest) ClearArm(arm uint64) {
 	})
 }
 
-// CountSettled records that a second voter has acknowledged the latest change of the lease record.
+// CountSettled records that the peer or the witness has acknowledged the latest change of the lease
+// record.
 func (g *Guest) CountSettled() { g.update(func(s *State) { s.settled++ }) }
 
 // SetVerdict stores the lease core's explanation of its latest decision.

@@ -13,8 +13,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// openLedger loads the ledger that the previous agent left. local must be the local state from the
-// same time.
+// openLedger loads the disk ledger, the record of disk generations and written areas, that the
+// previous agent left. local must be the local state as that agent left it.
 func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, LogName: filepath.Base(g.Layout.ActivityLog()), Guest: g.ID, Log: g.Log,
@@ -44,8 +44,8 @@ func (g *Guest) referencedFiles(name string) (data, backing []string) {
 	return nil, nil
 }
 
-// Stamp returns a string that changes whenever one of the disk's files changes, or "" if a file has
-// no stamp.
+// Stamp returns a string that changes whenever the disk's image, data file or backing file changes.
+// It returns "" if changes of one of these files cannot be detected.
 func (g *Guest) Stamp(d vm.Disk) string {
 	data, backing := g.referencedFiles(d.Name)
 	var stamps []string

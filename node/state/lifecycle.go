@@ -10,7 +10,7 @@ import (
 // Lifecycle is the stage of a guest's life on this node. The package comment lists the transitions.
 type Lifecycle string
 
-// Values of Lifecycle.
+// Values of LifecycleStage.
 const (
 	Probing          Lifecycle = "probing"           // a previous agent's QEMU process may still exist
 	Remote           Lifecycle = "remote"            // this node is not known to own the guest
@@ -66,9 +66,10 @@ func (g *Guest) PermitStart(plan scheduler.Start) {
 	})
 }
 
-// BeginStart consumes plan and reports whether the start may begin. It refuses if the plan was
-// withdrawn, the guest should no longer run, or an offline migration is in progress. From now on a
-// stop request waits for the start to finish.
+// BeginStart reports whether the start that the planner permitted may begin, and uses up the
+// permission if so. It refuses if the permission was withdrawn, the guest is meant to be stopped,
+// or an offline migration is in progress. Once the start has begun, a stop request waits for it to
+// finish.
 func (g *Guest) BeginStart(plan *scheduler.Start) (begun bool) {
 	g.update(func(s *State) {
 		if begun = s.plan == plan && s.ShouldRun() && !s.migratingOffline; begun {

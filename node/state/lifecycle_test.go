@@ -153,7 +153,8 @@ func TestStartDelay(t *testing.T) {
 	}
 }
 
-// TestReplicationPhases checks that an attempt clears only the reason of the previous attempt.
+// TestReplicationPhases checks that a new replication attempt clears the displayed reason only if
+// the previous attempt set it.
 func TestReplicationPhases(t *testing.T) {
 	t.Parallel()
 	g := statetest.New(t, "a")

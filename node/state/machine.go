@@ -26,13 +26,14 @@ type Machine struct {
 	Addresses   Addresses   // reported by the guest agent
 	MemoryUsage MemoryUsage // reported by the guest agent
 	StatusCache StatusCache
-	// ResumedConnections holds the TCP connections known to be open at the checkpoint from which
-	// the guest was resumed. It is nil if the guest was not resumed.
+	// ResumedConnections holds the encoded TCP connections that were open at the checkpoint from
+	// which the guest was resumed. It is nil if the guest was not resumed.
 	ResumedConnections []byte
-	OutputWasBuffered  bool                                // no output after that checkpoint was released
+	OutputWasBuffered  bool                                // clients saw no output from after the checkpoint that the guest resumed from
 	Connections        atomic.Pointer[network.ConnTracker] // nil until the guest is supervised
-	// Gate has blocked the guest's network output since before the guest started running. It is nil
-	// if there was no gate, or if output buffering has taken it over.
+	// Gate is the buffer that has blocked the guest's network output since before the guest first
+	// ran, as degraded=hold requires. It is nil if output was not blocked, or once regular output
+	// buffering has taken the buffer over.
 	Gate *vm.OutputBuffer
 
 	serialInUse atomic.Bool // a client is connected to the serial console
@@ -56,7 +57,8 @@ func (m *Machine) Close() {
 	_ = m.Guard().Close()
 }
 
-// Pluggable returns the machine prepared for hot-plugging devices.
+// Pluggable returns a vm.Hotplugger that adds devices to the guest's running machine and removes
+// them.
 func (g *Guest) Pluggable(m *Machine) vm.Hotplugger {
 	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().local.Replica}
 }

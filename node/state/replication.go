@@ -8,8 +8,9 @@ import (
 
 // Transitions in the owner role.
 
-// BeginReplicationAttempt enters phase. If the peer is reachable, it also clears the reason,
-// provided that it is still stopReason, the reason why the previous attempt ended.
+// BeginReplicationAttempt sets the replication phase for a new attempt to replicate the guest.
+// lastStopReason is why the previous attempt ended. If the peer is reachable and that text is still
+// shown as the phase's reason, the reason is cleared.
 func (g *Guest) BeginReplicationAttempt(phase Phase, reachable bool, stopReason string) {
 	g.update(func(s *State) {
 		if s.phase = phase; reachable && s.reason == stopReason {
@@ -23,7 +24,7 @@ func (g *Guest) MarkSynced() {
 	g.update(func(s *State) { s.phase, s.reason, s.resyncFailure = Synced, "", "" })
 }
 
-// MarkOutdated enters the phase Outdated. Unlike Detach, it does not tell the lease core.
+// MarkOutdated enters the phase Outdated. Unlike DetachReplica, it does not tell the lease core.
 func (g *Guest) MarkOutdated(reason string) {
 	g.update(func(s *State) { s.phase, s.reason = Outdated, reason })
 }
@@ -36,7 +37,8 @@ func (g *Guest) SetResyncFailure(reason string) {
 	g.update(func(s *State) { s.resyncFailure = reason })
 }
 
-// SetProtector stores what replicates the machine, or nil when replication ends.
+// SetProtector stores the object that replicates the running guest to the peer, or nil when
+// replication ends.
 func (g *Guest) SetProtector(p *checkpoint.Protector) { g.update(func(s *State) { s.protector = p }) }
 
 // SetVerifying stores the progress of a verification, or nil when it ends. It wakes no waiters.
@@ -69,7 +71,8 @@ func (g *Guest) BeginFTMeasurement() (begun bool) {
 // EndFTMeasurement turns temporary output buffering off.
 func (g *Guest) EndFTMeasurement() { g.update(func(s *State) { s.measuringFT = false }) }
 
-// SetPace stores the pace of a migration, or nil when the migration ends.
+// SetPace stores the checkpoint interval and CPU throttling that a migration requests, or nil when
+// the migration ends.
 func (g *Guest) SetPace(pace *checkpoint.MigrationPace) { g.update(func(s *State) { s.pace = pace }) }
 
 // ChangePace replaces the pace of the migration, if there is one, with a changed copy. It calls
@@ -101,7 +104,8 @@ func (g *Guest) SetMemoryLost(lost bool) { g.update(func(s *State) { s.memoryLos
 // SetStandby stores the status of the standby QEMU process.
 func (g *Guest) SetStandby(status records.Standby) { g.update(func(s *State) { s.standby = status }) }
 
-// SetFallback stores the earlier state that the replica could roll back to.
+// SetFallback stores the earlier state from which the guest would start if its out-of-sync replica
+// were promoted.
 func (g *Guest) SetFallback(f records.Fallback) { g.update(func(s *State) { s.fallback = f }) }
 
 // SetMissingPrerequisites stores what this host is missing to run the guest, or "" if nothing.

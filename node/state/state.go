@@ -15,7 +15,7 @@ import (
 // Phase is the replication state of the peer's replica, as shown in the API.
 type Phase string
 
-// Values of Phase.
+// Values of ReplicationPhase.
 const (
 	Unreplicated Phase = "none"
 	Connecting   Phase = "connecting"
@@ -39,7 +39,7 @@ type State struct {
 	detached        bool         // the replica is durably outdated
 	attached        bool         // the replica is eligible for failover, and the peer knows
 	requestedInSync bool         // the replica state last sent to the lease core
-	settled         uint64       // counts lease record changes acknowledged by a second voter
+	settled         uint64       // counts lease record changes that the peer or the witness has acknowledged
 	verdict         ha.Note
 
 	// Decisions of the start planner.
@@ -49,7 +49,7 @@ type State struct {
 	machine          *Machine              // nil if QEMU is not running
 	protector        *checkpoint.Protector // replicates machine; nil while it is unprotected
 	replica          *checkpoint.Replica   // the open replica of a peer's guest, or nil
-	probed           bool                  // the check for a previous agent's process is done
+	probed           bool                  // the agent has checked for a QEMU process that a previous agent left
 	starting         bool                  // a start attempt is in progress
 	handlingExit     bool                  // QEMU has exited, and the exit is being handled
 	removed          bool                  // the guest was removed
@@ -63,8 +63,8 @@ type State struct {
 	streamedFraction float64   // fraction of the disks streamed so far in an instant restore
 
 	// State in the owner role.
-	phase          Phase               // of the peer's replica
-	reason         string              // explains phase
+	phase          Phase               // replication state of the peer's replica
+	reason         string              // why replication is in that phase
 	resyncFailure  string              // why resync keeps failing; empty otherwise
 	replicaDiffers bool                // an in-sync replica was found to differ; set until repaired
 	verifying      *model.Verification // the verification in progress, or nil
@@ -73,11 +73,11 @@ type State struct {
 	pace           *checkpoint.MigrationPace // set while the guest is about to be migrated
 
 	// State in the peer role.
-	sequence             uint64           // of the replica's newest checkpoint
+	sequence             uint64           // sequence number of the replica's newest checkpoint
 	imageSize            int64            // bytes that the replica's memory image occupies
 	memoryLost           bool             // a host reboot lost the replica's memory; the guest can only boot
 	standby              records.Standby  // the standby QEMU process on this node
-	fallback             records.Fallback // the earlier state that the replica could roll back to
+	fallback             records.Fallback // the earlier state from which an out-of-sync replica would be promoted
 	missingPrerequisites string           // what this host is missing to run the guest; empty if nothing
 
 	self ha.NodeID
@@ -110,10 +110,10 @@ func (s *State) ShouldRun() bool {
 	return s.record.Run
 }
 
-// ProtectionLevel returns the protection level that currently applies to the guest running here. An
-// unprotected guest that has just migrated here is unprotected from the start, even before the
-// migration is finalized. Adopted machines are excluded, because they may still have a previous
-// agent's mirrors.
+// ProtectionLevel returns the protection level that currently applies to the guest running here.
+// During a migration, the spec of an unprotected guest has a temporary higher level. On the
+// destination, ProtectionLevel ignores that level even before the migration is finalized. The
+// exception is an adopted QEMU process, which may still have a previous agent's disk mirrors.
 func (s *State) ProtectionLevel() string {
 	migration := s.record.Move
 	if migration != nil && migration.From != string(s.self) && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.Adopted {

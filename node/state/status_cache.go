@@ -44,7 +44,7 @@ func (l *StatusCache) Disks(now time.Time) *vm.DiskStatsSample {
 	return l.disks
 }
 
-// MarkRunning records that a query sent at the given time found the guest running.
+// MarkRunning records that a query sent at queriedAt found the guest running.
 func (l *StatusCache) MarkRunning(asked time.Time) { l.setTime(&l.runningAt, asked) }
 
 // MarkChanged records that the guest's run state may have changed.

@@ -13,7 +13,7 @@ import (
 // ones. No relocation may be in progress.
 func (g *Guest) SweepUnused() (err error) {
 	unused := g.State().local.Unused
-	if len(unused) == 0 { // a relocation records its files before anything else
+	if len(unused) == 0 { // a relocation lists its files before it creates any, so nothing can be left
 		return nil
 	}
 	var done, used []string
@@ -48,7 +48,7 @@ func (g *Guest) SweepUnused() (err error) {
 		return err
 	}
 	return errors.Join(err, g.UpdateLocal(func(p *records.LocalState) {
-		remaining := slices.Clone(p.Unused) // entries, even duplicates, may have been added since
+		remaining := slices.Clone(p.Unused) // keep entries that were added meanwhile, even duplicates
 		for _, path := range done {
 			if i := slices.Index(remaining, path); i >= 0 {
 				remaining = slices.Delete(remaining, i, i+1)

@@ -16,8 +16,9 @@ import (
 // written.
 const OutdatedSuffix = ".outdated"
 
-// RecordUserFiles records the path= disks of a guest that was created on this node. The owner
-// calls it before the guest can leave.
+// RecordUserFiles records the disk files that the user supplied (path=) for a guest that was
+// created on this node. The owner calls it before the guest can migrate or fail over, so that the
+// disks can later be copied back to those files.
 func (g *Guest) RecordUserFiles() error {
 	missing := func(p records.LocalState, d vm.Disk) bool {
 		_, placed := p.DiskFiles()[d.Name]
@@ -36,8 +37,9 @@ func (g *Guest) RecordUserFiles() error {
 	})
 }
 
-// ReinstateUserFiles restores the original names of outdated files after an interrupted attempt to
-// move a disk back to its path= file. No disk relocation of the guest may be in progress.
+// ReinstateUserFiles undoes an interrupted attempt to copy a disk back to the file that the user
+// supplied (path=). The attempt renamed that file with OutdatedSuffix, and ReinstateUserFiles
+// restores the original name. No disk relocation of the guest may be in progress.
 func (g *Guest) ReinstateUserFiles() (err error) {
 	st := g.State()
 	local := st.local
