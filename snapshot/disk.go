@@ -14,9 +14,10 @@ import (
 	"vmctl/vm"
 )
 
-// DiskView holds the NBD connections to a disk as it was at the time of the capture. Live and Old
-// are only queried for allocation. If they are nil, View reports its own holes and accepts reads of
-// any size and alignment; see vm.ViewExports.
+// DiskView holds the NBD connections that read a guest's disk as it was when the snapshot was
+// taken. View serves the data. Live (the running disk) and Old (the scratch file with the blocks
+// overwritten since) are only queried for allocation. If Live and Old are nil, View reports its own
+// holes and accepts reads of any size and alignment; see vm.ViewExports.
 type DiskView struct{ View, Live, Old *nbd.Client }
 
 // Close closes the connections.
@@ -32,7 +33,8 @@ func (s DiskView) Close() (err error) {
 	return err
 }
 
-// DirtyExtents returns the extents that are set in the dirty bitmap for which client was dialled.
+// DirtyExtents returns the dirty ranges of a QEMU dirty bitmap. The NBD client must come from
+// nbd.DialBitmap.
 func DirtyExtents(client *nbd.Client) (repository.Extents, error) {
 	dirty := repository.Extents{} // nil would mean "unknown"
 	for from := int64(0); from < client.Size(); {
@@ -51,8 +53,8 @@ func DirtyExtents(client *nbd.Client) (repository.Extents, error) {
 // maxReopens limits how often a disk is reopened without a successful request in between.
 const maxReopens = 5
 
-// viewSource adapts a DiskView to repository.Source. Replication may stop QEMU's NBD server at any
-// time, so viewSource reopens the view after a failure.
+// viewSource adapts a DiskView to repository.Source. Disk replication may stop QEMU's NBD server at
+// any time, so viewSource reconnects after a failed request.
 type viewSource struct {
 	ctx  context.Context
 	open func(context.Context) (DiskView, error)
@@ -73,7 +75,8 @@ func (d *viewSource) get() (DiskView, error) {
 	return d.view, err
 }
 
-// shouldRetry closes the failed view and reports, after a backoff, whether to try again.
+// shouldRetry closes the connections that a request failed on. It reports, after a backoff, whether
+// to try the request again.
 func (d *viewSource) shouldRetry(view DiskView) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -123,7 +126,8 @@ func (d *viewSource) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// readPieces reads p from a view with one concurrent request per vm.ViewReadSize piece.
+// readPieces fills p from an NBD export. It splits the read into concurrent requests of at most
+// vm.ViewReadSize bytes.
 func readPieces(view *nbd.Client, p []byte, off int64) error {
 	results := make(chan error, len(p)/vm.ViewReadSize+2)
 	count := 0
@@ -159,23 +163,29 @@ func (d *viewSource) Data(from int64) (run repository.Extent, err error) {
 	return run, nil
 }
 
-// A search for data asks about firstWindow bytes of a disk. While it finds only holes, it
-// continues in steps of holeWindow, which is close to the limit of an NBD request's length.
+// A search for allocated data first queries the block status of firstWindow bytes of a disk. While
+// the search finds only holes, it continues in steps of holeWindow bytes, which is close to the
+// maximum length of an NBD request.
 const (
 	firstWindow = 1 << 30
 	holeWindow  = 4<<30 - 2<<20
 )
 
-// dataInEither returns the first run at or after from that may be non-zero in live or in old, or
-// the zero Extent. It searches both window by window: old is mostly empty, and searching old to its
-// end for every run of live would cost the number of runs times the disk size.
+// dataInEither returns the first range at or after from that may be non-zero in the running disk
+// (live) or in the scratch file of overwritten blocks (old). It returns the zero Extent if there is
+// none.
+//
+// Both exports are searched together, one limited range at a time. old is mostly empty, so
+// searching it to its end for every data range of live would cost the number of ranges times the
+// disk size.
 func dataInEither(live, old *nbd.Client, from int64) (repository.Extent, error) {
 	for end := from + firstWindow; from < max(live.Size(), old.Size()); from, end = end, end+holeWindow {
 		run, err := dataBefore(live, from, end)
 		if err != nil {
 			return run, err
 		}
-		// Query old second: data that the guest zeroes between the two queries is in old by then.
+		// Query the scratch file (old) after the running disk. If the guest zeroes data between the
+		// two queries, QEMU has copied that data to the scratch file by then.
 		earlier, err := dataBefore(old, from, end)
 		if earlier.End != 0 && (run.End == 0 || earlier.Start < run.Start) {
 			run = earlier
@@ -196,7 +206,8 @@ func nextData(client *nbd.Client, from int64) (run repository.Extent, err error)
 	return run, err
 }
 
-// dataBefore is nextData restricted to the window [from, end).
+// dataBefore returns the first run in [from, end) that may be non-zero, or the zero Extent if there
+// is none.
 func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err error) {
 	end = min(end, client.Size())
 	for at := from; at < end; {
@@ -218,7 +229,7 @@ func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err
 			}
 			at += e.Length
 		}
-		if run.End != 0 { // the next call returns the rest
+		if run.End != 0 { // if the data continues, the next call returns the rest
 			break
 		}
 	}

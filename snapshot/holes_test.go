@@ -57,8 +57,8 @@ func (a *allocated) Data(from int64) (start, end int64, err error) {
 	return 0, 0, io.EOF
 }
 
-// TestOverwrittenBlocksAreSearchedOnce checks that finding the data of a running guest's disk does
-// not rescan the whole image of overwritten blocks for every run.
+// TestOverwrittenBlocksAreSearchedOnce checks the search for data in a running guest's disk. The
+// scratch file of overwritten blocks must not be scanned again for every data range of the disk.
 func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	now, old := &allocated{}, &allocated{runs: repository.Extents{{Start: 60<<30 + 8192, End: 60<<30 + 12288}}}
 	for i := range int64(32) {

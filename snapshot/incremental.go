@@ -11,7 +11,7 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// HasMemory reports whether the guest's snapshot id exists and includes memory.
+// HasMemory reports whether the guest has a snapshot with this ID that includes its memory.
 func (s *Store) HasMemory(ctx context.Context, vm, id string) bool {
 	stored := s.find(ctx, vm, id)
 	if stored == nil {
@@ -24,8 +24,9 @@ func (s *Store) HasMemory(ctx context.Context, vm, id string) bool {
 // errMaybeModified means that a disk's file cannot be shown to be unchanged.
 var errMaybeModified = errors.New("the disk may have been modified")
 
-// OfflineChanges returns empty extents if a disk of a stopped guest is unchanged since snapshot id,
-// judging by Record.Files. It fails if the disk may have changed.
+// OfflineChanges returns empty extents if a disk of a stopped guest is unchanged since the base
+// snapshot, judging by the file fingerprints in Record.Files. It fails if the disk may have
+// changed.
 func (s *Store) OfflineChanges(ctx context.Context, current Record, disk int, id string) (repository.Extents, error) {
 	stored := s.find(ctx, current.VM, id)
 	if stored == nil || current.Files[disk] == "" {
@@ -62,8 +63,9 @@ func PageExtents(runs iter.Seq[memory.Run]) repository.Extents {
 	return extents
 }
 
-// setMemoryBase makes the writer take the pages that a partial copy of memory lacks from the base
-// snapshot. It returns memory.ErrNotCopied if the base snapshot is gone.
+// setMemoryBase handles a request that holds only the changed memory pages: it makes the writer
+// take all other pages from the snapshot t.MemoryBase. It returns memory.ErrNotCopied if that
+// snapshot is gone.
 func (s *Store) setMemoryBase(ctx context.Context, w *repository.Writer, t PutRequest) error {
 	if t.Memory == nil || t.MemoryBase == "" {
 		return nil

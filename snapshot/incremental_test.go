@@ -18,7 +18,7 @@ import (
 
 var partRandom = seedtest.New()
 
-// denseReader is content without holes that counts the bytes read.
+// denseReader is a reader without holes that counts the bytes read from it.
 type denseReader struct {
 	data []byte
 	read int
@@ -52,7 +52,7 @@ func TestUnchangedDiskIsNotRead(t *testing.T) {
 	last := ""
 	for i, c := range []struct {
 		stamp   string
-		written bool // since the previous snapshot
+		written bool // the disk was written since the previous snapshot
 		reads   bool
 	}{{"", true, true}, {"a", false, true}, {"a", false, false}, {"b", true, true}, {"b", false, false}, {"", false, true}} {
 		if c.written {

@@ -2,9 +2,9 @@ package snapshot
 
 import "fmt"
 
-// LimitTarget returns a Target that rejects writes beyond size bytes. A snapshot may come from an
-// untrusted source and understate its size, and a few deduplicated blocks can expand to fill any
-// disk.
+// LimitTarget wraps a restore destination so that it rejects writes beyond size bytes. A snapshot
+// may come from an untrusted source and understate its size, and a few deduplicated blocks can
+// expand to fill any disk.
 func LimitTarget(to Target, size int64) Target { return limitedTarget{to, size} }
 
 type limitedTarget struct {

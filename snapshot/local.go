@@ -40,22 +40,22 @@ func reservedSpaceAt(dir string) int64 {
 	return ReservedSpace(total)
 }
 
-// ReservedSpace returns how many bytes snapshots leave free for guests on a file system of total
-// bytes.
+// ReservedSpace returns how many bytes snapshots must leave free for guests on a file system of the
+// given size.
 func ReservedSpace(total int64) int64 { return min(total/50, int64(2*vm.GiB)) }
 
-// Backend returns the store's storage backend, to be served to the peer, which may also write to
-// it.
+// Backend returns the store's files as a storage backend. The agent serves the backend to the other
+// node, which may also write to it.
 func (l *LocalStore) Backend() repository.Backend {
 	return &repository.Directory{Path: l.dir, Spare: reservedSpaceAt(l.dir)}
 }
 
-// localWriter is the repository.Options.Writer of this host's agent in its own store. The peer
-// writes there without a writer name.
+// localWriter is the name (repository.Options.Writer) that this host's agent puts on its locks in
+// the local store. The other node's locks in that store have no name.
 const localWriter = "local"
 
-// WriterID returns the name under which this host's agent writes to other repositories: the ID of
-// its local repository, which no other host has.
+// WriterID returns the name that this host's agent puts on its locks in other repositories
+// (repository.Options.Writer). The name is the ID of the local repository, which no other host has.
 func (l *LocalStore) WriterID(ctx context.Context) (string, error) {
 	store, err := l.Open(ctx)
 	if err != nil {

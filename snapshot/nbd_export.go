@@ -90,8 +90,8 @@ func (l *DiskExport) Data(from int64) (start, end int64, err error) {
 	return run.Start, run.End, err
 }
 
-// retry calls read until it succeeds. It returns nbd.ErrHangup if the export's context is done
-// first.
+// retry calls read until it succeeds. It returns nbd.ErrHangup if the context passed to NBDExport
+// is done first.
 func (l *DiskExport) retry(read func(*repository.Stream) error) error {
 	answered, counted := false, false // guarded by l.mu
 	stallTimer := time.AfterFunc(stallThreshold, func() {
@@ -154,7 +154,7 @@ func (l *DiskExport) readOnce(read func(*repository.Stream) error, timeout time.
 // caller must hold l.mu.
 func (l *DiskExport) addStalled(delta int) {
 	was := l.stalled
-	if l.stalled += delta; l.ctx.Err() != nil { // the next agent takes over
+	if l.stalled += delta; l.ctx.Err() != nil { // the agent is exiting; the next agent serves the stalled reads
 		return
 	}
 	switch {

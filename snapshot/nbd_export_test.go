@@ -130,8 +130,8 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 			cut = true
 			l.stop()
 			l.serve()
-			// The job concludes while nobody is watching. Listing the block nodes must not crash
-			// QEMU then.
+			// Let the block job conclude without handling its events. QEMU must not crash when its
+			// block nodes are listed in that state.
 			for jobs := make([]struct{ Status string }, 1); len(jobs) > 0 && jobs[0].Status != "concluded"; {
 				l.must(qemu.Execute(t.Context(), "query-jobs", nil, &jobs))
 			}

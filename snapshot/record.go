@@ -19,8 +19,8 @@ type Record struct {
 	Time        time.Time `json:"time"` // time of the capture
 	Description string    `json:"description,omitempty"`
 	Expires     time.Time `json:"expires,omitzero"`
-	// Before lists the IDs of the snapshot's ancestors, nearest first. Parent skips ancestors that
-	// have been removed.
+	// Before lists the IDs of the snapshot's ancestors, nearest first. Some of the ancestors may
+	// have been removed since.
 	Before []string `json:"before,omitempty"`
 
 	Spec     vm.Spec       `json:"spec"`
@@ -31,7 +31,7 @@ type Record struct {
 	Backup   bool          `json:"backup,omitempty"`   // taken for a backup; removed once no longer needed
 	Passing  bool          `json:"passing,omitempty"`  // transient: removed shortly, never copied
 	Pause    time.Duration `json:"pause,omitempty"`
-	QEMU     string        `json:"qemu"` // version
+	QEMU     string        `json:"qemu"` // QEMU's version
 	Disks    []Disk        `json:"disks,omitempty"`
 	// Files holds a fingerprint of each disk's file if the guest was stopped. A disk is unchanged
 	// as long as its fingerprint is the same. An empty string means unknown.
@@ -50,23 +50,23 @@ type Snapshot struct {
 	Record
 	Key    string // the snapshot's ID in this repository
 	Stored int64  // bytes that the snapshot added to the repository
-	// Provenance is the text that CopyAsBackup stored. It is empty for other snapshots and for
-	// older backups.
+	// Provenance describes where a backup came from, as passed to CopyAsBackup. It is empty for
+	// other snapshots and for older backups.
 	Provenance string
 }
 
 // maxAncestors limits the length of Record.Before.
 const maxAncestors = 64
 
-// Lineage returns the IDs of s and its ancestors, nearest first. They are the ancestors of a guest
-// that continues from s.
+// Lineage returns the IDs of s and its ancestors, nearest first. A guest that continues from s
+// records this list as the ancestors of its next snapshot.
 func (s Snapshot) Lineage() []string {
 	before := append([]string{s.ID}, s.Before...)
 	return before[:min(len(before), maxAncestors)]
 }
 
-// check rejects a record with an invalid name or disk. The record may come from a backend that
-// anybody can write to, and files are named after its disks.
+// check rejects a record with an invalid snapshot name, disk name or disk size. The record may come
+// from a backend that anybody can write to, and a restore uses the disk names as file names.
 func (r Record) check() error {
 	if err := CheckName(r.Name); err != nil {
 		return err
@@ -79,8 +79,8 @@ func (r Record) check() error {
 	return nil
 }
 
-// CheckComplete fails unless the snapshot has exactly the disks of its spec, which creating a guest
-// from it requires.
+// CheckComplete fails unless the snapshot contains exactly the disks that its guest spec lists. A
+// guest can be created only from such a snapshot.
 func (r Record) CheckComplete() error {
 	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants vm.Disk) bool { return has.Name == wants.Name })
 	if !same {
@@ -111,8 +111,8 @@ func NewName(prefix string, at time.Time, taken func(name string) bool) string {
 	}
 }
 
-// Parent returns the ID of the nearest ancestor in before that is still in list, or "" if none is
-// left.
+// Parent returns the first of the ancestor IDs, which are ordered nearest first, whose snapshot
+// still exists. It returns "" if none exists.
 func Parent(list []Snapshot, before []string) string {
 	for _, id := range before {
 		if slices.ContainsFunc(list, func(s Snapshot) bool { return s.ID == id }) {

@@ -5,9 +5,9 @@ import "vmctl/vm"
 // growthSamples is how many of a guest's latest snapshots predict the size of its next snapshot.
 const growthSamples = 3
 
-// EstimateGrowth estimates how many bytes the next snapshot of every guest will add to a
-// repository. all lists the repository's snapshots, oldest first. Each guest's first snapshot is
-// ignored, because its size does not predict that of the incremental ones.
+// EstimateGrowth estimates how many bytes a repository grows by if every guest takes one more
+// snapshot. The argument lists the repository's snapshots, oldest first. Each guest's first
+// snapshot is ignored, because its size does not predict that of the incremental ones.
 func EstimateGrowth(all []Snapshot) (bytes int64) {
 	later := map[string][]int64{}
 	seen := map[string]bool{}

@@ -23,11 +23,11 @@ func TestIsSpaceLow(t *testing.T) {
 	}{
 		{6 * gib, 100 * gib, 0, false, false},
 		{4 * gib, 100 * gib, 0, false, true},
-		{5*gib + gib/2, 100 * gib, 0, true, true}, // hysteresis
+		{5*gib + gib/2, 100 * gib, 0, true, true}, // space that was low stays low until it is 20% above the threshold
 		{30 * gib, 100 * gib, 20 * gib, false, true},
 		{41 * gib, 100 * gib, 20 * gib, false, false},
 		{11 * gib, 4000 * gib, gib, false, false},
-		{0, 0, 0, false, false}, // a size of zero is never low
+		{0, 0, 0, false, false}, // a file system of size zero is never low on space
 	} {
 		if short := IsSpaceLow(c.left, c.total, c.next, c.was); short != c.short {
 			t.Errorf("%+v: short %t", c, short)

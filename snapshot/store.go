@@ -47,16 +47,17 @@ type PutRequest struct {
 	Open func(ctx context.Context, disk int) (DiskView, error)
 	// StaticDisk, if set, provides the disks instead of Open.
 	StaticDisk func(disk int) SparseReader
-	// Bases lists the IDs of the snapshots since which disk changes were tracked, best first.
-	// Changed returns the changes of one disk since one of these snapshots.
+	// Bases lists the IDs of earlier snapshots that the new snapshot can be incremental to, in
+	// order of preference. Changed returns the ranges of one disk that have changed since one of
+	// these snapshots.
 	Bases   []string
 	Changed func(ctx context.Context, disk int, earlier string) (repository.Extents, error)
 	// CheckConsistent is called after all content has been read. It fails unless the content
 	// belongs to a single point in time.
 	CheckConsistent func() error
 	Memory          *memory.Content // nil for a snapshot without memory
-	// MemoryBase is the ID of an earlier snapshot if Memory holds only the pages that may have
-	// changed since that snapshot.
+	// MemoryBase is set if Memory holds only the pages that may have changed since an earlier
+	// snapshot. It is the ID of that snapshot.
 	MemoryBase string
 	Devices    []byte
 	BootFiles  map[string]string // file paths by part name
@@ -145,7 +146,7 @@ func (s *Store) putContent(ctx context.Context, w *repository.Writer, t PutReque
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	bootFilesDone := make(chan error, 1)
-	go func() { // overlaps with the waits for QEMU below
+	go func() { // store the boot files while the disk reads below wait for QEMU
 		err := putFiles(ctx, w, t.BootFiles)
 		if err != nil {
 			fail(err)
@@ -210,8 +211,9 @@ func putFile(ctx context.Context, w *repository.Writer, name, path string) error
 	return w.AddStream(ctx, name, info.Size(), repository.FileSource(file), nil)
 }
 
-// SparseReader is unchanging content, such as a copy of memory. Data returns the first run of bytes
-// at or after from that may be non-zero, or io.EOF if there is none.
+// SparseReader reads content that does not change, such as a copy of memory, and can skip its
+// holes. A search for data returns the first run of bytes at or after from that may be non-zero, or
+// io.EOF if there is none.
 type SparseReader interface {
 	io.ReaderAt
 	Data(from int64) (start, end int64, err error)
@@ -252,8 +254,9 @@ func (s *Store) List(ctx context.Context) (list []Snapshot, err error) {
 	return list, err
 }
 
-// UnreadableKeys returns the keys of the unreadable records that err reports. If an error from List
-// has any such keys, the list contains all other snapshots.
+// UnreadableKeys returns the keys of the snapshots that an error from Store.List reports as
+// unreadable. If there are any such keys, the result of that List call contains all other
+// snapshots.
 func UnreadableKeys(err error) (keys []string) {
 	switch err := err.(type) {
 	case repository.RecordError:
@@ -294,8 +297,8 @@ func (s *Store) write(ctx context.Context, key, part string, to Target, wrote fu
 	return stream.WriteTo(zeroedTarget{to, wrote}, nil)
 }
 
-// RestoreDisk writes a disk to a new, all-zero file of the disk's size. wrote is called with the
-// length of each write, from several goroutines.
+// RestoreDisk writes a disk to a new, all-zero file of the disk's size. The callback is called with
+// the length of each write, from several goroutines.
 func (s *Store) RestoreDisk(ctx context.Context, key, disk string, to Target, wrote func(int)) error {
 	return s.write(ctx, key, diskPart+disk, to, wrote)
 }
@@ -320,8 +323,8 @@ type memoryTarget struct{ MemoryFile }
 
 func (r memoryTarget) Punch(off, length int64) error { return r.Zero(off, length) }
 
-// KnownMemory describes the current content of a MemoryFile: the memory of the guest's snapshot ID,
-// except for the Changed extents.
+// KnownMemory describes what a MemoryFile contains before a restore: the file equals the memory of
+// the snapshot with this ID, except in the Changed extents.
 type KnownMemory struct {
 	ID      string
 	Changed repository.Extents
@@ -369,13 +372,14 @@ func (s *Store) memoryDiff(ctx context.Context, key string, stream *repository.S
 }
 
 // Copy copies a snapshot to another store. It writes only the blocks that the destination lacks, so
-// an interrupted copy resumes. progress is called with the number of bytes read so far.
+// repeating an interrupted copy resumes it. progress is called with the number of bytes read so
+// far.
 func (s *Store) Copy(ctx context.Context, snap Snapshot, to *Store, progress func(read int64)) (created Snapshot, err error) {
 	return s.CopyAsBackup(ctx, snap, to, "", progress)
 }
 
-// CopyAsBackup is like Copy, but stores provenance with the copy, replacing any that the snapshot
-// has.
+// CopyAsBackup is like Copy, but also stores provenance, a description of where the backup came
+// from. The text replaces any provenance that the snapshot already has.
 func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, provenance string, progress func(read int64)) (created Snapshot, err error) {
 	stored, err := s.repository.Get(ctx, snap.Key)
 	if err != nil {
@@ -390,7 +394,7 @@ func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, prov
 	}
 	defer func() {
 		end := w.Suspend
-		if errors.Is(err, repository.ErrFull) { // other writers may need the space
+		if errors.Is(err, repository.ErrFull) { // remove the partial copy, because other writers may need the space
 			end = w.Abort
 		}
 		err = errors.Join(err, end())

@@ -51,8 +51,9 @@ func explainFull(err error, path string) error {
 	return fmt.Errorf("%w of %s (%w); nothing was stored, free some space and try again", ErrFull, path, err)
 }
 
-// corruptError returns an ErrCorrupt that describes the damage and the remedy. Starting with an
-// empty file is safe, because its owner rejoins the cluster; restoring a backup is not.
+// corruptError returns an ErrCorrupt that describes the damage and the remedy. The remedy is to
+// start with an empty file, which is safe because the node or witness then rejoins the cluster.
+// Restoring a backup is not safe: its missing votes could let a guest run twice.
 func corruptError(path, what string, args ...any) error {
 	return fmt.Errorf("%w in %s: %s; stop vmctl and move the file away to start with an empty one, then rejoin the cluster. "+
 		"Put no backup in its place: a backup lacks the votes cast since it was taken, so a guest could run twice", ErrCorrupt, path, fmt.Sprintf(what, args...))

@@ -36,8 +36,8 @@ func (db *DB) markBroken(err error) error {
 }
 
 // recoverDamage returns a function to defer around any code in which bbolt reads the mapped file.
-// Panics for which isDamage returns true mark the DB broken and become ErrCorrupt in *err; other
-// panics propagate.
+// If isDamage returns true for a panic, the function stores ErrCorrupt in *err and makes the DB
+// reject further writes. Other panics propagate.
 func (db *DB) recoverDamage(err *error, isDamage func(any) bool) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {

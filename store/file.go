@@ -98,10 +98,11 @@ func create(path string) error {
 	if err := errors.Join(temp.Close(), initialise(temp.Name())); err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
 	}
-	// Link, not rename: the loser of a race must not replace the winner's file.
+	// Use link, not rename: if two processes create the file at once, the second must not replace
+	// the first one's file.
 	err = os.Link(temp.Name(), path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fs.ErrExist // the winner removed our temporary file
+		return fs.ErrExist // another process created the file first, and removed our temporary file
 	} else if err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
 	}

@@ -24,7 +24,7 @@ func NewLog[T any](name string) Log[T] {
 }
 
 // Append adds a record and returns its sequence number.
-func (l Log[T]) Append(tx *Tx, value T) (uint64, error) {
+func (l Log[T]) Append(tx *Tx, value T) (sequence uint64, _ error) {
 	b, err := tx.write(l.bucket)
 	if err != nil {
 		return 0, err
@@ -85,13 +85,14 @@ func (l Log[T]) Backward(tx *Tx) iter.Seq2[Entry[T], error] {
 	}
 }
 
-// Trim removes the oldest entries until at most keep remain, and returns the number removed.
-func (l Log[T]) Trim(tx *Tx, keep int) (int, error) {
+// Trim removes the oldest entries until at most the given number remain, and returns the number
+// removed.
+func (l Log[T]) Trim(tx *Tx, keep int) (removed int, _ error) {
 	b, err := tx.write(l.bucket)
 	if err != nil {
 		return 0, err
 	}
-	count := 0 // counted, because Remove leaves gaps in the sequence
+	count := 0 // count the entries, because Remove leaves gaps in the sequence numbers
 	cursor := b.Cursor()
 	for key, _ := cursor.First(); key != nil; key, _ = cursor.Next() {
 		count++

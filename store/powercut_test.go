@@ -21,7 +21,7 @@ const sector = 512 // the unit that a disk writes atomically
 type event struct {
 	call
 	ack  bool
-	lost bool // its sync failed; the kernel marks it clean and never writes it
+	lost bool // the sync of this write failed; the kernel marks the page clean and never writes it
 }
 
 // recording holds the system calls and committed states of a store's run.
@@ -43,8 +43,9 @@ type image struct {
 func (m image) clone() image { return image{bytes.Clone(m.data), m.size} }
 
 // The store survives a power cut at any system call. The test records two sessions and opens every
-// image that the disk could hold: all synced data plus each prefix of the rest, torn at each
-// sector, and random subsets of sectors, since a disk may reorder writes between syncs.
+// image that the disk could hold after a cut. An image has all synced data, plus either a prefix of
+// the unsynced writes, torn at any sector, or a random subset of their sectors. The subsets model a
+// disk that reorders writes between syncs.
 //
 // The first session ends with a failed sync of its last meta page, so the second starts from a
 // state that is only in the page cache. Under the race detector only one image in seven is checked;
@@ -214,7 +215,7 @@ func (r *recording) acknowledge(state map[string]string) {
 func (r *recording) session(t *testing.T, path string, from, to int) {
 	db := openTest(t, path)
 	if now := contents(t, db); !maps.Equal(now, r.states[len(r.states)-1]) {
-		r.acknowledge(now) // left by the session whose sync failed
+		r.acknowledge(now) // the state that the session with the failed sync left
 	}
 	for i := from; i < to; i++ {
 		update(t, db, func(tx *Tx) error { return runTransaction(tx, i) })

@@ -86,7 +86,7 @@ func decodeBody(body []byte, value any) (s stamp, err error) {
 }
 
 func checksum(bucket, key, body []byte) uint32 {
-	var length [8]byte // lengths of bucket and key, so that their boundary is covered
+	var length [8]byte // checksum the lengths too, so that bytes cannot shift between bucket and key
 	binary.BigEndian.PutUint32(length[:4], uint32(len(bucket)))
 	binary.BigEndian.PutUint32(length[4:], uint32(len(key)))
 	sum := crc32.Checksum(length[:], castagnoli)

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// Table is a named set of records of type T, ordered by key. The zero value of each field of T must
-// mean what an older writer without that field intended. A Table is a stateless handle.
+// Table is a named set of records of type T, ordered by key. A field that an older version did not
+// store reads as its zero value, so that value must preserve the older version's behaviour. A Table
+// is a stateless handle.
 type Table[T any] struct {
 	bucket []byte
 }
@@ -60,13 +61,13 @@ func (t Table[T]) notFoundError(key string) error {
 }
 
 // Put creates or replaces a row and returns its new revision. The row's epoch is unchanged.
-func (t Table[T]) Put(tx *Tx, key string, value T) (uint64, error) {
+func (t Table[T]) Put(tx *Tx, key string, value T) (revision uint64, err error) {
 	return tx.put(t.bucket, key, value, func(stamp, bool, *uint64) error { return nil })
 }
 
 // PutEpoch is like Put, but also sets the row's epoch. It fails with ErrStaleEpoch if the row has a
 // higher one.
-func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (uint64, error) {
+func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (revision uint64, err error) {
 	return tx.put(t.bucket, key, value, func(old stamp, _ bool, newEpoch *uint64) error {
 		if old.epoch > epoch {
 			return fmt.Errorf("epoch %d is lower than the row's epoch %d: %w", epoch, old.epoch, ErrStaleEpoch)
@@ -77,7 +78,7 @@ func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (uint64, e
 }
 
 // Create is like Put, but fails with ErrConflict if the row exists.
-func (t Table[T]) Create(tx *Tx, key string, value T) (uint64, error) {
+func (t Table[T]) Create(tx *Tx, key string, value T) (revision uint64, err error) {
 	return tx.put(t.bucket, key, value, func(old stamp, exists bool, _ *uint64) error {
 		if exists {
 			return fmt.Errorf("it already exists (revision %d): %w", old.revision, ErrConflict)
@@ -95,8 +96,9 @@ func (t Table[T]) Remove(tx *Tx, key string) error {
 	return err
 }
 
-// Delete removes a row, or returns ErrNotFound. The row's epoch is lost with it. If a stale owner
-// must stay fenced, keep the row as a tombstone instead.
+// Delete removes a row, or returns ErrNotFound. The row's epoch is lost with it, so PutEpoch then
+// accepts any epoch. If a writer with an old epoch must still be rejected, keep the row as a
+// tombstone instead.
 func (t Table[T]) Delete(tx *Tx, key string) error {
 	b, err := tx.write(t.bucket)
 	if err != nil {
@@ -110,7 +112,7 @@ func (t Table[T]) Delete(tx *Tx, key string) error {
 }
 
 // List returns all rows whose key begins with prefix, in key order. It fails at the first damaged
-// row; use Prefix to skip damaged rows.
+// row; iterate over the rows instead to skip damaged ones.
 func (t Table[T]) List(tx *Tx, prefix string) ([]Row[T], error) {
 	var rows []Row[T]
 	for row, err := range t.Prefix(tx, prefix) {

@@ -17,7 +17,7 @@ type walker struct {
 	seen  []bool
 }
 
-// claim marks a page as in use. It fails if the page is out of range or already claimed.
+// claim marks a page as in use. It fails if the page is out of range or already marked.
 func (w *walker) claim(id uint64) error {
 	switch {
 	case id < 2 || id >= w.pages:
@@ -29,7 +29,7 @@ func (w *walker) claim(id uint64) error {
 	return nil
 }
 
-// load claims and reads a page with its overflow pages.
+// load reads a page with its overflow pages, and marks them all as in use.
 func (w *walker) load(id uint64) (page []byte, flags, count int, err error) {
 	if err := w.claim(id); err != nil {
 		return nil, 0, 0, err
@@ -111,7 +111,8 @@ func branchElement(page []byte, count, i int) (key []byte, child uint64, err err
 	return key, byteOrder.Uint64(page[at+8:]), err
 }
 
-// leaf checks a leaf page. A negative depth marks an inline page, which must not contain buckets.
+// leaf checks a leaf page. A negative depth means that the page is stored inline in its bucket's
+// value, and must not contain buckets.
 func (w *walker) leaf(page []byte, count int, low, high []byte, depth int) error {
 	for i := range count {
 		at, err := element(page, count, i)

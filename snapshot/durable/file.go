@@ -42,8 +42,8 @@ func (f *File) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// TornLength returns how many bytes of p a torn write stores: half of them, rounded down to a
-// sector if p consists of whole sectors.
+// TornLength returns how many bytes of p a simulated torn write (one cut short by a crash) stores:
+// half of them, rounded down to a sector if p consists of whole sectors.
 func TornLength(p []byte) int {
 	half := len(p) / 2
 	if len(p)%512 == 0 {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 )
 
-// Kind is the type of operation in a Change.
+// Kind is the type of a file operation, such as a write, sync or rename.
 type Kind string
 
 // The kinds of changes.
@@ -34,7 +34,7 @@ type Change struct {
 	Data   []byte // for Write; valid only during the Watch call
 }
 
-// ErrTorn can be returned by Watch to make a Write stop halfway.
+// ErrTorn can be returned by Files.Watch to simulate a write that a crash cuts off halfway.
 var ErrTorn = errors.New("torn write")
 
 // Files performs file operations. The zero value is ready to use. Only tests set Watch, which is
@@ -72,10 +72,10 @@ func (f Files) Open(path string, flag int) (*File, error) {
 	return file, nil
 }
 
-// WriteAtomic creates or replaces the file at path with the content that fill writes, by renaming a
-// temporary file. After an error it leaves nothing new behind. The content survives a power loss if
-// fill syncs it, and the directory entry is durable after SyncDir. The caller closes the returned
-// file.
+// WriteAtomic creates or replaces the file at path by renaming a temporary file, whose content the
+// callback writes. After an error it leaves nothing new behind. The content survives a power loss
+// if the callback syncs it, and the directory entry is durable after SyncDir. The caller closes the
+// returned file.
 func (f Files) WriteAtomic(path string, fill func(*File) error) (*File, error) {
 	temporary := path + TemporarySuffix
 	file, err := f.Open(temporary, os.O_CREATE|os.O_TRUNC)

@@ -18,14 +18,16 @@ type Disk struct {
 	Size int64
 }
 
-// ActivityLog is the durable set of hot extents, which QEMU may write without first calling Mark
-// through its write filter. Mark and Touch are safe for concurrent use. A single goroutine must
-// call the other methods.
+// ActivityLog is the durable set of hot extents: the recently written parts of the disks, which a
+// resync must compare after a crash. As in DRBD, an extent must be marked hot before it is written.
+// A write filter in QEMU enforces this order, and lets writes to hot extents pass directly.
+//
+// Mark and Touch are safe for concurrent use. A single goroutine must call the other methods.
 type ActivityLog struct {
 	ledger *Ledger
 	id     string
 	disks  []Disk
-	first  []int64 // first sector of each disk
+	first  []int64 // for each disk, the first sector of its bitmap in the log file
 	ahead  int64   // extra extents marked for a sequential writer
 	wake   chan struct{}
 
@@ -38,8 +40,8 @@ type ActivityLog struct {
 	hot     map[extent]*hotExtent
 	marked  uint64 // number of the latest batch of bit changes
 	synced  uint64 // number of the latest durable batch
-	era     uint64 // incremented for each new filter in QEMU
-	armed   bool   // every write goes through the filter
+	era     uint64 // incremented whenever QEMU gets a new write filter
+	armed   bool   // every guest write goes through QEMU's write filter
 	failure error  // why the log was invalidated
 }
 
@@ -50,12 +52,13 @@ type extent struct {
 
 type hotExtent struct {
 	batch    uint64
-	era      uint64 // last era in which the extent was marked or stayed hot
+	era      uint64 // last ActivityLog.era in which the extent was marked or stayed hot
 	used     time.Time
-	unlocked bool // the current filter passes writes to the extent
+	unlocked bool // QEMU's current write filter lets writes to the extent pass
 }
 
-// readAhead is the number of extra extents (64 MiB) that one sync marks for a sequential writer.
+// readAhead is how many extents (64 MiB) ahead of a sequential writer are marked hot in the same
+// sync.
 const readAhead = 16
 
 // DropActivityLog durably removes the activity log. Call it before QEMU writes without the log.
@@ -66,8 +69,8 @@ func (l *Ledger) DropActivityLog() error {
 	return l.remove(l.logPath())
 }
 
-// NewActivityLog creates an empty log, which becomes valid with its first EndCooling. limit is the
-// size of the hot set in bytes.
+// NewActivityLog creates an empty activity log, which crash recovery trusts only after the first
+// EndCooling call. The limit is the size, in bytes, allowed for the hot (recently written) extents.
 func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error) {
 	a := &ActivityLog{
 		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, limit/ExtentSize/8),
@@ -83,7 +86,8 @@ func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error)
 	return a, nil
 }
 
-// Wake returns a channel that is signaled when extents become hot or the log fails.
+// Wake returns a channel that is signaled when extents are marked hot (recently written) or the log
+// fails.
 func (a *ActivityLog) Wake() <-chan struct{} { return a.wake }
 
 func (a *ActivityLog) signal() {
@@ -93,8 +97,9 @@ func (a *ActivityLog) signal() {
 	}
 }
 
-// Mark durably marks the extents of a byte range hot. If it returns nil the write may proceed,
-// because the log either covers the write or no longer exists.
+// Mark durably marks the extents of a byte range hot, meaning that a resync must compare them after
+// a crash. If it returns nil, the guest's write to the range may proceed: the log either covers the
+// write or has been removed.
 func (a *ActivityLog) Mark(disk int, off, length int64) error {
 	first, last := off/ExtentSize, (off+max(length, 1)-1)/ExtentSize
 	now := time.Now()
@@ -136,8 +141,8 @@ func (a *ActivityLog) setBit(e extent, hot bool) {
 	a.dirty[n] = true
 }
 
-// sync writes the changed sectors, unless the batch is already durable. Concurrent writes share one
-// sync.
+// sync writes the changed sectors to the log file, unless the batch of bit changes with this number
+// is already durable. Concurrent guest writes share one sync.
 func (a *ActivityLog) sync(batch uint64) error {
 	a.syncMu.Lock()
 	defer a.syncMu.Unlock()
@@ -180,11 +185,11 @@ func (a *ActivityLog) invalidate(cause error) error {
 	return a.ledger.DropActivityLog()
 }
 
-// ErrBypassed means that QEMU wrote to a cold extent without marking it first.
+// ErrBypassed means that QEMU wrote to an extent that the activity log had not marked hot.
 var ErrBypassed = errors.New("a write has bypassed the activity log")
 
-// Touch records a write that QEMU has mirrored. If its extents are not hot, the filter is
-// broken, and the log is invalidated.
+// Touch updates the last-write time of the extents of a write that QEMU has mirrored. If an extent
+// is not marked hot, QEMU's write filter is broken, and the log is invalidated.
 func (a *ActivityLog) Touch(disk int, off, length int64) error {
 	now, bypassed := time.Now(), false
 	a.mu.Lock()
@@ -209,8 +214,8 @@ func (a *ActivityLog) Err() error {
 	return a.failure
 }
 
-// HotBytes returns the size of the hot set, and of the part that was not written since the given
-// time.
+// HotBytes returns the size of all hot extents, and the size of those that were not written since
+// the given time.
 func (a *ActivityLog) HotBytes(since time.Time) (all, idle int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -222,8 +227,9 @@ func (a *ActivityLog) HotBytes(since time.Time) (all, idle int64) {
 	return int64(len(a.hot)) * ExtentSize, idle
 }
 
-// Unlockable returns, for each disk, the durably hot extents that the current filter still
-// intercepts. It returns each extent once per filter.
+// Unlockable returns, for each disk, the extents that are durably marked hot but whose writes
+// QEMU's write filter still intercepts. The caller may let those writes pass. Each extent is
+// returned once per filter.
 func (a *ActivityLog) Unlockable() []Set {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -237,9 +243,11 @@ func (a *ActivityLog) Unlockable() []Set {
 	return sets
 }
 
-// BeginCooling selects the extents that stay hot: the most recently used ones that were written
-// since the given time, up to keep bytes. The caller then installs a new filter in QEMU, and waits
-// until every write that passed the old filter is recorded in the ledger.
+// BeginCooling starts to shrink the set of hot extents. It selects the extents that stay hot: the
+// most recently used ones that were written since the given time, up to the given number of bytes.
+//
+// Before EndCooling, the caller must install a new write filter in QEMU, and wait until every write
+// that passed the old filter is recorded in the ledger.
 func (a *ActivityLog) BeginCooling(keep int64, since time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -255,8 +263,8 @@ func (a *ActivityLog) BeginCooling(keep int64, since time.Time) {
 	}
 }
 
-// EndCooling stores the ledger, and then clears the extents that were neither selected nor
-// marked since BeginCooling.
+// EndCooling stores the ledger, and then removes from the activity log the extents that
+// BeginCooling did not select and that were not marked hot since.
 func (a *ActivityLog) EndCooling() error {
 	l := a.ledger
 	err := l.update(func() bool {
@@ -284,5 +292,6 @@ func (a *ActivityLog) EndCooling() error {
 	return nil
 }
 
-// Close closes the file and leaves it in place for EndRun. No Mark call may be running.
+// Close closes the log file but does not remove it, because EndRun may need to read it. No Mark
+// call may be running.
 func (a *ActivityLog) Close() error { return a.file.Close() }

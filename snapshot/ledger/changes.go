@@ -4,11 +4,12 @@ import (
 	"slices"
 )
 
-// maxSnapshots is the number of snapshots that a copy tracks, including those of the other host.
+// maxSnapshots is the number of snapshots whose changed blocks a ledger tracks, including snapshots
+// that the other host took.
 const maxSnapshots = 4
 
-// snapshot tracks where the copy may differ from one snapshot. The changes of a disk without a map
-// are unknown.
+// snapshot tracks where this host's disks may differ from one snapshot. The changes of a disk that
+// is missing from the changed map are unknown.
 type snapshot struct {
 	id      string
 	changed Maps
@@ -34,8 +35,9 @@ func (l *Ledger) find(id string) int {
 	return slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return s.id == id })
 }
 
-// Track starts recording the changes since a snapshot. Call it before the snapshot's point in time,
-// or pass the earlier writes to CommitSnapshot. It must be followed by CommitSnapshot or Untrack.
+// Track starts recording which blocks change after a snapshot. Call it before the snapshot's point
+// in time, or pass the earlier writes to CommitSnapshot. It must be followed by CommitSnapshot or
+// Untrack.
 func (l *Ledger) Track(id string, disks []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -49,7 +51,9 @@ func (l *Ledger) Track(id string, disks []string) {
 	l.snapshots = append(l.snapshots, s)
 }
 
-// CommitSnapshot adds earlier writes to the changes of a completed snapshot, and stores them.
+// CommitSnapshot marks a tracked snapshot as completed and stores the ledger. The given writes,
+// which happened between the snapshot's point in time and the start of tracking, are added to the
+// snapshot's changed blocks.
 func (l *Ledger) CommitSnapshot(id string, earlier Maps) error {
 	l.mu.Lock()
 	tracked := l.find(id) >= 0
@@ -122,9 +126,9 @@ func (l *Ledger) Changed(id, disk string) (changed Set, known bool) {
 	return changed.Clone(), known
 }
 
-// AddDirtyBitmaps adds the content of QEMU's dirty bitmaps. A disk that is listed in disks but
-// missing from written had no bitmap, and its metadata is dropped. Unless mirrored is set, the
-// writes are also marked out of sync.
+// AddDirtyBitmaps records the guest writes that QEMU's dirty bitmaps list (written). A disk that is
+// listed in disks but missing from written had no bitmap, so the ledger drops its metadata. Unless
+// mirrored is set, the writes are also marked out of sync.
 func (l *Ledger) AddDirtyBitmaps(disks []string, written Maps, mirrored bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -140,8 +144,9 @@ func (l *Ledger) AddDirtyBitmaps(disks []string, written Maps, mirrored bool) {
 	}
 }
 
-// exportChanges encodes the completed snapshots that wanted selects, adding the chunks in also. The
-// caller holds mu.
+// exportChanges encodes the changed blocks of each completed snapshot for which wanted is nil or
+// returns true. The chunks in the also parameter count as changed for every snapshot. The caller
+// holds mu.
 func (l *Ledger) exportChanges(wanted func(id string) bool, also Maps) (all []Changes) {
 	for _, s := range l.snapshots {
 		if s.pending || wanted != nil && !wanted(s.id) {

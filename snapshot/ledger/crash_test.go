@@ -34,7 +34,7 @@ func has(s Set, chunk int) bool {
 	return slices.Contains(chunksOf(s, modelSize), offsetOf(chunk)/ChunkSize)
 }
 
-// image has a value for each chunk, and the ctime as its last element.
+// image models a disk image: one value for each chunk, and the file's ctime as the last element.
 type image [modelChunks + 1]int
 
 type host struct {
@@ -57,10 +57,10 @@ type world struct {
 	clock          int
 
 	steps, cutAt int
-	victims      int // bit 0: the owner; bit 1: the replica
+	victims      int // hosts that lose power; bit 0: the owner; bit 1: the replica
 
 	log       *ActivityLog
-	unlocked  map[int]bool // keyed by extent
+	unlocked  map[int]bool // extents that QEMU's write filter lets writes pass to
 	bitmap    Set
 	dirty     Set
 	mirrored  bool
@@ -430,8 +430,8 @@ func TestPowerCutAtEveryStep(t *testing.T) {
 		must(t, err)
 		links, partial = links+l, partial+p
 	}
-	// The first link of each scenario does a full resync, and so does a link after a power loss
-	// during a start.
+	// Not every resync can be partial: the first one of each scenario is full, and so is the one
+	// after a power loss during a guest start.
 	if t.Logf("%d of %d resyncs were partial", partial, links); partial < links/3 {
 		t.Error("the ledgers rarely spare a full resync")
 	}

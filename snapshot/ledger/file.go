@@ -27,16 +27,17 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // header holds the scalar fields of a ledger.
 type header struct {
-	Generation string `msgpack:"generation"` // empty if there is none
+	Generation string `msgpack:"generation"` // ID that both hosts stored after flushing their disks; empty if there is none
 	// Proposed is a newer generation that the replica may have stored already.
 	Proposed string `msgpack:"proposed"`
 	State    state  `msgpack:"state"`
 	Replica  bool   `msgpack:"replica"`
-	// Lossy means that the copy may have lost writes that it acknowledged in this generation.
+	// Lossy means that this host's disks may have lost acknowledged writes since the current
+	// generation began, for example with the page cache in a power loss.
 	Lossy      bool   `msgpack:"lossy"`
 	Unverified bool   `msgpack:"unverified"`
 	Boot       string `msgpack:"boot"`
-	LogID      string `msgpack:"log"`    // ID of the activity log that completes the maps, if any
+	LogID      string `msgpack:"log"`    // ID of the activity log that covers the writes missing from this file, if any
 	Reason     string `msgpack:"reason"` // why the generation or a disk was last dropped
 	Saved      int64  `msgpack:"saved"`  // Unix time in nanoseconds
 }
@@ -122,7 +123,7 @@ func (l *Ledger) save() error {
 	promoted := l.promoted && l.State != receiving
 	l.mu.Unlock()
 	var err error
-	if promoted { // the new record no longer marks acknowledged writes as possibly unflushed
+	if promoted { // flush first: unlike a replica's ledger, the new one implies no lost writes after a crash
 		err = l.Flush()
 	}
 	var content []byte

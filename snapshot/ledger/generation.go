@@ -29,17 +29,19 @@ func (l *Ledger) Report() *Report {
 
 // Match is the result of comparing the owner's ledger with the replica's.
 type Match struct {
-	// Generation is the generation that both ledgers share. If it is empty, the ledgers cannot
-	// limit the resync.
+	// Generation is the ID of the last state that both hosts flushed and recorded. If it is empty,
+	// the ledgers share no such state, and the resync must compare everything.
 	Generation string
-	// Differs is where the copies may differ, in addition to the owner's own out-of-sync map.
+	// Differs lists the chunks in which the owner's disks and the replica may differ, in addition
+	// to the owner's own out-of-sync map.
 	Differs Maps
 	// Reason explains why there is no common generation, or why a whole disk differs.
 	Reason string
 }
 
-// Match compares the owner's ledger with a replica's report, which is nil for a peer without
-// ledgers. Set noLostWrites if the replica is known to have lost no write.
+// Match compares the owner's ledger with a replica's report to find what a resync must compare. The
+// report is nil if the peer has no ledger. Set noLostWrites if the replica is known to have lost no
+// write.
 func (l *Ledger) Match(r *Report, noLostWrites bool) (m Match, err error) {
 	err = l.update(func() bool {
 		m = l.match(r, noLostWrites)
@@ -94,8 +96,9 @@ func (l *Ledger) match(r *Report, noLostWrites bool) (m Match) {
 	return m
 }
 
-// Admit must be called on the replica before a stream writes. If the owner does not share the
-// replica's generation, no ledger records the stream's writes, so Admit drops the generation.
+// Admit must be called on the replica before a replication stream writes, with the generation that
+// the owner sent. If the replica does not have that generation, no ledger records the stream's
+// writes, so the replica drops its own generation.
 func (l *Ledger) Admit(generation string) error {
 	return l.update(func() bool {
 		if generation == "" || generation != l.Generation && generation != l.Proposed {
@@ -126,25 +129,30 @@ func (l *Ledger) setOutOfSync(outOfSync Maps) {
 // Save stores the ledger.
 func (l *Ledger) Save() error { return l.save() }
 
-// Proposal asks the replica to flush its images and store a new generation.
+// Proposal is the owner's request that the replica flush its images and store a new generation ID.
+// A later resync compares only what may have changed since that generation.
 type Proposal struct {
 	Generation string `msgpack:"generation"`
-	// Lost is where a lossy replica may have lost writes.
+	// Lost lists the chunks in which the replica may have lost acknowledged writes. It is set only
+	// if the replica reported such a loss.
 	Lost Encoded `msgpack:"lost,omitempty"`
 	// Snapshots holds the changed blocks of the snapshots that the replica does not track yet.
 	Snapshots []Changes `msgpack:"snapshots,omitempty"`
 }
 
-// Prepare picks the next generation and stores it, so that the ledgers still match if the owner
-// fails after the replica has stored the generation.
+// Prepare picks the ID of the next generation and stores it in the owner's ledger next to the
+// current ID. The two ledgers then still match if the owner fails right after the replica has
+// stored the new ID.
 func (l *Ledger) Prepare() (generation string, err error) {
 	generation = rand.Text()
 	return generation, l.update(func() bool { l.Proposed = generation; return true })
 }
 
-// Propose returns the proposal for a prepared generation, or nil if the generation was dropped
-// meanwhile. The caller must queue the proposal before any further write. outOfSync is the current
-// map, lossy is the flag from the replica's report, and snapshots lists the snapshots to include.
+// Propose returns the message that asks the replica to store a prepared generation, or nil if the
+// generation was dropped meanwhile. The caller must queue the message before any further write.
+//
+// outOfSync is the owner's current out-of-sync map. The flag says whether the replica reported that
+// it may have lost writes. The message includes the changed blocks of the listed snapshots.
 func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshots []string) *Proposal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -161,8 +169,9 @@ func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshot
 	return p
 }
 
-// ImportProposal adds the changed blocks of a proposal to the replica's ledger. Call it at the
-// proposal's position in the stream.
+// ImportProposal adds the changed blocks in the owner's generation proposal to the replica's
+// ledger. Call it after applying the writes that precede the proposal in the replication stream,
+// and before any later write.
 func (l *Ledger) ImportProposal(p *Proposal) error {
 	lost, err := p.Lost.decode()
 	if err != nil {
@@ -177,8 +186,9 @@ func (l *Ledger) ImportProposal(p *Proposal) error {
 	return l.importChanges(p.Snapshots)
 }
 
-// Accept stores a proposed generation on the replica, whose images the caller must have flushed. It
-// clears the replica's maps, because the owner's ledger has everything that the replica reported.
+// Accept stores a generation that the owner proposed in the replica's ledger. The caller must have
+// flushed the replica's images. The replica's out-of-sync and unconfirmed maps are cleared, because
+// the owner's ledger has everything that the replica reported.
 func (l *Ledger) Accept(generation string) (accepted bool, err error) {
 	err = l.update(func() bool {
 		if accepted = l.State == receiving && l.Replica && !l.promoted; !accepted {
@@ -194,7 +204,8 @@ func (l *Ledger) Accept(generation string) (accepted bool, err error) {
 	return accepted, err
 }
 
-// Confirm completes a generation on the owner, after both hosts have flushed their images.
+// Confirm makes a proposed generation the owner's current one. Call it after both hosts have
+// flushed their images.
 func (l *Ledger) Confirm(generation string) error {
 	return l.update(func() bool {
 		if l.Proposed != generation || l.next == nil {
@@ -206,8 +217,8 @@ func (l *Ledger) Confirm(generation string) error {
 	})
 }
 
-// IsConfirmed reports whether the ledger has a generation and no unconfirmed chunks, so that a new
-// generation is unnecessary.
+// IsConfirmed reports whether the ledger has a generation and both hosts have flushed every chunk
+// written since. A new generation is then unnecessary.
 func (l *Ledger) IsConfirmed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

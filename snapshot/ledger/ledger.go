@@ -12,7 +12,7 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// Options describe a copy of a guest's disks.
+// Options describe this host's copy of a guest's disks, and where its ledger is stored.
 type Options struct {
 	Dir     string // holds the ledger and the activity log
 	LogName string // file name of the activity log in Dir
@@ -25,9 +25,9 @@ type Options struct {
 	// ReferencedFiles, if set, returns the files that a disk's image refers to: external data
 	// files, which QEMU writes to, and backing files.
 	ReferencedFiles func(disk string) (data, backing []string)
-	// HasRun is set if this host has run the guest from these files since they last became a
-	// replica. A failover stores that fact anyway, so it does not have to wait for the ledger as
-	// well.
+	// HasRun is set if this host has run the guest from these image files since they were last a
+	// replica. A ledger file that still describes a replica is then invalid. A failover stores this
+	// flag in the node's database anyway, so it need not also wait for the ledger to be stored.
 	HasRun bool
 	Log    *slog.Logger
 
@@ -39,9 +39,9 @@ type Options struct {
 type state string
 
 const (
-	idle      state = "idle"      // nothing; the seals are valid
-	running   state = "running"   // QEMU
-	receiving state = "receiving" // the replica's receiver
+	idle      state = "idle"      // nothing writes; a new ctime reveals an outside change
+	running   state = "running"   // QEMU writes
+	receiving state = "receiving" // the replication receiver writes
 )
 
 // Ledger is the resync metadata of one copy of a guest's disks. It is safe for concurrent use.
@@ -50,15 +50,15 @@ type Ledger struct {
 	mutant mutant
 
 	saveMu sync.Mutex // held from encoding a record until it is stored; taken before mu
-	stored bool       // the file may exist; guarded by saving
+	stored bool       // the ledger file may exist; guarded by saveMu
 
 	mu sync.Mutex
 	header
 	disks       map[string]*entry
 	outOfSync   Maps
 	unconfirmed Maps
-	written     Maps // not yet folded into unconfirmed, next and snapshots
-	next        Maps // replaces unconfirmed when the proposal is confirmed; nil without one
+	written     Maps // recent writes, not yet added to unconfirmed, next and snapshots
+	next        Maps // replaces unconfirmed once the proposed generation is confirmed; nil if none is proposed
 	snapshots   []*snapshot
 	promoted    bool // the replica was promoted, but the stored record does not show that yet
 	exact       bool // outOfSync and written cover every write of the QEMU that just exited
@@ -70,7 +70,8 @@ type entry struct {
 	Seal Seal  `msgpack:"seal"`
 }
 
-// Open loads the ledger of a copy. A ledger that is missing or cannot be trusted opens empty.
+// Open loads the ledger of this host's copy of the disks. A ledger that is missing or cannot be
+// trusted opens empty.
 func Open(opts Options) *Ledger { return open(opts, noMutant) }
 
 func open(opts Options, m mutant) *Ledger {
@@ -141,8 +142,9 @@ func (l *Ledger) Invalidate(reason string) error {
 	return l.update(func() bool { l.reset(reason); return true })
 }
 
-// DropGeneration durably drops the generation, but keeps the changed blocks of snapshots. Use it
-// when this copy is intact but its differences from the other copy are unknown.
+// DropGeneration durably drops the generation ID, which forces a full resync, but keeps the changed
+// blocks of snapshots. Use it when this host's disks are intact but their differences from the
+// other host's disks are unknown.
 func (l *Ledger) DropGeneration(reason string) error {
 	return l.update(func() bool { return l.dropGeneration(reason) })
 }
@@ -177,7 +179,8 @@ func (l *Ledger) RecordLocalWrite(disk string, off, length int64) {
 	}
 }
 
-// fold distributes the recent writes to the maps that accumulate them. The caller holds mu.
+// fold moves the recent writes from l.written to the maps that accumulate them: the unconfirmed
+// chunks and each snapshot's changed blocks. The caller holds mu.
 func (l *Ledger) fold() {
 	for disk, s := range l.written {
 		l.unconfirmed.union(disk, s)
@@ -189,8 +192,9 @@ func (l *Ledger) fold() {
 	clear(l.written)
 }
 
-// Bind sets the disks and their sizes, and returns where this copy may differ from the other. A new
-// or shrunken disk differs everywhere, and a grown disk differs in its new part.
+// Bind sets the disks and their sizes, and returns the chunks in which they may differ from the
+// other host's disks. A new or shrunken disk differs everywhere, and a grown disk differs in its
+// new part.
 func (l *Ledger) Bind(sizes map[string]int64) Maps {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -222,7 +226,7 @@ func (l *Ledger) entry(disk string) *entry {
 // BeginRun durably records that QEMU is about to write. Call CheckSeals before QEMU opens the
 // images.
 func (l *Ledger) BeginRun() error {
-	if err := l.EndRun(false); err != nil { // ends the run of a failed start
+	if err := l.EndRun(false); err != nil { // a failed start may have left the ledger in the running state
 		return err
 	}
 	return l.update(func() bool {
@@ -231,8 +235,8 @@ func (l *Ledger) BeginRun() error {
 	})
 }
 
-// Adopt must be called for a QEMU that a previous agent started. It invalidates the ledger unless
-// the ledger recorded that run.
+// Adopt must be called when the agent takes over a running QEMU that a previous agent started. It
+// invalidates the ledger unless the ledger recorded the start of that QEMU.
 func (l *Ledger) Adopt() error {
 	return l.update(func() bool {
 		if l.State == running && l.Boot == l.opts.Boot {
@@ -305,8 +309,9 @@ func (l *Ledger) recover(hot Maps) {
 	l.Unverified = true
 }
 
-// BeginReceive durably records that the copy is a replica that streams may write to. It reports
-// whether an image was modified or replaced while it was sealed.
+// BeginReceive durably records that the images are a replica that replication streams may write to.
+// It reports whether an image was replaced, or was modified while nothing was allowed to write to
+// it.
 func (l *Ledger) BeginReceive() (tampered bool, err error) {
 	if err := l.EndRun(false); err != nil {
 		return false, err
@@ -320,7 +325,8 @@ func (l *Ledger) BeginReceive() (tampered bool, err error) {
 	return tampered, err
 }
 
-// EndReceive seals a replica. Its images must be flushed, and no stream may be writing.
+// EndReceive records that a replica is idle, and stores its images' change times so that later
+// changes are detected. The images must be flushed, and no replication stream may be writing.
 func (l *Ledger) EndReceive() error {
 	return l.update(func() bool {
 		if l.State != receiving || l.promoted {
@@ -331,8 +337,8 @@ func (l *Ledger) EndReceive() error {
 	})
 }
 
-// Promote must be called before a replica is rolled back or run. It does no I/O; see
-// Options.HasRun.
+// Promote must be called before a replica's images are rolled back or used to run the guest. It
+// does no I/O, because Options.HasRun covers a crash before the ledger is next stored.
 func (l *Ledger) Promote() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -341,7 +347,8 @@ func (l *Ledger) Promote() {
 	}
 }
 
-// SealPromoted seals and stores the ledger of a promoted replica whose guest stays stopped.
+// SealPromoted stores the ledger of a promoted replica whose guest stays stopped. It records the
+// images' change times, so that later changes are detected.
 func (l *Ledger) SealPromoted() error {
 	return l.update(func() bool {
 		if l.State != receiving || !l.promoted {
@@ -352,8 +359,8 @@ func (l *Ledger) SealPromoted() error {
 	})
 }
 
-// SavePromotion stores the ledger if the stored record still describes a replica. In that case it
-// also flushes the images.
+// SavePromotion flushes the images and stores the ledger if the guest runs on a promoted replica
+// but the ledger file still describes a replica.
 func (l *Ledger) SavePromotion() error {
 	return l.update(func() bool { return l.promoted && l.State == running })
 }

@@ -8,11 +8,11 @@ const (
 	noMutant           mutant = iota
 	unsyncedIntent            // a write proceeds before its extent is durably hot
 	ignoreActivityLog         // recovery leaves out the hot extents
-	trustOwnPageCache         // recovery leaves out the unconfirmed chunks
-	trustPageCache            // a crashed replica is not marked lossy
+	trustOwnPageCache         // recovery leaves out the chunks that may not have been flushed
+	trustPageCache            // a crashed replica is not marked as having lost writes
 	trustPromoted             // a replica's ledger stays valid after the guest has run
-	runSealed                 // the guest starts before the ledger records the run
+	runSealed                 // the guest starts before the ledger records that QEMU is running
 	forgetRollback            // rolled-back blocks are not marked out of sync
 	confirmLaterWrites        // a generation confirms writes that came after its flush
-	coolUnsaved               // extents cool before the ledger has their writes
+	coolUnsaved               // extents leave the activity log before the ledger has stored their writes
 )

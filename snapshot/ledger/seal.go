@@ -23,7 +23,7 @@ func statSeal(path string) Seal {
 	return Seal{fmt.Sprintf("%d %d.%09d", info.Ino, info.Btime.Sec, info.Btime.Nsec), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
 }
 
-// stat returns the combined seal of all files of a disk.
+// stat returns the combined identity and change time of all files of a disk.
 func (l *Ledger) stat(disk string) Seal {
 	seal := l.opts.Stat(l.opts.Path(disk))
 	data, backing := l.opts.ReferencedFiles(disk)
@@ -47,7 +47,8 @@ func (l *Ledger) seal() {
 	}
 }
 
-// CheckSeals drops the metadata of disks whose images were replaced, or modified while sealed.
+// CheckSeals drops the metadata of each disk whose image was replaced, or was modified while
+// nothing was allowed to write to it.
 func (l *Ledger) CheckSeals() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,8 +75,9 @@ func modifiedReason(disk string) string {
 	return fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk)
 }
 
-// checkSinceBoot finds images that were modified after the crash that left them unsealed. vmctl has
-// not written to them since the boot, so any newer change came from outside.
+// checkSinceBoot drops the metadata of images that were modified after a host crash, which left no
+// recorded change time to compare with. vmctl has not written to the images since the boot, so any
+// newer change came from outside.
 func (l *Ledger) checkSinceBoot() {
 	booted := l.opts.Booted.UnixNano()
 	if l.Saved >= booted { // the clock was set back, so change times are meaningless
@@ -89,8 +91,8 @@ func (l *Ledger) checkSinceBoot() {
 	}
 }
 
-// Reseal accepts the current file of a disk after vmctl has relocated or grown it without changing
-// its content. Call CheckSeals before that operation.
+// Reseal records the current identity and change time of a disk's file, after vmctl has relocated
+// or grown the file without changing its content. Call CheckSeals before that operation.
 func (l *Ledger) Reseal(disk string) error {
 	return l.update(func() bool {
 		e := l.disks[disk]

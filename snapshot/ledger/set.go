@@ -9,18 +9,18 @@ import (
 	"slices"
 )
 
-// ChunkSize is the granularity of a Set in bytes.
+// ChunkSize is the granularity, in bytes, at which the ledger tracks changes.
 const ChunkSize = 64 << 10
 
 const (
-	regionChunks = 4096 // 256 MiB of a disk
+	regionChunks = 4096 // chunks per region of a set: 256 MiB of a disk
 	// maxChunk limits decoded sets to the largest disk size, 1 PiB.
 	maxChunk = 1 << 50 / ChunkSize
 )
 
 type region [regionChunks / 64]uint64
 
-// fullRegion is shared by all sets and never modified.
+// fullRegion is a bitmap region with every chunk set. All sets share it, so it is never modified.
 var fullRegion = func() *region {
 	r := new(region)
 	for i := range r {
@@ -178,7 +178,7 @@ func decodeSet(raw []byte) (s Set, err error) {
 	return s, nil
 }
 
-// Maps holds a Set for each disk, keyed by disk name.
+// Maps holds a set of chunks for each disk, keyed by disk name.
 type Maps map[string]Set
 
 // Add adds a byte range of a disk.
@@ -194,10 +194,12 @@ func (m Maps) union(disk string, other Set) {
 	m[disk] = s
 }
 
-// Encoded is the stored and transmitted form of Maps.
+// Encoded is the stored and transmitted form of the chunk sets of several disks, keyed by disk
+// name.
 type Encoded map[string][]byte
 
-// maxEncoded limits the size of one Encoded, so that all those in a message fit into a 4 MiB frame.
+// maxEncoded limits the size of one encoded map of chunk sets, so that all such maps in one message
+// fit into a 4 MiB frame.
 const maxEncoded = 512 << 10
 
 func (m Maps) encode() Encoded {

@@ -10,11 +10,12 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// During a hold, the data that a write overwrites must be durable in the hold log before the write
-// is applied. To share one sync among many writes, the receiving goroutine queues the writes in a
-// backlog, and another goroutine applies them in batches.
+// During a resync, the replica preserves its last consistent content in an undo log, the hold log.
+// The data that a write overwrites must be durable in that log before the write is applied. To
+// share one sync among many writes, the receiving goroutine queues the writes in a backlog, and
+// another goroutine applies them in batches.
 
-// change is a received Write or Zero that has not been applied yet.
+// change is a received write of data or zeroes that has not been applied yet.
 type change struct {
 	id          uint64
 	disk        *undo.Disk
@@ -107,7 +108,8 @@ func (b *backlog) done() {
 	b.broadcast()
 }
 
-// submitChange applies a change, or queues it for applyBacklog if it must wait for a log sync.
+// submitChange applies a change to the replica. If the overwritten data must first be synced to an
+// undo log, it queues the change for applyBacklog instead.
 func (s *session) submitChange(ctx context.Context, c change) error {
 	if s.r.needsDurableLog() {
 		if err := s.backlog.add(ctx, c); err != nil {

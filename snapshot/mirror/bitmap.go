@@ -11,8 +11,9 @@ const (
 	chunksPerBatch = batchSize / chunkSize
 )
 
-// resyncBitmap has one bit per chunk that may differ between the live disks and the replica. It
-// outlives links (see the package comment) and is guarded by Replicator.mu.
+// resyncBitmap has one bit per chunk that may differ between the guest's disks and the replica. It
+// is kept when the connection to the peer is lost, so a resync can resume. It is guarded by
+// Replicator.mu.
 type resyncBitmap struct {
 	disks      []diskBitmap
 	todo       int       // chunks queued for comparison
@@ -24,7 +25,7 @@ type resyncBitmap struct {
 type diskBitmap struct {
 	size  int64
 	todo  []uint64
-	dirty []uint64 // todo plus the chunks being compared
+	dirty []uint64 // chunks that are queued (todo) or being compared
 	next  int      // first word that may have todo bits
 }
 
@@ -49,7 +50,8 @@ func (d *diskBitmap) mask(word int) uint64 {
 	return ^uint64(0)
 }
 
-// bytesOf returns the total size of the chunks that set selects in a word.
+// bytesOf returns the total size of the chunks whose bits are 1 in set, a value of the bitmap word
+// with this index.
 func (d *diskBitmap) bytesOf(word int, set uint64) int64 {
 	sum := int64(bits.OnesCount64(set)) * chunkSize
 	if last := chunksOf(d.size) - 1; last/64 == int64(word) && set&(1<<(last%64)) != 0 {
@@ -59,7 +61,8 @@ func (d *diskBitmap) bytesOf(word int, set uint64) int64 {
 }
 
 // add marks the chunks of a non-empty byte range dirty, and returns the number of newly dirty
-// bytes. An error means that the next agent would load a dirty map that lacks these chunks.
+// bytes. An error means that the bitmap's file lacks these chunks, and that a restarted agent would
+// still load it.
 func (w *resyncBitmap) add(disk int, off, length int64) (added int64, err error) {
 	first, last := off/chunkSize, (off+length-1)/chunkSize
 	from, to := int(first/64), int(last/64)+1
@@ -108,8 +111,8 @@ func (w *resyncBitmap) addAll() (err error) {
 	return err
 }
 
-// skip clears complete chunks without comparing them, and returns their size in bytes. No batch may
-// be active.
+// skip clears the chunks that lie entirely within s without comparing them, and returns their size
+// in bytes. No batch may be under comparison.
 func (w *resyncBitmap) skip(disk int, s span) (skipped int64) {
 	d := &w.disks[disk]
 	first, end := s.from/chunkSize, chunksOf(s.to)
@@ -171,8 +174,9 @@ func (w *resyncBitmap) take() (disk int, off, length int64, ok bool) {
 	return 0, 0, 0, false
 }
 
-// extend dequeues the complete chunks in [from, to) that follow an active batch, stopping at the
-// first chunk that is not queued. It returns the number of bytes that the batch gains.
+// extend enlarges a batch that is being compared and ends at from. It dequeues the complete chunks
+// in [from, to), stopping at the first chunk that is not queued, and returns the number of bytes
+// that the batch gains.
 func (w *resyncBitmap) extend(disk int, from, to int64) (more int64) {
 	d := &w.disks[disk]
 	for at := from; at+chunkSize <= to; at += chunkSize {
@@ -217,7 +221,7 @@ func (w *resyncBitmap) done(disk int, off, length int64, others []span) {
 // requeue puts a failed batch back into the queue.
 func (w *resyncBitmap) requeue(disk int, off, length int64) {
 	w.active--
-	_, _ = w.add(disk, off, length) // the dirty map still has these chunks
+	_, _ = w.add(disk, off, length) // the error is harmless: the bitmap's file still has these chunks
 }
 
 func (w *resyncBitmap) isClean() bool { return w.todo == 0 && w.active == 0 }

@@ -8,8 +8,8 @@ import (
 // progressInterval is how often OnChange is called during a resync.
 const progressInterval = 250 * time.Millisecond
 
-// callbackLoop runs the callbacks one at a time and in order, so Degrade never overtakes a running
-// InSync.
+// callbackLoop runs the callbacks in Options one at a time and in order. Options.Degrade, which
+// outdates the replica, therefore never overtakes a running Options.InSync.
 func (r *Replicator) callbackLoop(ctx context.Context) {
 	const minBackoff, maxBackoff = 50 * time.Millisecond, time.Second
 	pause := minBackoff // backoff after a failed callback
@@ -49,7 +49,7 @@ func (r *Replicator) sleep(ctx context.Context, wait time.Duration) {
 // reportState calls OnChange if the state differs from last, and returns the current state.
 func (r *Replicator) reportState(last State) State {
 	now := r.State()
-	now.Waiting = 0 // changes with every write
+	now.Waiting = 0 // ignore this field, which changes with every write
 	if now != last && r.opts.OnChange != nil {
 		r.opts.OnChange(now)
 	}
@@ -81,8 +81,8 @@ func (r *Replicator) nextCallback(now time.Time) (call func(context.Context) err
 	return nil, time.Hour, changed
 }
 
-// declareInSync calls InSync for a link whose resync is complete, once the peer has released its
-// hold.
+// declareInSync calls Options.InSync after a complete resync. It first waits until the peer has
+// durably marked its disks consistent and discarded their content from before the resync.
 func (r *Replicator) declareInSync(l *link, round int) error {
 	ctx, cancel := context.WithTimeout(l.ctx, 10*time.Second)
 	defer cancel()
@@ -106,9 +106,9 @@ func (r *Replicator) declareInSync(l *link, round int) error {
 	return nil
 }
 
-// clearOutdated clears the outdated flag and returns true, unless the link has changed or needs
-// another resync. From then on the replica may be eligible for failover even if InSync fails, so
-// losing the link requires a new Degrade.
+// clearOutdated clears the outdated flag and returns true, unless l is not the current link or
+// needs another resync. Once the flag is cleared, the replica may be eligible for failover even if
+// Options.InSync fails. Losing the link then requires a new Options.Degrade call.
 func (r *Replicator) clearOutdated(l *link, round int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -119,7 +119,8 @@ func (r *Replicator) clearOutdated(l *link, round int) bool {
 	return true
 }
 
-// degrade calls Degrade and, if it succeeds, releases the stalled guest writes.
+// degrade calls Options.Degrade to mark the replica outdated. If that succeeds, the stalled guest
+// writes complete.
 func (r *Replicator) degrade(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.DegradeTimeout)
 	defer cancel()
@@ -136,8 +137,9 @@ func (r *Replicator) degrade(ctx context.Context) error {
 	return nil
 }
 
-// SetOutdated records that the replica is durably outdated, as after a successful Degrade. It does
-// nothing while a link is up, because losing that link requires its own Degrade.
+// SetOutdated records that the replica is durably outdated, as after a successful Options.Degrade
+// call. It does nothing while the peer is connected, because losing that connection requires its
+// own Degrade call.
 func (r *Replicator) SetOutdated() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

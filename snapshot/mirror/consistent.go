@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// consistentRequest is a received Consistent message that has not been committed yet.
+// consistentRequest is a received end-of-resync message whose flush and reply are still pending.
 type consistentRequest struct {
 	id, holdCount uint64
 }
 
-// handleHold handles a Hold message.
+// handleHold handles the message with which the owner starts a resync.
 func (s *session) handleHold(ctx context.Context, body []byte) error {
 	var m Hold
 	if err := decode(body, &m); err != nil {
@@ -25,8 +25,8 @@ func (s *session) handleHold(ctx context.Context, body []byte) error {
 	return s.r.beginHold(s.streamID, m.Keep)
 }
 
-// queueConsistent passes a Consistent message to consistentLoop, so that its flush does not delay
-// writes.
+// queueConsistent passes the owner's end-of-resync message to consistentLoop, so that the flush it
+// requires does not delay writes.
 func (s *session) queueConsistent(ctx context.Context, body []byte) error {
 	var m Consistent
 	if err := decode(body, &m); err != nil {
@@ -46,7 +46,8 @@ func (s *session) queueConsistent(ctx context.Context, body []byte) error {
 	}
 }
 
-// consistentLoop commits each Consistent message and replies to the owner.
+// consistentLoop handles each end-of-resync message: it durably marks the replica consistent and
+// replies to the owner.
 func (s *session) consistentLoop(ctx context.Context) error {
 	for {
 		var w consistentRequest
@@ -68,9 +69,9 @@ func (s *session) consistentLoop(ctx context.Context) error {
 	}
 }
 
-// awaitConsistent runs on the owner. It sends Consistent and waits until the peer has durably
-// marked its disks consistent and released its hold. Until then, a failover would roll back to the
-// held content.
+// awaitConsistent runs on the owner and sends the end-of-resync message. It waits until the peer
+// has durably marked its disks consistent and discarded their preserved content from before the
+// resync. Until then, a failover would roll back to that content.
 func (l *link) awaitConsistent(ctx context.Context) error {
 	if !l.peer.SupportsHold {
 		return nil
@@ -89,7 +90,8 @@ func (l *link) awaitConsistent(ctx context.Context) error {
 	}
 }
 
-// deliverConsistent handles the peer's reply, which may belong to an earlier request.
+// deliverConsistent handles the peer's reply to an end-of-resync message. The reply may belong to
+// an earlier message than the one being waited for.
 func (l *link) deliverConsistent(m Consistent) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
@@ -104,8 +106,9 @@ func (l *link) deliverConsistent(m Consistent) error {
 	return nil
 }
 
-// beginHold tells the peer that a resync starts with the next frame. keep may be set only while the
-// replica is outdated, because an automatic failover never checks for a hold. r.mu must be held.
+// beginHold tells the peer that a resync starts with the next frame. keep asks the peer to preserve
+// its last consistent content during the resync. keep may be set only while the replica is
+// outdated, because an automatic failover never checks for preserved content. r.mu must be held.
 func (l *link) beginHold(keep bool) {
 	if l.peer.SupportsHold {
 		l.push(frame{KindHold, &Hold{Keep: keep}})

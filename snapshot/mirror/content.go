@@ -7,23 +7,24 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// The Identity records one of three states for a replica's disks: consistent (a state that the
-// guest's disks had, as far as the guest can tell), held (in a resync, with the last consistent
-// content preserved in an undo log), or inconsistent.
+// A replica's identity file records one of three states for its disks:
+//   - consistent: as far as the guest can tell, its disks once had this content.
+//   - held: a resync is in progress, and the last consistent content is preserved in an undo log.
+//   - inconsistent: neither of the above.
 
 // Content describes the consistency of a replica's disks.
 type Content struct {
 	Consistent  bool // the disks are consistent as they are
 	Replicating bool // an owner's stream is being applied
-	Held        bool // the consistent content from Time can be restored
+	Held        bool // an undo log can restore the consistent content as of Time
 	// Unflushed is set if the replica was consistent and replicating when this host crashed or lost
 	// power. Some writes from the second before Time may be missing.
 	Unflushed bool
 	Time      time.Time // time of the newest consistent content; zero if there is none
-	Bytes     int64     // size of the hold logs
+	Bytes     int64     // size of the undo logs that preserve the consistent content
 }
 
-// Content returns the recorded consistency state. A nil Identity returns the zero Content.
+// Content returns the recorded consistency state, or the zero value if i is nil.
 func (i *Identity) Content() Content {
 	if i == nil {
 		return Content{}
@@ -42,24 +43,24 @@ func (i *Identity) Content() Content {
 	return c
 }
 
-// SetConsistent durably records that the content is consistent as of the given time, and that there
-// is no hold.
+// SetConsistent durably records that the disks are consistent as of the given time, and that no
+// earlier content is preserved.
 func (i *Identity) SetConsistent(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
 		rec.Whole, rec.Held, rec.Until = true, 0, asOf.UnixNano()
 	})
 }
 
-// SetHeld durably records that the consistent content from the given time is held, and that the
-// disks themselves are about to become inconsistent.
+// SetHeld durably records that an undo log preserves the consistent content from the given time,
+// and that the disks themselves are about to become inconsistent.
 func (i *Identity) SetHeld(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
 		rec.Whole, rec.Held = false, asOf.UnixNano()
 	})
 }
 
-// SetInconsistent durably records that the content is inconsistent and that there is no hold. It
-// works on a full disk.
+// SetInconsistent durably records that the disks are inconsistent and that no earlier content is
+// preserved. It works on a full disk.
 func (i *Identity) SetInconsistent() error {
 	if i == nil {
 		return nil
@@ -73,13 +74,14 @@ func (i *Identity) SetInconsistent() error {
 	if err := i.writeOrRemove(); err != nil {
 		return err
 	}
-	if i.stale { // the file was removed, which also means no hold
+	if i.stale { // the file was removed, which also means that no content is preserved
 		return i.files.SyncDir(filepath.Dir(i.path))
 	}
 	return nil
 }
 
-// update applies change, and rewrites the file if it is stale or the consistency state has changed.
+// update applies change to the record. It rewrites the identity file if the file may be out of date
+// or the consistency state has changed.
 func (i *Identity) update(change func(*identityRecord)) error {
 	if i == nil {
 		return nil
@@ -92,7 +94,7 @@ func (i *Identity) update(change func(*identityRecord)) error {
 		return nil
 	}
 	if err := i.write(); err != nil {
-		i.rec = before // the file's content is unknown, and stale is set
+		i.rec = before // the write failed, so the file's content is unknown; i.stale is set
 		return err
 	}
 	return nil

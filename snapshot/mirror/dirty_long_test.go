@@ -39,7 +39,8 @@ func TestResyncSendsOnlyDirtyChunks(t *testing.T) {
 	})
 }
 
-// Each event leaves the replica's content unknown to the owner, and forces a full resync.
+// Each of these events leaves the replica's content unknown to the owner, and must force a full
+// resync.
 func TestUnknownReplicaGetsFullResync(t *testing.T) {
 	for name, change := range map[string]func(g *rig){
 		"another replica":              func(g *rig) { must(g.t, g.identity.Renew()) },
@@ -84,7 +85,8 @@ func replaceWithCopy(t testing.TB, path string) {
 	must(t, os.Rename(path+".copy", path))
 }
 
-// After the agent is killed while degraded, its successor resyncs only the written chunks.
+// If the owner's agent is killed while the replica is outdated, the next agent resyncs only the
+// written chunks.
 func TestKilledWhileDegraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newDegradedRig(t, 20<<20, withDirtyMap(t.TempDir()))

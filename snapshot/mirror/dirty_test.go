@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// newDegradedRig returns a rig whose replica was in sync until its link was cut, and is now
-// outdated.
+// newDegradedRig returns an owner and a peer whose replica was in sync until the link was cut, and
+// is now outdated.
 func newDegradedRig(t *testing.T, size int, change func(*Options)) *rig {
 	t.Helper()
 	g := newRig(t, size, change)

@@ -23,7 +23,8 @@ type DirtyMapOptions struct {
 	// another instance is never used.
 	Instance string
 	// Load reuses the map of a previous agent if it is intact and matches the guest, epoch,
-	// instance and disks. Set it only if QEMU's mirrors have been running ever since.
+	// instance and disks. Set it only if QEMU's mirror jobs have run without interruption since
+	// that agent wrote the map.
 	Load bool
 }
 
@@ -48,12 +49,13 @@ type dirtyMap struct {
 	base      []int64 // first block of each disk
 	blocks    int64
 	invalid   bool // the file must not be used any more
-	suspended bool // the header is erased until resume
+	suspended bool // the header is erased, so the file is unusable until resume is called
 }
 
-// openDirtyMap opens the dirty map of a guest. With o.Load it returns the bitmap words that a
-// previous agent left for each disk, and the identity of the replica they apply to. If there is no
-// usable map, words is nil and the new file marks everything dirty.
+// openDirtyMap opens the file that stores a guest's resync bitmap. If o.Load is set, it also
+// returns the bitmap words that a previous agent left for each disk, and the identity of the
+// replica that they apply to. If there is no usable file, words is nil and the new file marks
+// everything dirty.
 func openDirtyMap(o DirtyMapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMap, words [][]uint64, replica []byte, err error) {
 	if o.Path == "" {
 		return nil, nil, nil, nil

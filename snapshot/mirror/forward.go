@@ -46,8 +46,8 @@ func (r *Replicator) forwardAsync(disk int, off int64, data []byte, done func(er
 	go r.finishAsync(disk, off, data, since, done)
 }
 
-// finishAsync completes a forwardAsync that has to block, in a goroutine of its own. It is not
-// tracked, because the caller of forwardAsync already waits for done.
+// finishAsync completes, in a new goroutine, an asynchronous write that has to block. Nothing waits
+// for that goroutine, because the caller of forwardAsync already waits for done.
 func (r *Replicator) finishAsync(disk int, off int64, data []byte, since time.Time, done func(error)) {
 	r.mu.Lock()
 	err := r.replicateWrite(disk, off, int64(len(data)), data, since)
@@ -76,7 +76,8 @@ func (r *Replicator) replicateWrite(disk int, off, length int64, data []byte, si
 			// The link was lost. Resending over a new link is safe: the write has not completed, so
 			// no newer write overlaps it.
 		case r.outdated:
-			// The write is already on the source disk, so the resync of any later link picks it up.
+			// The write is already on the guest's own disk, so the next resync copies it to the
+			// replica.
 			r.recordWrite(disk, off, length)
 			_, err := r.bitmap.add(disk, off, length)
 			if err == nil {
@@ -89,8 +90,8 @@ func (r *Replicator) replicateWrite(disk int, off, length int64, data []byte, si
 	}
 }
 
-// stall blocks a write that has no link until the replicator's state changes. r.mu must be held,
-// and is released while waiting.
+// stall blocks a guest write while the peer is disconnected, until the replicator's state changes.
+// r.mu must be held, and is released while waiting.
 func (r *Replicator) stall(since time.Time) {
 	if r.stalled.count == 0 || since.Before(r.stalled.since) {
 		r.stalled.since = since
@@ -104,8 +105,9 @@ func (r *Replicator) stall(since time.Time) {
 	r.stalled.count--
 }
 
-// delayUnrecorded delays a write that could not be recorded in the dirty map, since the next agent
-// would miss it. r.mu must be held, and is released while sleeping.
+// delayUnrecorded delays a guest write that could not be recorded in the resync bitmap's file,
+// because a restarted agent would not resync that write. r.mu must be held, and is released while
+// sleeping.
 func (r *Replicator) delayUnrecorded(err error) {
 	r.log.Error("cannot record a write in the dirty map; the write is blocked", "error", err)
 	r.mu.Unlock()

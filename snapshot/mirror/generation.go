@@ -9,11 +9,12 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// generationInterval is how often the hosts start a new ledger generation while the guest writes.
+// generationInterval is how often, while the guest writes, both hosts flush their disks and store a
+// new generation ID in their ledgers. A resync after a crash starts from the last generation.
 const generationInterval = 30 * time.Second
 
-// RequestGeneration asks for a new ledger generation without waiting for it. It does nothing
-// without a link.
+// RequestGeneration asks both hosts to flush their disks and store a new generation ID in their
+// ledgers. It does not wait, and does nothing while the peer is disconnected.
 func (r *Replicator) RequestGeneration() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -22,8 +23,9 @@ func (r *Replicator) RequestGeneration() {
 	}
 }
 
-// AwaitGeneration waits until the current link has made its first attempt to establish a ledger
-// generation. It returns at once if there is no link or either host has no ledger.
+// AwaitGeneration waits for the end of the current connection's first attempt to store a common
+// generation ID in both hosts' ledgers. It returns at once if the peer is disconnected or either
+// host has no ledger.
 func (r *Replicator) AwaitGeneration(ctx context.Context) {
 	r.mu.Lock()
 	l := r.link
@@ -43,8 +45,8 @@ func (l *link) requestGeneration() {
 	}
 }
 
-// renewGenerations starts a generation when the link comes up, and further generations periodically
-// or on request.
+// renewGenerations makes both hosts store a new ledger generation when the link comes up, and then
+// periodically or on request.
 func (l *link) renewGenerations() error {
 	diskLedger, report := l.r.opts.Ledger, l.peer.Ledger
 	if diskLedger == nil || report == nil {
@@ -81,7 +83,8 @@ func (l *link) renewGenerations() error {
 // if the ledger was invalidated meanwhile or a mirror has failed.
 func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err error) {
 	r, diskLedger := l.r, l.r.opts.Ledger
-	// A snapshot may contain writes that never reached the replica because a mirror failed.
+	// Do not send the snapshots' changed blocks after a mirror job has failed: a snapshot may then
+	// contain writes that never reached the replica.
 	if len(snapshots) > 0 && r.opts.CheckMirrors != nil && r.opts.CheckMirrors(l.ctx) != nil {
 		return false, nil
 	}
@@ -124,8 +127,8 @@ func (l *link) deliverAccepted(m Accepted) error {
 	}
 }
 
-// queueProposal handles a proposal at its position in the stream. The flush is left to
-// acceptGenerations so that it does not delay writes.
+// queueProposal handles the owner's proposal of a new ledger generation, in order with the writes
+// in the stream. acceptGenerations does the flush, so that the flush does not delay writes.
 func (s *session) queueProposal(ctx context.Context, body []byte) error {
 	p := new(ledger.Proposal)
 	if err := decode(body, p); err != nil {
@@ -200,8 +203,8 @@ func (r *Receiver) observeDisks() {
 	}
 }
 
-// Describe prepares the replica for a stream, and returns the PeerInfo that the owner passes to
-// Attach.
+// Describe prepares the replica for a replication stream. It returns the description of the replica
+// that the owner passes to Replicator.Attach.
 func (r *Receiver) Describe() (PeerInfo, error) {
 	if _, err := r.opts.Identity.BeginWrites(); err != nil {
 		return PeerInfo{}, err

@@ -61,7 +61,7 @@ func (l *liveDisk) set(p []byte, off int64) {
 	copy(l.bytes[off:], p)
 }
 
-// rig is the owner and the peer of one guest, without QEMU.
+// rig is a test fixture with the owner and the peer of one guest, without QEMU.
 type rig struct {
 	t         testing.TB
 	live      []*liveDisk
@@ -85,8 +85,8 @@ type rig struct {
 
 var names = []string{"d0", "d1"}
 
-// newRig returns a rig with two disks of the given size. The live disks contain data, and the
-// replicas are empty.
+// newRig returns an owner and a peer with two disks of the given size. The owner's disks contain
+// data, and the replicas are empty.
 func newRig(t testing.TB, size int, change func(*Options)) *rig {
 	t.Helper()
 	g := &rig{t: t, replicas: map[string]*undo.Disk{}, served: make(chan error, 1)}
@@ -188,7 +188,7 @@ func (m *mutableStream) Send(kind wire.Kind, body any) error {
 	return m.Conn.Send(kind, body)
 }
 
-// connection is an attached link.
+// connection is one replication stream between the owner and the peer.
 type connection struct {
 	owner               *wire.Conn
 	peer                *mutableStream
@@ -209,7 +209,7 @@ func (g *rig) attach() *connection {
 	return c
 }
 
-// attachTo connects the owner to a fake peer, which play implements if it is not nil.
+// attachTo connects the owner to a fake peer. If play is not nil, it acts as that peer.
 func (g *rig) attachTo(play func(peer *wire.Conn)) *connection {
 	c := &connection{attachErr: make(chan error, 1), serveErr: make(chan error, 1), attachDone: make(chan struct{})}
 	g.last = c

@@ -8,7 +8,8 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// errHoldLimit means that the hold logs have outgrown their size limit.
+// errHoldLimit means that the undo logs that preserve the replica's content during a resync have
+// outgrown their size limit.
 var errHoldLimit = errors.New("the undo log exceeded its size limit")
 
 // needsDurableLog reports whether a write must wait until the data that it overwrites is durable in
@@ -25,8 +26,9 @@ func (r *Receiver) isHolding() bool {
 	return r.holding
 }
 
-// Recover reconciles the disks' holds with the Identity at startup, since a crash may have left
-// them in disagreement. Call it before Serve.
+// Recover must be called at startup, before Serve. After a crash, the identity file and the disks'
+// undo logs may disagree on whether the content from before a resync is preserved. It keeps that
+// content only if the file records it and every disk has a usable log.
 func (r *Receiver) Recover() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
@@ -45,10 +47,11 @@ func (r *Receiver) Recover() error {
 	return nil
 }
 
-// beginHold handles a Hold message. Only the calling goroutine may be writing to the disks.
+// beginHold handles the start of a resync. If keep is set and the disks are consistent, it
+// preserves their content in undo logs. Only the calling goroutine may be writing to the disks.
 func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 	if keep {
-		if err := r.Sync(); err != nil { // flush the bulk now; the locks below block a newer stream
+		if err := r.Sync(); err != nil { // flush most data before taking the locks, which block a newer stream
 			return err
 		}
 	}
@@ -62,7 +65,7 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 	r.holdCount++
 	content := r.opts.Identity.Content()
 	switch {
-	case r.holding: // the existing hold has the last consistent content
+	case r.holding: // the last consistent content is already preserved
 		return r.opts.Identity.SetHeld(content.Time)
 	case !keep || !content.Consistent:
 		return r.opts.Identity.SetInconsistent()
@@ -75,7 +78,7 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 	return nil
 }
 
-// holdAll starts a hold on every disk. r.mu must be held.
+// holdAll starts preserving the current content of every disk in an undo log. r.mu must be held.
 func (r *Receiver) holdAll() error {
 	last, err := r.opts.Identity.lastConsistentTime(r.opts.Disks)
 	if err != nil {
@@ -93,8 +96,9 @@ func (r *Receiver) holdAll() error {
 	return nil
 }
 
-// dropHold marks the replica inconsistent and releases the holds. The mark is durable before any
-// hold is released. r.holdMu and r.mu must be held.
+// dropHold marks the replica inconsistent and deletes the undo logs that preserve its last
+// consistent content. The mark is durable before any log is deleted. r.holdMu and r.mu must be
+// held.
 func (r *Receiver) dropHold() error {
 	if err := r.opts.Identity.SetInconsistent(); err != nil {
 		return err
@@ -110,8 +114,8 @@ func (r *Receiver) releaseHolds() (err error) {
 	return err
 }
 
-// prepareBatch durably logs the data that a batch will overwrite. If that fails, it abandons the
-// hold.
+// prepareBatch durably logs the data that a batch of writes will overwrite. If that fails, the
+// replica gives up its preserved content from before the resync.
 func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 	err := r.apply(streamID, func() error {
 		for _, c := range batch {
@@ -148,7 +152,7 @@ func (r *Receiver) holdBytes() (sum int64) {
 	return sum
 }
 
-// minFreeDivisor makes a hold leave 1/50 of the file system free.
+// minFreeDivisor makes the undo logs of a resync leave 1/50 of the file system free.
 const minFreeDivisor = 50
 
 func checkFreeSpace(disk *undo.Disk) error {
@@ -159,7 +163,7 @@ func checkFreeSpace(disk *undo.Disk) error {
 	return err
 }
 
-// holdLimitDivisor limits a hold to a quarter of the total disk size by default.
+// holdLimitDivisor limits the undo logs of a resync to a quarter of the total disk size by default.
 const holdLimitDivisor = 4
 
 func (r *Receiver) holdLimit() int64 {
@@ -173,7 +177,8 @@ func (r *Receiver) holdLimit() int64 {
 	return total / holdLimitDivisor
 }
 
-// abandonHold drops the hold so that the resync can continue.
+// abandonHold discards the preserved content from before the resync, so that the resync can
+// continue.
 func (r *Receiver) abandonHold(streamID uint64, cause error) error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
@@ -198,8 +203,9 @@ func (r *Receiver) recordEvent(format string, args ...any) {
 	}
 }
 
-// commitConsistent durably marks the replica consistent and releases the holds. It returns false if
-// the stream was replaced or another Hold has arrived since holdCount was read.
+// commitConsistent durably marks the replica consistent and discards its preserved content from
+// before the resync. It returns false if the stream was replaced, or if another resync has started
+// since holdCount was read.
 func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool, err error) {
 	if err := r.Sync(); err != nil {
 		return false, err
@@ -226,10 +232,12 @@ func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool,
 	return true, r.releaseHolds()
 }
 
-// Restore rolls the disks back to the held content and returns the time of that content. Without a
-// usable hold it leaves the disks unchanged and returns the zero Time. Call it after Stop. An
-// interrupted Restore must be repeated, which is safe because the hold is dropped only after the
-// rollback is durable.
+// Restore rolls the disks back to the consistent content that was preserved when a resync started,
+// and returns the time of that content. If no usable content is preserved, it leaves the disks
+// unchanged and returns the zero Time. Call it after Stop.
+//
+// An interrupted call must be repeated. That is safe, because the preserved content is discarded
+// only after the rollback is durable.
 func (r *Receiver) Restore() (asOf time.Time, err error) {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
@@ -260,7 +268,8 @@ func (r *Receiver) Restore() (asOf time.Time, err error) {
 	return asOf, r.dropHold()
 }
 
-// DropHold discards the held content, if any. Call it before the disks are put to another use.
+// DropHold discards the content that was preserved when a resync started, if any. Call it before
+// the disks are put to another use.
 func (r *Receiver) DropHold() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()

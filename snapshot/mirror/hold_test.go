@@ -62,8 +62,8 @@ func writeFrame(id uint64, off int64, b byte) frame {
 	return frame{KindWrite, &Write{ID: id, Offset: off, Data: bytes.Repeat([]byte{b}, 4096)}}
 }
 
-// runSession sends frames, waits for all replies including the one to Consistent, and closes the
-// stream.
+// runSession sends frames, waits for all replies including the one to the end-of-resync message,
+// and closes the stream.
 func (h *holdFixture) runSession(t *testing.T, frames ...frame) {
 	t.Helper()
 	owner, peer := pipe()
@@ -118,8 +118,8 @@ func (h *holdFixture) firstByte(t *testing.T) byte {
 	return p[0]
 }
 
-// A failover during a resync restores the consistent content from before the Hold. Once the replica
-// is consistent again, a failover keeps the latest writes.
+// A failover during a resync restores the consistent content from before the resync. Once the
+// replica is consistent again, a failover keeps the latest writes.
 func TestHoldOfAReplica(t *testing.T) {
 	const old, mixed = 1, 9
 	whole := []frame{helloWithHolds(), writeFrame(1, 0, old), {KindConsistent, &Consistent{ID: 1}}}
@@ -160,7 +160,8 @@ func TestHoldOfAReplica(t *testing.T) {
 	}
 }
 
-// A hold that exceeds its limit or runs out of space is abandoned, and the resync continues.
+// If the undo log of a resync exceeds its limit or runs out of space, the replica discards it and
+// the resync continues.
 func TestHoldIsAbandoned(t *testing.T) {
 	full := errors.New("no space left on device")
 	for name, c := range map[string]struct {
@@ -216,7 +217,7 @@ func TestHoldIsAbandoned(t *testing.T) {
 	}
 }
 
-// Writes that wait for the hold log are applied in order.
+// Writes that wait for a sync of the resync's undo log are applied in order.
 func TestBacklogKeepsTheOrder(t *testing.T) {
 	h := newHoldFixture(t, 0)
 	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindConsistent, &Consistent{ID: 1}})
@@ -254,7 +255,8 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 	}
 }
 
-// InSync is called only after the peer has released its hold.
+// Options.InSync is called only after the peer has discarded its preserved content from before the
+// resync.
 func TestWholeBeforeInSync(t *testing.T) {
 	g := newRig(t, 1<<20, nil)
 	held := make(chan bool, 10)
@@ -276,7 +278,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 	c := g.attach()
 	wait("the first copy")
 	c.cut()
-	must(t, g.write(0, []byte("written while nobody listened"), 70000)) // degrades first
+	must(t, g.write(0, []byte("written while nobody listened"), 70000)) // marks the replica outdated first
 	before := make([]byte, 32)
 	_, err := g.replicas["d0"].ReadAt(before, 70000)
 	must(t, err)
@@ -341,8 +343,9 @@ func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 	<-served
 }
 
-// The owner asks for a hold only if the replica is outdated, because an automatic failover would
-// otherwise roll back to the held content. It does not ask if the replica may be inconsistent.
+// The owner asks the peer to preserve its content during a resync only if the replica is outdated.
+// Otherwise an automatic failover would roll back to that content. The owner does not ask if the
+// replica may be inconsistent.
 func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 	for name, c := range map[string]struct {
 		before func(*Replicator)

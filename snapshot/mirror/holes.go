@@ -32,14 +32,15 @@ func (l *link) extendIfHole(b *batch, sources *sources) bool {
 	l.r.mu.Lock()
 	b.length += l.r.bitmap.extend(b.disk, b.off+taken, b.off+zero)
 	l.r.mu.Unlock()
-	// Writes to the extension are recorded only from now on, so check the hole again.
+	// Guest writes to the added chunks are tracked only from now on, so check again that the range
+	// is still a hole.
 	if sources.zeroPrefix(l.ctx, b.disk, b.off, b.length) >= b.length {
 		return true
 	}
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if b.length > taken {
-		_, _ = l.r.bitmap.add(b.disk, b.off+taken, b.length-taken) // the dirty map still has these chunks
+		_, _ = l.r.bitmap.add(b.disk, b.off+taken, b.length-taken) // the error is harmless: the bitmap's file still has these chunks
 		b.length = taken
 		l.wakeWorkers()
 	}
@@ -78,8 +79,9 @@ func (l *link) resyncHole(b *batch) error {
 	return nil
 }
 
-// zeroPrefix returns how many bytes starting at off read as zeroes, up to length. It returns 0 if
-// that is unknown, or if off lies in the last data extent seen, which avoids repeated queries.
+// zeroPrefix returns how many bytes starting at off read as zeroes, up to length, or 0 if that is
+// unknown. To avoid repeated queries, it also returns 0 if off lies in the last data extent that it
+// saw.
 func (s *sources) zeroPrefix(ctx context.Context, disk int, off, length int64) (zero int64) {
 	source, err := s.get(ctx, disk)
 	if err != nil || s.isData(disk, off) {

@@ -17,25 +17,25 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// Identity identifies the content of a replica. While its value is unchanged, only the streams
-// admitted under that value have modified the disks. It is stored in a file next to the replica.
-// Renew replaces the value, and so does OpenIdentity in two cases:
-//
+// Identity is a random ID for the content of a replica. While the ID is unchanged, only the
+// replication streams that were admitted under that ID have modified the disks. The ID is stored in
+// a file next to the replica. Renew replaces the ID, and so does OpenIdentity in two cases:
 //   - The host has rebooted and the replica was not marked clean (see MarkClean), so applied writes
 //     may have been lost.
 //   - An image was replaced by another file.
 //
-// The same file records whether the content is consistent, which it is not during a resync, and
-// whether an earlier consistent content is held.
+// The same file records whether the disks are consistent, which they are not during a resync, and
+// whether an undo log preserves an earlier consistent content.
 type Identity struct {
 	path       string
 	files      durable.Files
 	mu         sync.Mutex
 	rec        identityRecord
-	closed     bool // another Identity may own the file now
+	closed     bool // the file may have been opened again, so this value must not write it
 	stale      bool // the file may differ from rec
 	writeToken uint64
-	// ledger, if set, is sealed while the replica is marked clean.
+	// ledger, if set, records the images' change times whenever the replica is marked clean, to
+	// detect later changes made outside vmctl.
 	ledger *ledger.Ledger
 }
 
@@ -47,13 +47,13 @@ type identityRecord struct {
 
 	Whole bool  `json:"whole,omitempty"` // the content is consistent
 	Until int64 `json:"until,omitempty"` // last time the content was known to be current, in Unix ns
-	Held  int64 `json:"held,omitempty"`  // time of the held content, in Unix ns; 0 if there is no hold
+	Held  int64 `json:"held,omitempty"`  // time of the content preserved during a resync, in Unix ns; 0 if none
 
 	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
 }
 
-// OpenIdentity opens the identity of a replica, which must not be open elsewhere. path is the
-// identity file, boot is the host's current boot ID, and images are the replica's disk images.
+// OpenIdentity opens the identity file of a replica at path. The file must not be open elsewhere.
+// The other arguments are the host's current boot ID and the paths of the replica's disk images.
 func OpenIdentity(files durable.Files, path, boot string, images []string) (*Identity, error) {
 	i := &Identity{path: path, files: files}
 	var inodes []uint64
@@ -74,14 +74,15 @@ func OpenIdentity(files durable.Files, path, boot string, images []string) (*Ide
 	switch {
 	case err != nil || len(i.rec.ID) == 0 || !slices.Equal(i.rec.Images, inodes):
 		i.rec = identityRecord{ID: newID()}
-	case i.rec.Boot != boot && !i.rec.Rests: // a hold survives a power loss
+	case i.rec.Boot != boot && !i.rec.Rests: // unflushed writes may be lost, but the preserved content survives
 		previous := i.rec
 		i.rec = identityRecord{ID: newID(), Held: previous.Held}
 		if previous.Whole {
 			i.rec.unflushed = max(previous.Until, written)
 		}
 	}
-	// BeginWrites writes the file, so that opening and failover work on a full disk.
+	// Do not write the file until BeginWrites, so that opening the replica and a failover work on a
+	// full disk.
 	i.rec.Boot, i.rec.Images, i.stale = boot, inodes, true
 	return i, nil
 }
@@ -129,8 +130,9 @@ func (i *Identity) writeOrRemove() error {
 	return nil
 }
 
-// Forget is Renew for a copy that stops being a replica. It does not wait for a sync. Only a reboot
-// of the host could bring the old identity back, and the owners that know it are fenced.
+// Forget replaces the identity when the disks stop being a replica. Unlike Renew, it does not wait
+// for a sync. That is safe: only a reboot of this host could bring the old identity back, and the
+// former owners that know the old identity are fenced.
 func (i *Identity) Forget() error {
 	if i == nil {
 		return nil
@@ -147,8 +149,8 @@ func (i *Identity) Forget() error {
 	return nil
 }
 
-// BeginWrites durably clears the clean mark, and returns a token for the next MarkClean. Call it
-// before a stream writes anything.
+// BeginWrites durably records that the replica may have unflushed writes, and returns a token for
+// the next MarkClean. Call it before a replication stream writes anything.
 func (i *Identity) BeginWrites() (token uint64, err error) {
 	if i == nil {
 		return 0, nil
@@ -207,7 +209,7 @@ func (i *Identity) MarkClean(token uint64, asOf time.Time) error {
 	return i.write()
 }
 
-// close releases the file so that another Identity may open it.
+// close stops all writes to the identity file, so that the file may be opened again.
 func (i *Identity) close() {
 	if i != nil {
 		i.mu.Lock()

@@ -19,7 +19,7 @@ func (r *Replicator) bindLedger() ledger.Maps {
 	return r.opts.Ledger.Bind(sizes)
 }
 
-// addDirty adds maps to the resync bitmap. r.mu must be held.
+// addDirty marks the given chunks dirty in the resync bitmap. r.mu must be held.
 func (r *Replicator) addDirty(differs ledger.Maps) (added int64, err error) {
 	for i, d := range r.opts.Disks {
 		for s := range differs[d.Name].Spans(d.Size) {
@@ -57,7 +57,8 @@ func (r *Replicator) outOfSync() ledger.Maps {
 	return maps
 }
 
-// recordWrite records a guest write at its position in the stream. r.mu must be held.
+// recordWrite reports a guest write to the ledger and to Options.OnWrite, in stream order. r.mu
+// must be held.
 func (r *Replicator) recordWrite(disk int, off, length int64) {
 	if r.opts.Ledger != nil {
 		r.opts.Ledger.RecordWrite(r.opts.Disks[disk].Name, off, length)
@@ -88,21 +89,21 @@ func (r *Replicator) diskNames() (names []string) {
 	return names
 }
 
-// Unmirror must be called before the mirrors are stopped or started, while there is no link. Until
-// Remirror, only QEMU's dirty bitmaps track the guest's writes.
+// Unmirror must be called before QEMU's mirror jobs are stopped or started, while the peer is
+// disconnected. Until Remirror, only QEMU's dirty bitmaps track the guest's writes.
 func (r *Replicator) Unmirror() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.loaded, r.mirrored = false, false
-	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // writes may bypass only some of the mirrors
+	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // some disks may miss writes that others get
 	for i := range r.expected {
 		r.expected[i] = true
 	}
 	return r.bitmap.file.suspend()
 }
 
-// Remirror must be called once new mirrors are running, with the dirty bitmaps read after they
-// started. A disk without a bitmap gets a full resync.
+// Remirror must be called once QEMU's new mirror jobs are running, with QEMU's dirty bitmaps as
+// read after the jobs started. A disk without a bitmap gets a full resync.
 func (r *Replicator) Remirror(written ledger.Maps) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -116,8 +117,8 @@ func (r *Replicator) Remirror(written ledger.Maps) error {
 	return r.bitmap.file.resume(&r.bitmap, r.replica)
 }
 
-// AdoptMirrors replaces Remirror when a previous agent's mirrors are intact and its dirty map was
-// loaded.
+// AdoptMirrors is called instead of Remirror when the mirror jobs of a previous agent are intact
+// and that agent's resync bitmap was loaded.
 func (r *Replicator) AdoptMirrors(written ledger.Maps) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 
 const ledgerDiskSize = 8 << 20
 
-// pair is a rig in which both hosts have a ledger.
+// pair is a test fixture in which both the owner and the peer have a ledger.
 type pair struct {
 	*rig
 	ownerDir    string
@@ -33,7 +33,7 @@ func openLedger(dir, boot string) *ledger.Ledger {
 func newPair(t *testing.T) *pair {
 	p := &pair{rig: newRig(t, ledgerDiskSize, nil), ownerDir: t.TempDir()}
 	p.stop()
-	for _, name := range names { // the ledger only seals and flushes them
+	for _, name := range names { // the ledger only stats and flushes these files
 		must(t, os.WriteFile(filepath.Join(p.ownerDir, name), nil, 0o600))
 	}
 	p.startPeer("boot")
@@ -47,8 +47,8 @@ func (p *pair) startPeer(boot string) {
 	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: p.replicas, Identity: p.identity, Ledger: openLedger(p.dir, boot)}, discardLogger())
 }
 
-// startGuest simulates a new agent and a new QEMU, which writes the first byte of the chunks in
-// early before its mirrors run.
+// startGuest simulates a new agent and a new QEMU. Before the mirror jobs run, the guest writes the
+// first byte of each chunk listed in early.
 func (p *pair) startGuest(early []int64) {
 	p.ownerLedger = openLedger(p.ownerDir, "boot")
 	must(p.t, p.ownerLedger.BeginRun())

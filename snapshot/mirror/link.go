@@ -60,25 +60,25 @@ type link struct {
 	lastRequestID uint64
 	batches       map[*batch]struct{} // batches being compared
 	round         int                 // number of full resyncs requested
-	began         time.Time           // start of this round's resync
+	began         time.Time           // when the latest resync started
 	full          bool                // the resync covers all disks completely
 	resyncBytes   int64               // bytes that the resync covers
 	nextBatchAt   time.Time           // earliest start of the next batch
-	ready         bool                // InSync returned nil for this round
+	ready         bool                // Options.InSync returned nil after the latest resync
 	sent          int64
-	sentRanges    []Range // the first maxRanges ranges sent
+	sentRanges    []Range // the first maxRanges ranges that the resync sent
 	skipped       int64   // part of resyncBytes that was a hole on both hosts
 	reason        string  // why a full resync is needed
 
-	renew       chan struct{} // requests a new generation
-	established chan struct{} // closed after the first attempt at a generation
+	renew       chan struct{} // requests a new ledger generation
+	established chan struct{} // closed after the first attempt to store a ledger generation on both hosts
 	accepted    chan string   // generations that the peer has stored
 
-	lastConsistentID    uint64        // ID of the last Consistent sent
-	awaitedConsistentID uint64        // ID of the unanswered Consistent, or 0
-	consistentAck       chan struct{} // closed when the reply arrives
+	lastConsistentID    uint64        // ID of the last end-of-resync message sent
+	awaitedConsistentID uint64        // ID of the unanswered end-of-resync message, or 0
+	consistentAck       chan struct{} // closed when the peer answers that message
 
-	watched  map[*batch]struct{} // chunks that Verify suspects; nil if no Verify is running
+	watched  map[*batch]struct{} // chunks that Verify is comparing again; nil if no Verify is running
 	requeues int                 // number of times that chunks were queued for resync
 	mismatch bool                // Verify confirmed a difference
 }
@@ -86,8 +86,8 @@ type link struct {
 // PeerInfo is what the peer reports about its replica before a stream opens. The zero value
 // describes a peer that reports nothing.
 type PeerInfo struct {
-	Replica       []byte // the replica's Identity
-	SupportsHold  bool   // the peer accepts Hold and Consistent
+	Replica       []byte // the replica's identity
+	SupportsHold  bool   // the peer accepts the messages that start and end a resync
 	SupportsHoles bool   // the peer answers HoleRequest
 	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindPropose.
 	Ledger *ledger.Report
@@ -97,7 +97,7 @@ type PeerInfo struct {
 // attached. It closes the stream and always returns a non-nil error with the reason. The resync
 // starts immediately, so call Attach only when the mirror jobs of all disks are running.
 func (r *Replicator) Attach(ctx context.Context, stream Stream, peer PeerInfo) error {
-	if r.opts.Ledger != nil { // otherwise install may flush the images while guest writes are blocked
+	if r.opts.Ledger != nil { // save now, or install may flush the images while it blocks guest writes
 		if err := r.opts.Ledger.SavePromotion(); err != nil {
 			stream.Close()
 			return err
@@ -109,7 +109,7 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer PeerInfo) e
 		return err
 	}
 	r.mu.Lock()
-	resyncBytes := l.resyncBytes // a connecting mirror may change it
+	resyncBytes := l.resyncBytes // read under the lock: a mirror job that connects may change it
 	r.mu.Unlock()
 	r.log.Info("replication link attached", "epoch", r.opts.Epoch, "compare", resyncBytes)
 	var running sync.WaitGroup
@@ -144,7 +144,7 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer PeerInfo) e
 }
 
 // install creates a link and makes it current. It first ends the previous link and waits for it,
-// because the old workers must requeue their batches before the new workers start.
+// because the old resync workers must requeue their batches before the new workers start.
 func (r *Replicator) install(ctx context.Context, stream Stream, peer PeerInfo) (*link, error) {
 	l := &link{
 		r: r, stream: stream, peer: peer, exited: make(chan struct{}), wake: make(chan struct{}, 1),
@@ -209,8 +209,8 @@ func (r *Replicator) detach(l *link) {
 	}
 }
 
-// failPending wakes all writes that wait for an ack on l. Their buffers are no longer in use:
-// sendLoop has exited, and failPending waits for any inline send.
+// failPending wakes all writes that wait for an ack on l. Their buffers are free by then: sendLoop
+// has exited, and failPending waits for any writer that is sending its own frame.
 func (r *Replicator) failPending(l *link) {
 	r.mu.Lock()
 	for l.sending {

@@ -21,8 +21,8 @@ const (
 	KindHashReply
 	KindAck
 	KindError
-	KindHold       // from the owner
-	KindConsistent // from the owner; echoed by the peer
+	KindHold       // from the owner: a resync starts
+	KindConsistent // from the owner: a resync ends; echoed by the peer
 	KindHoleRequest
 	KindHoleReply
 	KindPropose  // from the owner: a ledger.Proposal
@@ -57,8 +57,8 @@ type DiskInfo struct {
 }
 
 // Hello opens a stream. Replica is the replica identity that the owner expects, or empty to accept
-// any. Holds is set if the owner sends Hold and Consistent, which owners running the previous
-// release do not.
+// any. Holds is set if the owner announces the start and end of each resync, which owners running
+// the previous release do not.
 type Hello struct {
 	Guest   string
 	Epoch   uint64
@@ -70,7 +70,8 @@ type Hello struct {
 	Generation string `msgpack:",omitempty"`
 }
 
-// Write stores Data at Offset. ID increases by one with every Write, Zero and Marker in a stream.
+// Write stores Data at Offset. ID increases by one with every data write, zero write and marker in
+// a stream.
 type Write struct {
 	Disk   uint32
 	ID     uint64
@@ -122,8 +123,8 @@ type HoleReply struct {
 	Holes []int64
 }
 
-// Accepted reports that the replica has flushed all writes before a proposal and stored the
-// proposed generation.
+// Accepted is the replica's reply to the proposal of a new ledger generation. The replica has
+// flushed all earlier writes and stored the generation.
 type Accepted struct {
 	Generation string
 }
@@ -133,15 +134,16 @@ type Ack struct {
 	ID uint64
 }
 
-// Hold starts a resync, during which the replica is inconsistent. With Keep, the replica preserves
-// its current content if that content is consistent. Without Keep, the current content is not
-// trustworthy, but an existing hold remains valid.
+// Hold starts a resync, during which the replica is inconsistent. If Keep is set and the replica's
+// current content is consistent, the replica preserves that content in an undo log. If Keep is not
+// set, the current content is not trustworthy, but content that is already preserved remains valid.
 type Hold struct {
 	Keep bool
 }
 
 // Consistent ends a resync: the replica is consistent at this position in the stream. The peer
-// echoes the message once the content is durable and the hold is released.
+// echoes the message once the disks are durable and the content preserved from before the resync is
+// discarded.
 type Consistent struct {
 	ID uint64
 }

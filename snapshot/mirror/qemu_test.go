@@ -280,9 +280,9 @@ func TestQemuOutlivesTheAgent(t *testing.T) {
 	}
 }
 
-// QMP stop drains I/O, and QEMU then serves no export reads until the mirror's writes are
-// acknowledged. Those writes must not wait for a running resync, or they would block until the peer
-// times out and Degrade is called.
+// QMP stop drains I/O, and QEMU then serves no NBD reads until the mirrored writes are
+// acknowledged. A running resync needs such reads, so the writes must not wait for the resync.
+// Otherwise they would block until the peer times out and the replica is marked outdated.
 func TestQemuStopsQuicklyDuringResync(t *testing.T) {
 	p := startProtected(t)
 	p.attach()

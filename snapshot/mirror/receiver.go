@@ -38,15 +38,16 @@ type ReceiverOptions struct {
 	FlushInterval time.Duration         // longest time that a write stays unflushed (default 1 s)
 	Identity      *Identity             // if nil, every owner does a full resync
 	Ledger        *ledger.Ledger        // optional; requires Identity
-	HoldLimit     int64                 // size limit of the hold logs in bytes (default: 1/4 of the disks)
+	HoldLimit     int64                 // size limit of the undo logs of a resync, in bytes (default: 1/4 of the disks)
 	// OwnerSilentSince, if set, returns when the owner's node last became unreachable, or the zero
 	// Time if no such time is known.
 	OwnerSilentSince func() time.Time
 	// OwnerLastSeen, if set, returns when the owner's node was last heard on any connection.
 	// Without it, only a network error ends the stream of a dead owner.
 	OwnerLastSeen func() time.Time
-	// OnResynced, if set, is called once, when the first resync completes. Until then writes are
-	// batched, because the disks' strict retention logs must be synced first.
+	// OnResynced, if set, is called once, when the first resync completes. It is for a former
+	// owner's disks, whose overwritten blocks must be durable in a log before each write (see
+	// undo.Retention). Until the call, writes are applied in batches that share a sync of that log.
 	OnResynced func() error
 	// OnEvent, if set, receives events for the operator, with their event kind.
 	OnEvent func(kind, text string)
@@ -66,16 +67,16 @@ type Receiver struct {
 	stopped   bool
 	epoch     uint64 // highest epoch seen from an owner
 	marked    bool
-	mark      uint64        // newest marker set on all disks
+	mark      uint64        // newest rollback marker that is set on all disks
 	changed   chan struct{} // closed and replaced when stream, stopped or mark changes
 	dirty     bool          // written since the last flush began
-	holding   bool          // the disks have a hold
+	holding   bool          // undo logs preserve the disks' content from before a resync
 	retaining bool          // OnResynced has yet to be called
-	holdCount uint64        // number of Hold messages received
+	holdCount uint64        // number of resyncs that the owner has announced
 
 	lastFrame atomic.Int64 // arrival time of the last frame, in Unix ns
 
-	holdMu sync.Mutex // held while holding changes; taken before mu
+	holdMu sync.Mutex // locked while the holding field changes; taken before mu
 	syncMu sync.Mutex // serializes Sync, including its failure handling
 }
 
@@ -122,8 +123,8 @@ func (r *Receiver) Sync() error {
 	return nil
 }
 
-// WaitMark waits until the marker with this sequence number is set on all disks. It returns
-// ErrLinkLost if there is no stream that could deliver the marker.
+// WaitMark waits until the rollback marker with this sequence number is set on all disks. It
+// returns ErrLinkLost if there is no stream that could deliver the marker.
 func (r *Receiver) WaitMark(ctx context.Context, sequence uint64) error {
 	for {
 		r.mu.Lock()
@@ -172,8 +173,9 @@ func (r *Receiver) markClean(token uint64) error {
 }
 
 // currentUntil returns the last time at which the replica is known to have matched the guest's
-// disks: now, or the time when the owner fell silent. A broken link is detected much later, often
-// only when the owner is reachable again, and the guest has run without replication in between.
+// disks: now, or the time when the owner fell silent. The time at which the stream failed would be
+// wrong, because a failure is often detected only when the owner is reachable again. The guest runs
+// without replication in between.
 func (r *Receiver) currentUntil(now time.Time) time.Time {
 	if r.opts.OwnerSilentSince == nil {
 		return now
@@ -184,7 +186,7 @@ func (r *Receiver) currentUntil(now time.Time) time.Time {
 	}
 	if frame := time.Unix(0, r.lastFrame.Load()); frame.After(silent) {
 		if frame.Sub(silent) > silenceTolerance {
-			return now // the owner has sent frames since that silence
+			return now // the owner sent frames well after it was reported silent
 		}
 		silent = frame
 	}
@@ -198,9 +200,10 @@ func (r *Receiver) currentUntil(now time.Time) time.Time {
 // failing owner.
 const silenceTolerance = time.Second
 
-// ownerSilenceTimeout is how long an owner may be silent before its stream is ended. The network
-// would report the failure much later, and this host may be about to lose power too. After a reboot
-// the replica is trusted only if it was flushed and no stream could write to it.
+// ownerSilenceTimeout is how long the owner may be silent before the peer ends the stream and
+// flushes the replica. The network would report the failure much later, and this host may lose
+// power before then. After a reboot, the replica is trusted only if it was flushed and no stream
+// could write to it.
 const ownerSilenceTimeout = 5 * time.Second
 
 // isOwnerSilent reports whether the owner has been silent for longer than ownerSilenceTimeout.
@@ -259,7 +262,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 			return nil, 0, 0, err
 		}
 	}
-	if !hello.Holds { // this owner never sends Consistent
+	if !hello.Holds { // an older owner never announces the end of a resync
 		if err := r.dropHold(); err != nil {
 			return nil, 0, 0, err
 		}

@@ -31,8 +31,8 @@ func hello() *Hello {
 	return &Hello{Guest: "g", Epoch: 3, Disks: []DiskInfo{{Name: "d", Size: replicaSize}}}
 }
 
-// sendFrames sends messages to a receiver. It returns the text of the receiver's last Failure and
-// the result of Serve.
+// sendFrames sends messages to a receiver. It returns the text of the last failure that the
+// receiver sent, and the result of Serve.
 func sendFrames(r *Receiver, messages ...frame) (failureText string, _ error) {
 	owner, peer := pipe()
 	served := make(chan error, 1)

@@ -57,7 +57,7 @@ type Options struct {
 	Ledger *ledger.Ledger
 	// OnWrite, if set, is called for each guest write before the write is acknowledged.
 	OnWrite func(disk int, off, length int64)
-	// CheckMirrors, if set, returns nil if no write has bypassed the mirrors.
+	// CheckMirrors, if set, returns nil if QEMU's mirror jobs have forwarded every guest write.
 	CheckMirrors func(ctx context.Context) error
 
 	AckTimeout     time.Duration // longest silence of the peer while writes wait (1 s)
@@ -87,7 +87,7 @@ type Phase string
 // The replication phases.
 const (
 	Detached Phase = "detached" // no link
-	Resync   Phase = "resync"   // writes are forwarded while dirty chunks are compared
+	Resync   Phase = "resync"   // a resync is running; guest writes are forwarded meanwhile
 	InSync   Phase = "insync"   // the peer has every acknowledged write
 )
 
@@ -149,10 +149,10 @@ type Replicator struct {
 	closed            bool
 	changed           chan struct{} // closed and replaced when a field above changes
 	bitmap            resyncBitmap  // chunks that may differ from the replica
-	replica           []byte        // Identity that bitmap applies to; if nil, the replica is unknown
-	maybeInconsistent bool          // the replica may have content that the disks never had
+	replica           []byte        // identity of the replica that bitmap applies to; nil if unknown
+	maybeInconsistent bool          // the replica may have content that the guest's disks never had
 	loaded            bool          // bitmap was loaded from a previous agent's dirty map
-	expected          []bool        // disks whose mirrors are about to connect
+	expected          []bool        // per disk: its mirror job is about to connect, which needs no full resync
 	mirrored          bool          // bitmap covers every write of this QEMU that the replica lacks
 	stalled           stalledWrites
 	waiting           int
@@ -161,7 +161,7 @@ type Replicator struct {
 // stalledWrites counts the guest writes that are waiting without a link.
 type stalledWrites struct {
 	count int
-	since time.Time // when the oldest of them arrived from QEMU
+	since time.Time // when the oldest waiting write arrived from QEMU
 }
 
 // New returns a Replicator that is idle until Serve is called.
@@ -220,9 +220,11 @@ func (r *Replicator) initBitmap() error {
 	return nil
 }
 
-// matchReplica adds the chunks that may differ from the peer's replica to the resync bitmap: none
-// if the replica's identity is the known one, the ledgers' differences if they share a generation,
-// and otherwise all. r.mu must be held.
+// matchReplica adds the chunks that may differ from the peer's replica to the resync bitmap. r.mu
+// must be held.
+//   - If the replica has the identity that the bitmap applies to, it adds none.
+//   - If both ledgers share a generation, it adds the differences that they record.
+//   - Otherwise it adds all chunks.
 func (r *Replicator) matchReplica(peer PeerInfo) (match ledger.Match, err error) {
 	same := len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica)
 	if r.opts.Ledger != nil {
@@ -276,9 +278,10 @@ func (r *Replicator) state() State {
 	return s
 }
 
-// Mark queues the marker with this sequence number after every write acknowledged so far. Call it
-// while the guest is paused and its I/O is drained. It does not wait for the peer, and returns
-// ErrNotInSync if the replica is not in sync.
+// Mark queues a rollback marker with this sequence number after every write acknowledged so far.
+// The peer can later roll all disks back to the marker. Call it while the guest is paused and its
+// I/O is drained. It does not wait for the peer, and returns ErrNotInSync if the replica is not in
+// sync.
 func (r *Replicator) Mark(_ context.Context, sequence uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -291,17 +294,19 @@ func (r *Replicator) Mark(_ context.Context, sequence uint64) error {
 	return nil
 }
 
-// Recheck starts a full resync over the current or next link, after which InSync is called again.
-// Call it before a mirror is rebuilt, or when a mirror is not trusted. If guest writes may have
-// bypassed the mirror, outdate the replica first. An error means that the next agent could still
-// trust the replica.
+// Recheck starts a full resync over the current or next link, after which Options.InSync is called
+// again. Call it before a QEMU mirror job is recreated, or when a job is not trusted. If guest
+// writes may have bypassed the job, mark the replica outdated first.
+//
+// An error means that the need for a resync was not stored, so a restarted agent could still trust
+// the replica.
 func (r *Replicator) Recheck() error {
 	r.mu.Lock()
 	r.loaded = false
 	clear(r.expected)
 	const reason = "writes may have bypassed a disk mirror"
 	err := errors.Join(r.bitmap.addAll(), r.dropGeneration(reason))
-	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // writes may have bypassed only some of the mirrors
+	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // some disks may have missed writes that others got
 	if l := r.link; l != nil {
 		l.beginHold(false)
 		l.ready, l.sent, l.sentRanges, l.began = false, 0, nil, time.Now()

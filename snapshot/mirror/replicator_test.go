@@ -61,7 +61,7 @@ func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
 			}
 			return nil
 		}
-		silent := func() time.Duration { // silences an in-sync link and times a write
+		silent := func() time.Duration { // makes the in-sync peer stop replying, and returns how long a write takes
 			c := g.attach()
 			expectPhase(g, InSync)
 			c.peer.silent.Store(true)
@@ -126,8 +126,9 @@ func TestIdleGuestNeedsNoDegrade(t *testing.T) {
 	})
 }
 
-// The replica may become eligible for failover while InSync is still running. Losing the link at
-// that point requires a Degrade, which must run after InSync has returned.
+// The replica may become eligible for failover while Options.InSync is still running. If the link
+// is lost at that point, the replica must be marked outdated again, and only after InSync has
+// returned.
 func TestLinkLostDuringInSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, func(o *Options) { o.Outdated = true })

@@ -10,7 +10,8 @@ const (
 	// resyncWorkers is the number of batches compared concurrently. It hides the round trip, and
 	// limits the resync data queued ahead of a guest write to 4 MiB.
 	resyncWorkers = 4
-	// mergeThreshold is the number of touched spans that a batch records before merging them.
+	// mergeThreshold is the number of guest-written ranges that a batch records before merging
+	// them.
 	mergeThreshold = 512
 	// sourceRetryDelay is the pause after a failed read of the live disk.
 	sourceRetryDelay = 200 * time.Millisecond
@@ -21,7 +22,7 @@ type batch struct {
 	disk    int
 	off     int64
 	length  int64
-	touched []span // ranges forwarded since the comparison began
+	touched []span // ranges of guest writes forwarded since the comparison began
 }
 
 // peerRequest is an outstanding HashRequest or HoleRequest.
@@ -29,7 +30,7 @@ type peerRequest struct {
 	since  time.Time
 	chunks int
 	sums   []undo.Sum
-	holes  []int64 // reply to a HoleRequest, for which chunks is 0
+	holes  []int64 // the reply, if this is a HoleRequest; chunks is 0 then
 	done   chan struct{}
 }
 
@@ -88,8 +89,8 @@ func (l *link) resyncWorker(sources *sources) {
 	}
 }
 
-// beginBatch takes the next batch and starts recording the writes forwarded into it. If no batch is
-// available, wait is the time until the next attempt, or 0 to wait for a wakeup.
+// beginBatch takes the next batch to compare and starts recording the guest writes that overlap it.
+// If no batch is available, wait is the time until the next attempt, or 0 to wait for a wakeup.
 func (l *link) beginBatch() (b *batch, wait time.Duration) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
@@ -97,7 +98,7 @@ func (l *link) beginBatch() (b *batch, wait time.Duration) {
 	if wait := l.nextBatchAt.Sub(now); wait > 0 {
 		return nil, wait
 	}
-	if l.mismatch { // the replica must be outdated before it is repaired
+	if l.mismatch { // Verify found a difference: outdate the replica before repairing it
 		return nil, 0
 	}
 	disk, off, length, ok := l.r.bitmap.take()
@@ -182,7 +183,7 @@ func (l *link) resyncBatch(b *batch, buf []byte, sources *sources) error {
 	select {
 	case <-last.done:
 		return nil
-	case <-l.ctx.Done(): // sendLoop may still read buf, which is not reused
+	case <-l.ctx.Done(): // sendLoop may still read buf, so the caller must not reuse it
 		return l.ctx.Err()
 	}
 }
@@ -236,8 +237,9 @@ func differingRuns(buf []byte, call *peerRequest) []diffRun {
 	return runs
 }
 
-// sendDiffering queues the runs, except for ranges that were forwarded since the runs were read. It
-// returns the pending ack of the last frame, or nil if it queued nothing.
+// sendDiffering queues the differing runs for the peer. It leaves out ranges that the guest has
+// written since buf was read, because the peer gets newer data for them. It returns the pending ack
+// of the last frame, or nil if it queued nothing.
 func (l *link) sendDiffering(b *batch, buf []byte, runs []diffRun) *pendingAck {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()

@@ -88,7 +88,7 @@ func (g *rig) runWriters(random *rand.Rand, size, writes int) {
 			for range writes {
 				stripe := mine.IntN(size/1024/4)*4 + guest
 				if mine.IntN(2) == 0 {
-					stripe = 4*mine.IntN(8) + guest // a hot spot
+					stripe = 4*mine.IntN(8) + guest // concentrate writes in one small area
 				}
 				off := stripe * 1024
 				p := bytes.Repeat([]byte{byte(mine.Uint32())}, 1+mine.IntN(min(1024, size-off)))
@@ -122,7 +122,7 @@ func TestSpans(t *testing.T) {
 	}
 }
 
-// A batch records the forwarded ranges exactly, even when it has to merge them.
+// A resync batch records exactly the ranges that the guest wrote, even when it has to merge them.
 func TestTouchedIsExact(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	b := &batch{disk: 1, off: batchSize, length: batchSize}

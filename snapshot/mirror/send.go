@@ -13,7 +13,7 @@ func (l *link) sendLoop() error {
 	for {
 		l.r.mu.Lock()
 		if l.sending {
-			batch = batch[:0] // the inline sender wakes this loop
+			batch = batch[:0] // another goroutine is sending its own frame, and wakes this loop afterwards
 		} else {
 			batch, l.queue = l.queue, batch[:0]
 			l.sending = len(batch) > 0
@@ -47,7 +47,7 @@ func (l *link) sendAll(batch []frame) error {
 	return nil
 }
 
-// endSend gives up the right to send, and wakes sendLoop if frames are queued. r.mu must be held.
+// endSend lets another goroutine send, and wakes sendLoop if frames are queued. r.mu must be held.
 func (l *link) endSend() {
 	l.sending = false
 	l.sendDone.Broadcast()
@@ -56,8 +56,8 @@ func (l *link) endSend() {
 	}
 }
 
-// sendNow sends a frame inline if the stream is idle, and queues it otherwise. r.mu must be held,
-// and is released while sending.
+// sendNow sends a frame from the calling goroutine if the stream is idle, and queues the frame
+// otherwise. r.mu must be held, and is released while sending.
 func (l *link) sendNow(f frame) {
 	if l.sending || len(l.queue) > 0 {
 		l.push(f)

@@ -76,7 +76,8 @@ func (g *rig) start(p []byte, off int64) chan error {
 	return done
 }
 
-// newSyncedRig returns a rig whose replicas equal the disks, so a link sends only guest writes.
+// newSyncedRig returns an owner and a peer whose replicas equal the disks, so a link sends only
+// guest writes.
 func newSyncedRig(t *testing.T) *rig {
 	g := newRig(t, 1<<20, nil)
 	g.attach()
@@ -84,7 +85,7 @@ func newSyncedRig(t *testing.T) *rig {
 	return g
 }
 
-// Frames queued during an inline send are all sent afterwards, in order.
+// Frames that are queued while a writer sends its own frame are all sent afterwards, in order.
 func TestInlineSendKeepsStreamOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newSyncedRig(t)
@@ -116,8 +117,8 @@ func TestInlineSendKeepsStreamOrder(t *testing.T) {
 	})
 }
 
-// If the link is lost during an inline send, that write and the queued ones wait like any other
-// write. No buffer is used after its write has completed.
+// If the link is lost while a writer sends its own frame, that write and the queued ones wait like
+// any other write. No buffer is used after its write has completed.
 func TestLinkLostWhileAWriteIsBeingSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newSyncedRig(t)

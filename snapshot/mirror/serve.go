@@ -102,15 +102,15 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 	return <-failures
 }
 
-// onConnect returns the callback for a mirror connection to a disk. Writes between two connections
-// are unknown, so a connection triggers a full resync unless it is expected. The mirrors covered by
-// a loaded dirty map are expected to reconnect once; the caller checks their jobs (see
-// DirtyMapLoaded).
+// onConnect returns the function to call when a QEMU mirror job connects to a disk's NBD export.
+// The writes between two connections are unknown, so an unexpected connection triggers a full
+// resync. If a previous agent's resync bitmap was loaded, each of its jobs is expected to reconnect
+// once. The agent must check that those jobs are healthy; see DirtyMapLoaded.
 func (r *Replicator) onConnect(disk int) func() {
 	return func() {
 		r.log.Info("mirror connected", "disk", r.opts.Disks[disk].Name)
 		r.mu.Lock()
-		expected := r.expected[disk] || r.opts.Ledger != nil && !r.mirrored && !r.loaded // QEMU's dirty bitmaps cover that period
+		expected := r.expected[disk] || r.opts.Ledger != nil && !r.mirrored && !r.loaded // QEMU's dirty bitmaps cover the writes before the jobs start
 		r.expected[disk] = false
 		r.mu.Unlock()
 		if expected {
@@ -122,9 +122,10 @@ func (r *Replicator) onConnect(disk int) func() {
 	}
 }
 
-// DirtyMapLoaded reports whether a previous agent's dirty map was loaded, and returns the disks
-// whose mirrors have not reconnected yet. The map is valid only if that agent's mirror jobs are
-// still healthy. The caller must check the jobs, and call Recheck if one has failed.
+// DirtyMapLoaded reports whether the resync bitmap was loaded from a previous agent's file, and
+// returns the disks whose mirror jobs have not reconnected yet. The bitmap is valid only if those
+// jobs are still healthy. The caller must check the jobs, and request a full resync if one has
+// failed.
 func (r *Replicator) DirtyMapLoaded() (loaded bool, missing []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -173,8 +174,8 @@ func (d *device) StartWrite(p []byte, off int64, done func(error)) {
 	d.r.forwardAsync(d.index, off, p, done)
 }
 
-// Discard forwards a write of zeroes. After a TRIM the content depends on QEMU's block drivers, so
-// the range is queued for resync instead.
+// Discard forwards a write of zeroes if zero is set. Otherwise the request is a TRIM, after which
+// the disk's content depends on QEMU's block drivers, so the range is queued for resync.
 func (d *device) Discard(off, length int64, zero bool) error {
 	if zero {
 		return d.r.forward(d.index, off, length, nil)

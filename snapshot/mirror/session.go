@@ -21,7 +21,7 @@ type session struct {
 	stream             Stream
 	disks              []*undo.Disk
 	streamID           uint64
-	writeToken         uint64 // from Identity.BeginWrites at admission
+	writeToken         uint64 // result of Identity.BeginWrites when the stream was admitted
 	lastID             uint64
 	applied            atomic.Uint64 // ID of the last frame applied to the disks
 	wake               chan struct{} // wakes ackLoop
@@ -31,7 +31,7 @@ type session struct {
 	holes              chan HoleRequest
 	consistentRequests chan consistentRequest
 	proposals          chan *ledger.Proposal
-	backlog            backlog     // writes waiting for the hold log
+	backlog            backlog     // writes that wait until the data they overwrite is durable in an undo log
 	syncing            atomic.Bool // frames are waiting for a sync
 }
 
@@ -84,7 +84,8 @@ func receiveHello(stream Stream) (Hello, error) {
 	return hello, decode(body, &hello)
 }
 
-// failureSendTimeout limits sending a Failure to an owner that may not be reading.
+// failureSendTimeout limits the time spent sending the reason for a failure to an owner that may
+// not be reading.
 const failureSendTimeout = time.Second
 
 func (s *session) sendFailure(reason error) {

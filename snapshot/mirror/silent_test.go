@@ -14,7 +14,7 @@ import (
 // the broken link was detected.
 func TestCurrentUntil(t *testing.T) {
 	for name, c := range map[string]struct {
-		silent time.Duration // time before the link ended; 0 means never
+		silent time.Duration // how long before the link ended the owner fell silent; 0 means never
 		frame  time.Duration
 		want   time.Duration
 	}{

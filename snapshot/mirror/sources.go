@@ -6,7 +6,8 @@ import (
 	"sync"
 )
 
-// sources holds the open Source of each live disk, shared by a link's workers.
+// sources holds an open reader for each of the guest's disks. A link's resync workers share the
+// readers.
 type sources struct {
 	disks []Disk
 	mu    sync.Mutex
@@ -18,8 +19,8 @@ func newSources(disks []Disk) *sources {
 	return &sources{disks: disks, open: make([]Source, len(disks)), data: make([]span, len(disks))}
 }
 
-// read fills buf from a disk, opening its Source if necessary. After a failed read the Source is
-// reopened on next use. Canceling ctx interrupts the read.
+// read fills buf from a disk, and opens the disk's reader if necessary. After a failed read, the
+// reader is reopened on next use. Canceling ctx interrupts the read.
 func (s *sources) read(ctx context.Context, disk int, buf []byte, off int64) error {
 	source, err := s.get(ctx, disk)
 	if err != nil {
@@ -50,7 +51,7 @@ func (s *sources) get(ctx context.Context, disk int) (Source, error) {
 	return s.open[disk], nil
 }
 
-// drop closes a Source unless it was already dropped.
+// drop closes a disk's reader, unless another worker has already done so.
 func (s *sources) drop(disk int, source Source) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,7 +61,7 @@ func (s *sources) drop(disk int, source Source) {
 	}
 }
 
-// close closes all Sources. Call it after the last read.
+// close closes all readers. Call it after the last read.
 func (s *sources) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

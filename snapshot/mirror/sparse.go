@@ -6,14 +6,16 @@ import (
 	"time"
 )
 
-// A range that is a hole on both hosts is equal and needs no hashing. The hosts may check at
-// different times: a guest write reaches both disks while the link is up, and no other byte
-// changes. Only a discard breaks that rule, and it increments link.requeues.
+// A range that is a hole on both hosts is equal and needs no hashing. The two hosts may look for
+// holes at different times, because only guest writes change the disks, and those reach both hosts
+// while the link is up. A discard is the exception: it increments link.requeues, and the holes
+// found meanwhile are ignored.
 
 const (
 	holeWindow = 1 << 30 // bytes covered by one HoleRequest
 	maxHoles   = 4096    // per HoleReply
-	// minHoleScanBytes is how much of a window must be dirty for a hole lookup to be worthwhile.
+	// minHoleScanBytes is how many dirty bytes a range of holeWindow bytes must contain for a hole
+	// lookup to be worthwhile.
 	minHoleScanBytes = 4 << 20
 )
 
@@ -42,8 +44,8 @@ func (l *link) skipHoles(sources *sources) {
 	r.wakeCallbackLoop()
 }
 
-// commonHoles returns the complete chunks of a window that are holes on both hosts. After an error
-// the result is incomplete.
+// commonHoles returns the complete chunks that are holes on both hosts, within holeWindow bytes
+// from off. After an error the result is incomplete.
 func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off int64) (common []span) {
 	if !l.peer.SupportsHoles {
 		return nil
@@ -72,7 +74,7 @@ func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off 
 	return common
 }
 
-// holes returns the parts of a window of the live disk that read as zeroes.
+// holes returns the parts of a range of the guest's disk that read as zeroes.
 func (s *sources) holes(ctx context.Context, disk int, window span) (holes []span) {
 	source, err := s.get(ctx, disk)
 	extentSrc, ok := source.(extentSource)

@@ -40,11 +40,12 @@ func (v VerifyResult) DifferingBytes() (sum int64) {
 }
 
 // Verify compares the disks with an in-sync replica without delaying writes, markers or
-// checkpoints. It calls progress after every MiB, and with a difference before acting on it.
+// checkpoints. It calls progress after every MiB, and also when it confirms a difference, before
+// acting on the difference.
 //
-// A confirmed difference ends the verification, and the replica is no longer trusted. The replica
-// is first durably outdated, then the link ends with errDiffers, and the next link repairs the
-// replica with a full resync. Verify returns once the link has ended.
+// A confirmed difference ends the verification and makes the replica untrusted. The replica is
+// first durably outdated, then the link ends with errDiffers, and the next link repairs the replica
+// with a full resync. Verify returns once the link has ended.
 //
 // Verify returns ErrNotInSync if the replica is not in sync or the link is lost.
 func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (VerifyResult, error) {
@@ -92,7 +93,8 @@ func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (V
 	return v, nil
 }
 
-// yield pauses for as long as a batch took, up to maxYield, if a guest write is waiting.
+// yield gives way to the guest: if a guest write is waiting, it pauses for as long as the last
+// batch took, up to maxYield.
 func (p *verification) yield(ctx context.Context, took time.Duration) {
 	if p.l.r.State().Waiting > 0 {
 		select {
@@ -149,7 +151,7 @@ func (p *verification) reportMismatch(ctx context.Context) error {
 	r.maybeInconsistent = true
 	p.l.beginHold(false)
 	err := r.bitmap.addAll()
-	if r.opts.Ledger != nil { // either copy may be the wrong one
+	if r.opts.Ledger != nil { // either host's disk may be the wrong one, so the ledger cannot be trusted
 		err = errors.Join(err, r.opts.Ledger.Invalidate("a verification has found a difference"))
 		r.bindLedger()
 	}
@@ -161,7 +163,7 @@ func (p *verification) reportMismatch(ctx context.Context) error {
 	select {
 	case <-p.l.exited:
 		return nil
-	case <-ctx.Done(): // callbackLoop continues regardless
+	case <-ctx.Done(): // callbackLoop still outdates the replica
 		return ctx.Err()
 	}
 }

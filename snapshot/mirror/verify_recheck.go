@@ -7,16 +7,16 @@ import (
 
 // These constants control how Verify confirms that a chunk differs.
 const (
-	comparesPerRound = 5  // a single match clears the chunk
-	roundsToConfirm  = 2  // consecutive mismatching rounds without a write
-	maxVerifyRounds  = 30 // after that, the chunk is reported as unsettled
+	comparesPerRound = 5  // comparisons of a chunk per round; one match shows that the chunk is equal
+	roundsToConfirm  = 2  // consecutive rounds with a mismatch and no guest write that confirm a difference
+	maxVerifyRounds  = 30 // after that many rounds, the chunk counts in VerifyResult.Unsettled
 )
 
 // suspect is a chunk whose hash differed in the first comparison.
 type suspect struct {
 	chunk      *batch
 	requeues   int // link.requeues at the start of the round
-	mismatches int // consecutive conclusive rounds with a mismatch
+	mismatches int // consecutive rounds with a mismatch and no guest write
 }
 
 // verifyBatch compares one batch and rechecks the chunks that appear to differ.
@@ -46,14 +46,15 @@ func (p *verification) verifyBatch(ctx context.Context, b *batch, v *VerifyResul
 	return nil
 }
 
-// recheckSuspects compares the suspects again and returns those that still differ.
+// recheckSuspects compares the chunks that appeared to differ again, and returns those that still
+// differ.
 //
 // The peer's hash includes every write forwarded before the hash request, because the request
-// follows those writes in the stream. A write can therefore be on the live disk but missing from
-// the hash for only two reasons: QEMU forwards it later, which touches the chunk, or the range is
-// queued for resync after a discard. In both cases the round is inconclusive. A chunk really
-// differs if it mismatches and stays untouched from before the comparison until forwardDelay after
-// it.
+// follows those writes in the stream. A write can therefore be on the guest's disk but missing from
+// the hash for only two reasons. Either QEMU forwards the write later, which is recorded for the
+// chunk, or the range was discarded and is queued for resync. In both cases the round proves
+// nothing. A chunk really differs if it mismatches and is not written from before the comparison
+// until forwardDelay after it.
 func (p *verification) recheckSuspects(ctx context.Context, suspects []*suspect, v *VerifyResult) ([]*suspect, error) {
 	for _, s := range suspects {
 		s.requeues = p.l.watchChunk(s.chunk)
@@ -96,8 +97,8 @@ func (p *verification) alwaysDiffers(ctx context.Context, chunk *batch) (differs
 	return true, nil
 }
 
-// tallyRound records the outcome of a round. A suspect is confirmed after roundsToConfirm
-// consecutive rounds without a write or a resync.
+// tallyRound records the outcome of a round of comparisons. A chunk is confirmed to differ after it
+// mismatches in roundsToConfirm consecutive rounds without a guest write or a resync.
 func (p *verification) tallyRound(left []*suspect, v *VerifyResult) {
 	p.l.r.mu.Lock()
 	defer p.l.r.mu.Unlock()

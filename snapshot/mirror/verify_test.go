@@ -13,7 +13,7 @@ import (
 
 const verifySize = 3<<20 + 5000
 
-// newVerifyRig returns an in-sync rig with a forwardDelay of 50 ms.
+// newVerifyRig returns an owner with an in-sync replica and a forwardDelay of 50 ms.
 func newVerifyRig(t *testing.T) (*rig, *connection) {
 	t.Helper()
 	// Long timeouts keep the link up on a busy machine.
@@ -226,7 +226,7 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 	})
 }
 
-// A chunk that the guest writes constantly is reported as unsettled, not as different.
+// A chunk that the guest writes constantly is reported as impossible to verify, not as different.
 func TestVerifyHotChunk(t *testing.T) {
 	g, _ := newVerifyRig(t)
 	stop, done := make(chan struct{}), make(chan struct{})

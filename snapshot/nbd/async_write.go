@@ -32,7 +32,7 @@ type asyncWrite struct {
 	r request
 
 	mu        sync.Mutex
-	parts     int // pieces in flight, plus one while receiving
+	parts     int // pieces in flight, plus one until the whole payload is received
 	truncated bool
 	err       error // the first error
 }

@@ -48,8 +48,8 @@ type Extent struct {
 	Zero   bool // reads as zeroes, or is clean in the dirty bitmap
 }
 
-// Dial connects to an export on a Unix socket. ctx applies only to the handshake. The export's size
-// is read once, during the handshake.
+// Dial connects to the named export on a Unix socket. ctx applies only to the handshake. The
+// export's size is read once, during the handshake.
 func Dial(ctx context.Context, socket, export string) (*Client, error) {
 	return dial(ctx, socket, export, baseAllocation)
 }
@@ -166,7 +166,7 @@ func (c *Client) do(r request, waiter *call) (*call, error) {
 	_, err := c.conn.Write(r.append(make([]byte, 0, requestSize)))
 	c.writeMu.Unlock()
 	if err != nil {
-		c.conn.Close() // receive then fails all calls, including this one
+		c.conn.Close() // the receive goroutine then fails all calls, including this one
 	}
 	return waiter, <-waiter.result
 }

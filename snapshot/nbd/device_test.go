@@ -19,9 +19,9 @@ type memDevice struct {
 	zeroes     int
 	fail       error
 	gate       chan struct{} // if set, each write waits for one token
-	atGate     int           // writes that reached the gate
-	passedGate int           // writes that passed the gate
-	overlapped bool          // two writes were at the gate at once
+	atGate     int           // writes that started to wait for a token from gate
+	passedGate int           // writes that got a token from gate
+	overlapped bool          // two writes waited for a token at once
 }
 
 func (m *memDevice) Size() int64 { return int64(len(m.bytes)) }

@@ -80,8 +80,8 @@ func (c *Client) open(export string) error {
 // maxOptReplies limits the number of replies to one option.
 const maxOptReplies = 1024
 
-// option sends one option and returns the final reply, which is an ack or an error. Intermediate
-// replies are passed to each.
+// option sends one handshake option and returns the final reply, which is an ack or an error. It
+// calls the each function for every intermediate reply.
 func (c *Client) option(option uint32, body []byte, each func(kind uint32, reply []byte) error) (uint32, string, error) {
 	raw := binary.BigEndian.AppendUint64(nil, magicOption)
 	raw = binary.BigEndian.AppendUint32(raw, option)

@@ -122,7 +122,8 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 }
 
 // acquire closes the export's current connection and waits for exclusive access. If several
-// connections wait, all but the newest are already closed when they get access.
+// connections are waiting, each newer one has closed the one before it, so only the newest can use
+// its access.
 func (e *exportState) acquire(conn net.Conn) {
 	e.mu.Lock()
 	if e.current != nil {

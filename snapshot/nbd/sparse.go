@@ -9,11 +9,11 @@ import (
 	"syscall"
 )
 
-// Sparse is a Device that knows its holes. The server reports them as base:allocation block
-// status, so a client such as qemu-img does not read them.
+// Sparse is a Device that knows its holes. The server reports them as base:allocation block status,
+// so a client such as qemu-img does not read them.
 //
-// A client negotiates structured replies before it names an export. A server therefore offers
-// block status only if all its Devices are Sparse.
+// A client negotiates structured replies before it names an export. A server therefore offers block
+// status only if all its Devices implement this interface.
 type Sparse interface {
 	// Data returns the first range at or after from that may contain non-zero bytes, or io.EOF if
 	// there is none.
@@ -57,7 +57,7 @@ func (s *Server) handleExtension(to io.Writer, option uint32, body []byte, agree
 	}
 	listed := option == optListMeta && (len(queries) == 0 || slices.Contains(queries, "base:"))
 	if listed || slices.Contains(queries, baseAllocation) {
-		id := uint32(0) // a list has no IDs
+		id := uint32(0) // replies to a list request carry no context IDs
 		if option == optSetMeta {
 			id, agreed.allocation = allocationID, export
 		}
@@ -129,8 +129,8 @@ func (t *transmission) blockStatus(r request) ([]byte, error) {
 	return payload, nil
 }
 
-// appendChunkHeader appends what precedes length bytes of data in the structured reply to a read
-// or a block status request. Every such reply is a single chunk.
+// appendChunkHeader appends the header of a structured reply to a read or block status request, for
+// a payload of length bytes. Every such reply is a single chunk.
 func appendChunkHeader(to []byte, r request, errCode uint32, length int) []byte {
 	header := func(kind uint16, length int) []byte {
 		to = binary.BigEndian.AppendUint32(to, magicStructured)

@@ -38,7 +38,8 @@ func (c *Client) structuredReply(in io.Reader, k chunk) error {
 	if err != nil || k.flags&chunkFlagDone == 0 {
 		return err
 	}
-	// A gap would leave the buffer's previous content in the result.
+	// The chunks must cover the whole read. A gap would leave the buffer's previous content in the
+	// result.
 	if waiter.err == nil && waiter.filled != uint64(len(waiter.buf)) {
 		return fmt.Errorf("reply covers %d of %d bytes: %w", waiter.filled, len(waiter.buf), errProtocol)
 	}

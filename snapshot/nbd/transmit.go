@@ -148,7 +148,8 @@ func (t *transmission) execute(r request, buf []byte) error {
 	case cmdTrim:
 		err = device.Discard(off, int64(r.length), false)
 	case cmdWriteZeroes:
-		// Zeroing a Device is always fast, so FAST_ZERO is never refused.
+		// Zeroing a range of a Device is always fast, so a request with NBD_CMD_FLAG_FAST_ZERO is
+		// never refused.
 		err = device.Discard(off, int64(r.length), true)
 	case cmdFlush:
 		return device.Flush()
@@ -178,7 +179,7 @@ func (o *replyWriter) send(header, data []byte) error {
 	if o.idle.L == nil {
 		o.idle.L = &o.mu
 	}
-	if len(data) > 0 { // data is not copied, so wait to become the writer
+	if len(data) > 0 { // data cannot be queued without a copy, so wait until this goroutine may write
 		for o.writing {
 			o.idle.Wait()
 		}

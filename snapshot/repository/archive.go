@@ -19,7 +19,8 @@ import (
 const (
 	// partialSuffix ends the name of an unfinished archive.
 	partialSuffix = ".part"
-	// noticePrefix is the directory of the notices, which an archive holds only in memory.
+	// noticePrefix is the directory of the lock files and other notices between processes. An
+	// archive keeps those files only in memory.
 	noticePrefix = "work/"
 	// maxArchiveEntries limits the number of entries, to far more than a 1 TiB archive has.
 	maxArchiveEntries = 1 << 20
@@ -51,8 +52,9 @@ type archiveEntry struct{ at, size int64 }
 
 var _ Backend = (*Archive)(nil)
 
-// CreateArchive creates an archive whose introduction is text. It resumes an unfinished archive at
-// the same path if the introduction is the same, and fails if path exists.
+// CreateArchive creates an archive whose first entry is the given introduction for human readers.
+// If an unfinished archive for the same path has the same introduction, it is resumed.
+// CreateArchive fails if path exists.
 func CreateArchive(path, text string) (*Archive, error) {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		if err == nil {
@@ -89,8 +91,8 @@ func newArchive(path string, file *os.File) *Archive {
 	return &Archive{path: path, file: file, entries: map[string]archiveEntry{}, notices: map[string][]byte{}}
 }
 
-// resume locks the file and retains its entries except the last, which a power failure may have
-// corrupted.
+// resume locks an unfinished archive and keeps all its entries except the last, which a power
+// failure may have corrupted.
 func (f *Archive) resume(text string) error {
 	if err := unix.Flock(int(f.file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("another process is writing %s: %w", f.path+partialSuffix, err)
@@ -150,7 +152,8 @@ func (f *Archive) loadEntries() error {
 	return nil
 }
 
-// scanEntries records every entry and calls each with the entry and the offset of its header.
+// scanEntries records every entry of the tar file, and passes the entry and the offset of its
+// header to the each function.
 func (f *Archive) scanEntries(each func(name string, e archiveEntry, headerOffset int64)) error {
 	if _, err := f.file.Seek(0, io.SeekStart); err != nil {
 		return err

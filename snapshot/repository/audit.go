@@ -11,38 +11,39 @@ import (
 	"time"
 )
 
-// Findings is the result of Audit: the evidence that a repository lacks files, as an unfinished
-// copy does.
+// Findings is the result of Audit: the evidence that a repository lacks files, for example because
+// copying it was interrupted.
 type Findings struct {
-	// Missing lists the catalogued snapshots whose records are gone although no removal was
-	// recorded.
+	// Missing lists the snapshots that the catalog knows but whose record files are gone, although
+	// no removal was recorded.
 	Missing []CatalogEntry
 	// Incomplete lists the snapshots that need absent or truncated packs.
 	Incomplete []CatalogEntry
-	// Orphaned is the size of the blocks that no record references and no removal explains, in
-	// packs that the catalog does not account for. Either their record is missing, or a vmctl
-	// version without a catalog removed it.
+	// Orphaned is the size of the blocks that belong to no existing or removed snapshot. Only packs
+	// that the catalog does not list are examined. Either the blocks' snapshot record is missing,
+	// or a vmctl version without a catalog removed the snapshot.
 	Orphaned int64
-	// Residue reports that Orphaned is no more than a prune may leave behind in each pack.
+	// Residue reports that the orphaned blocks may be normal leftovers: no pack has a larger unused
+	// share than Prune tolerates.
 	Residue bool
-	// Audited is when all packs were last accounted for, or zero if they never were.
+	// Audited is when an audit last added all packs to the catalog, or zero if that never happened.
 	Audited time.Time
 
-	unlisted []CatalogEntry // records that the catalog lacks
-	packs    []packID       // examined packs that the catalog does not account for
+	unlisted []CatalogEntry // snapshots that the catalog lacks
+	packs    []packID       // examined packs that the catalog does not list
 }
 
 // IsClean reports whether nothing is missing.
 func (f Findings) IsClean() bool { return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0 }
 
-// Missing returns the catalogued snapshots whose records are gone although no removal was recorded,
-// oldest first, and the time of the last audit. It reads no packs.
+// Missing returns the snapshots that the catalog knows but whose record files are gone without a
+// recorded removal, oldest first. It also returns the time of the last audit. It reads no packs.
 func (r *Repository) Missing(ctx context.Context) (missing []CatalogEntry, audited time.Time, err error) {
 	v, err := r.inventory(ctx)
 	return v.missing, v.audited, err
 }
 
-// inventory is the result of comparing the records with the catalog.
+// inventory is the result of comparing the snapshot record files with the catalog.
 type inventory struct {
 	catalog
 	snapshots []Snapshot
@@ -50,9 +51,10 @@ type inventory struct {
 	missing   []CatalogEntry
 }
 
-// inventory reads the catalog before and after the records. A record is written before it is
-// catalogued, and its removal is catalogued before it is deleted, so concurrent changes do not look
-// like a loss.
+// inventory compares the snapshot record files with the catalog. It reads the catalog both before
+// and after the records, so that concurrent changes do not look like a loss. This works because a
+// record is written before the catalog lists it, and its removal is added to the catalog before the
+// record is deleted.
 func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	before, err := r.readCatalog(ctx)
 	if err != nil {
@@ -73,9 +75,9 @@ func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	return v, nil
 }
 
-// Audit looks for missing records and packs, using only the repository's own metadata. It changes
-// nothing. Unless thorough is set, it reads the snapshots' hash trees only if the catalog, the
-// index and the files disagree.
+// Audit looks for missing snapshot records and packs, using only the repository's own metadata. It
+// changes nothing. Unless the flag is set, it reads the snapshots' hash trees only if the catalog,
+// the index and the files disagree.
 func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error) {
 	for attempt := 1; ; attempt++ {
 		f, sizes, err := r.audit(ctx, thorough)
@@ -92,8 +94,9 @@ func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error)
 	}
 }
 
-// Accept records the findings as deliberate: the snapshots are written off, and Prune may free the
-// orphaned blocks. Accept also completes the catalog, so it is useful for clean findings too.
+// Accept records the losses that an audit found as deliberate: the missing and incomplete snapshots
+// are not reported again, and Prune may free the orphaned blocks. It also adds unlisted snapshots
+// and packs to the catalog, so it is useful even if nothing is missing.
 func (r *Repository) Accept(ctx context.Context, f Findings) error {
 	if f.IsClean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
@@ -105,7 +108,8 @@ func (r *Repository) Accept(ctx context.Context, f Findings) error {
 	return r.putCatalogFile(ctx, next)
 }
 
-// Forget writes off snapshots whose records are missing, without accepting any other finding.
+// Forget marks snapshots whose records are missing as lost, so that audits stop reporting them. It
+// accepts no other audit finding.
 func (r *Repository) Forget(ctx context.Context, missing ...CatalogEntry) error {
 	return r.putCatalogFile(ctx, catalogFile{Removed: markLost(missing)})
 }
@@ -118,10 +122,10 @@ func markLost(missing []CatalogEntry) []CatalogEntry {
 	return missing
 }
 
-// audit runs one attempt of Audit. It does not call survey, because without holding a lock it must
-// not change which packs this process's writers trust.
+// audit runs one attempt of Audit. It holds no repository lock, so it must not call survey, which
+// changes the set of packs that this process's writers rely on.
 func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, sizes map[packID]int64, err error) {
-	_, earlier, err := r.readRecords(ctx) // the packs of later records may not be listed below
+	_, earlier, err := r.readRecords(ctx) // check only these for missing packs: later snapshots may use packs not listed below
 	if err != nil {
 		return f, nil, err
 	}
@@ -131,7 +135,7 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, size
 	if sizes, _, err = r.listPacks(ctx); err != nil {
 		return f, nil, err
 	}
-	notices, err := r.notices(ctx) // a writer unlocks only after cataloguing its packs
+	notices, err := r.notices(ctx) // read the locks before the catalog: a writer lists its packs there before it unlocks
 	if err != nil {
 		return f, nil, err
 	}
@@ -167,11 +171,11 @@ type auditor struct {
 	sizes   map[packID]int64
 	notices []notice
 	busy    bool   // a writer is active, and probably owns the unindexed packs
-	used    []bool // per block: a present or removed record references it
+	used    []bool // per block: an existing or removed snapshot references it
 }
 
-// compare returns the packs that the catalog does not account for, and whether all catalogued packs
-// are present with the right size.
+// compare returns the packs that the catalog does not list, and whether all listed packs are
+// present with the right size.
 func (a *auditor) compare() (unaccounted []int, agree bool) {
 	a.r.mu.RLock()
 	defer a.r.mu.RUnlock()
@@ -204,9 +208,9 @@ func (a *auditor) markUsed(h Hash) (present bool) {
 	return present
 }
 
-// walk marks the blocks of present, missing and removed snapshots, and finds the incomplete
-// snapshots among the records in earlier. It reports whether the blocks of all present records are
-// known.
+// walk marks the blocks of existing, missing and removed snapshots as used. It adds to f.Incomplete
+// each snapshot that lacks blocks and whose ID is in earlier. It reports whether the blocks of all
+// existing snapshots could be determined.
 func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings) (known bool, err error) {
 	known = len(a.present) == len(a.snapshots)
 	blocksAbsent := false
@@ -231,7 +235,7 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings
 		if blocksAbsent && earlier[s.ID] && !a.incomplete[s.ID] {
 			f.Incomplete = append(f.Incomplete, a.r.entryOf(s))
 		}
-		if blocksAbsent { // the next snapshot may share the nodes above the absent blocks
+		if blocksAbsent { // visit all tree nodes again: the next snapshot may share those above the absent blocks
 			blocksAbsent = false
 			clear(w.visited)
 		}
@@ -249,7 +253,8 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings
 	return known, nil
 }
 
-// countOrphans adds up the unused blocks in the packs that no notice explains.
+// countOrphans adds up the unused blocks in these packs. It skips the packs that a prune is about
+// to delete, and those whose writer still has a lock file.
 func (a *auditor) countOrphans(packs []int, f *Findings) {
 	condemned, writers := map[packID]bool{}, map[string]bool{}
 	for _, n := range a.notices {
@@ -283,8 +288,8 @@ func (a *auditor) countOrphans(packs []int, f *Findings) {
 	f.Residue = f.Residue && f.Orphaned > 0
 }
 
-// writerOf returns the second half of an ID, which a writer's lock and its packs share. The suffix
-// distinguishes the leftovers of a crashed writer from the data of a missing record.
+// writerOf returns the second half of an ID, which is the same for a writer's lock and for all its
+// packs. An audit uses it to tell the packs of a crashed writer from those of a missing snapshot.
 func writerOf(id string) string { return id[len(id)/2:] }
 
 // auditBeforePrune returns ErrMissing if the repository lacks files. Otherwise it returns the

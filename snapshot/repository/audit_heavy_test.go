@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// TestUnfinishedCopy checks that pruning a partial copy of a repository loses no data. The copy is
-// then finished as rsync would with files that it has already listed: files that the prune removed
-// are not sent again.
+// TestUnfinishedCopy checks that pruning a partial copy of a repository loses no data. After the
+// prune, the test copies the remaining files. Like rsync, it does not send again the files that it
+// had already copied and that the prune removed.
 func TestUnfinishedCopy(t *testing.T) {
 	t.Parallel()
 	for _, catalog := range []bool{true, false} {

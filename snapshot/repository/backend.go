@@ -18,7 +18,7 @@ type Backend interface {
 	// Get reads up to length bytes from offset, fewer at the end of the file. It returns
 	// ErrNotFound if the file does not exist.
 	Get(ctx context.Context, name string, offset, length int64) ([]byte, error)
-	// List calls each for every file below a directory. prefix ends with a slash.
+	// List calls the callback for every file below a directory. prefix ends with a slash.
 	List(ctx context.Context, prefix string, each func(name string, size int64) error) error
 	// Remove removes a file. A missing file is not an error.
 	Remove(ctx context.Context, name string) error

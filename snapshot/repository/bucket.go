@@ -29,7 +29,7 @@ type Bucket struct {
 	prefix string
 
 	host     string
-	options  minio.Options // without the region
+	options  minio.Options // client options, except for the region
 	secrets  []string
 	attempts int
 }
@@ -48,7 +48,7 @@ type BucketOptions struct {
 	URL                  string
 	AccessKey, SecretKey string
 	SessionToken         string // for temporary credentials
-	Region               string // discovered if empty or contradicted by the server
+	Region               string // discovered automatically if empty, or if the server reports another region
 	CA                   string // PEM certificates to trust in addition to the host's
 	// Attempts is how often a request is tried, over a few seconds. The default is 10.
 	Attempts int
@@ -72,7 +72,7 @@ func NewBucket(options BucketOptions) (*Bucket, error) {
 		text = "https://" + text
 	}
 	u, err := url.Parse(text)
-	if err != nil { // err may quote part of a password
+	if err != nil { // do not return err, which may quote part of a password
 		return nil, fmt.Errorf("bucket %q: this is not a valid URL", "s3:"+redact.URL(text))
 	}
 	bucket, prefix, _ := strings.Cut(strings.Trim(u.Path, "/"), "/")
@@ -94,8 +94,8 @@ func NewBucket(options BucketOptions) (*Bucket, error) {
 		Creds:     credentials.NewStaticV4(options.AccessKey, options.SecretKey, options.SessionToken),
 		Secure:    u.Scheme == "https",
 		Transport: transport,
-		// A retry by minio would rewind a body that the previous attempt's connection may still be
-		// reading.
+		// Disable minio's own retries. A retry would rewind a request body that the previous
+		// attempt's connection may still be reading.
 		MaxRetries: 1,
 	}
 	if err := b.setRegion(options.Region); err != nil {
@@ -218,7 +218,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (da
 	return data, nil
 }
 
-// List calls each for every object below prefix.
+// List calls the callback for every object below prefix.
 func (b *Bucket) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
 	var objects []minio.ObjectInfo
 	if err := b.withRetry(ctx, func(ctx context.Context) error {

@@ -19,7 +19,7 @@ import (
 // s3Server is an S3 server on loopback, with a hook that can intercept requests.
 type s3Server struct {
 	*httptest.Server
-	name      string // of the bucket
+	name      string // name of the bucket
 	requests  atomic.Int64
 	intercept atomic.Pointer[func(w http.ResponseWriter, r *http.Request) (answered bool)]
 }

@@ -11,9 +11,10 @@ import (
 	"time"
 )
 
-// The catalog lists the records that a repository should have. Every change is a new file with a
-// random name, so hosts need no mutual exclusion and no encryption key is used twice. Prune merges
-// the files. Versions of vmctl without a catalog ignore the directory.
+// The catalog lists the snapshots that a repository should have, so that missing files can be
+// detected. Every change to the catalog is a new file with a random name, so hosts need no mutual
+// exclusion and no encryption key is used twice. Prune merges the files. Versions of vmctl without
+// a catalog ignore the directory.
 const (
 	catalogDir         = "catalog/"
 	maxCatalogFileSize = 256 << 20
@@ -26,8 +27,8 @@ type CatalogEntry struct {
 	Label string    `json:"label,omitempty"` // see Options.Label
 	Time  time.Time `json:"time,omitzero"`
 	Parts []Part    `json:"parts,omitempty"`
-	// Lost marks a removal that accepts a loss. Prune withdraws the removal if the record
-	// reappears.
+	// Lost is set if the snapshot was not removed on purpose, but went missing and was accepted as
+	// lost. Prune drops the entry if the snapshot's record reappears.
 	Lost bool `json:"lost,omitempty"`
 }
 
@@ -35,12 +36,12 @@ type CatalogEntry struct {
 type catalogFile struct {
 	Added   []CatalogEntry `json:"added,omitempty"`
 	Removed []CatalogEntry `json:"removed,omitempty"` // removed on purpose, or accepted as lost
-	// Packs lists the packs that are accounted for: the catalog has every record that referenced
-	// them when this file was written.
+	// Packs lists packs that audits need not search for orphaned blocks. When this file was
+	// written, the catalog listed every snapshot that referenced them.
 	Packs []string `json:"packs,omitempty"`
-	// Incomplete lists the records whose missing blocks were accepted as lost.
+	// Incomplete lists the IDs of the snapshots whose missing blocks were accepted as lost.
 	Incomplete []string `json:"incomplete,omitempty"`
-	// Audited is set by a host that has accounted for all packs of the repository.
+	// Audited is the time of an audit that added all packs of the repository to the catalog.
 	Audited time.Time `json:"audited,omitzero"`
 }
 
@@ -74,7 +75,7 @@ func (r *Repository) entryOf(s Snapshot) CatalogEntry {
 }
 
 // readCatalog returns the current catalog, reading only the files that are not cached. A damaged
-// file counts as empty, so the packs that it accounted for are audited again.
+// file counts as empty, so the next audit examines the packs that it listed again.
 func (r *Repository) readCatalog(ctx context.Context) (c catalog, err error) {
 	const attempts = 5 // a concurrent prune may merge the files
 	for attempt := 1; ; attempt++ {
@@ -163,8 +164,8 @@ func (r *Repository) unlisted(c catalog, snapshots []Snapshot) (entries []Catalo
 	return entries
 }
 
-// putCatalogFile adds a file to the catalog. If the backend is full, it frees the reserve file,
-// because no snapshot could be removed otherwise.
+// putCatalogFile adds a file to the catalog. If the backend is full, it deletes reserveFile to make
+// space. Otherwise no snapshot could be removed, because every removal adds a catalog file.
 func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 	data, err := json.Marshal(c)
 	if err != nil {
@@ -180,7 +181,7 @@ func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 }
 
 // catalogWriterOutput adds a writer's packs to the catalog. After a commit it also adds the
-// writer's record and any records from vmctl versions without a catalog.
+// writer's snapshot, and any snapshots that vmctl versions without a catalog wrote.
 func (r *Repository) catalogWriterOutput(ctx context.Context, packs []packID, committed bool) error {
 	if !r.options.Catalog || !committed && len(packs) == 0 {
 		return nil
@@ -200,9 +201,9 @@ func (r *Repository) catalogWriterOutput(ctx context.Context, packs []packID, co
 	return r.putCatalogFile(ctx, next)
 }
 
-// removeCatalogued adds the removal of a snapshot to the catalog and then deletes its record. If
-// the backend is completely full, the record is deleted first; a crash in between looks like a
-// loss, which is safe.
+// removeCatalogued adds the removal of a snapshot to the catalog and then deletes the snapshot's
+// record. If the backend is completely full, the record is deleted first. A crash between those two
+// steps makes the snapshot look lost, which is safe.
 func (r *Repository) removeCatalogued(ctx context.Context, id string) error {
 	s, err := r.Get(ctx, id)
 	if err != nil && !errors.Is(err, ErrDamaged) {
@@ -245,8 +246,9 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 		}
 	}
 	for id, e := range c.removed {
-		// Retain a removal while its record exists, or while a file that lists the record could
-		// survive a crash below.
+		// Keep the entry of a removed snapshot while its record exists, or while an old catalog
+		// file lists the snapshot as added. That file would survive a crash before the deletions
+		// below.
 		if present[id] || c.added[id].ID != "" {
 			merged.Removed = append(merged.Removed, CatalogEntry{ID: id, Lost: e.Lost})
 		}
@@ -257,7 +259,7 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 		}
 	}
 	if err := r.putCatalogFile(ctx, merged); errors.Is(err, ErrFull) {
-		return nil // the unmerged files are equivalent
+		return nil // the old catalog files stay, and have the same meaning
 	} else if err != nil {
 		return err
 	}

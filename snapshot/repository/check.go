@@ -14,7 +14,7 @@ import (
 type CheckResult struct {
 	Snapshots int
 	Packs     int
-	Bytes     int64 // read to verify the packs
+	Bytes     int64 // bytes read to verify the packs
 	Damaged   int   // referenced blocks in a damaged or missing pack
 	Healed    int   // damaged blocks that have a good copy again
 	// Broken lists the snapshot parts that cannot be read completely, as "ID name", and the errors
@@ -26,8 +26,8 @@ type CheckResult struct {
 
 // Check verifies that all blocks of every snapshot are present. If readData is set, it also reads
 // every pack and verifies the hashes. Damaged blocks are repaired from another copy in this
-// repository or in others, and no new snapshot will reference a damaged pack. A read-only backend
-// is checked without repairs.
+// repository or in the other given repositories, and no new snapshot will reference a damaged pack.
+// A read-only backend is checked without repairs.
 func (r *Repository) Check(ctx context.Context, readData bool, others ...*Repository) (CheckResult, error) {
 	w := r.newWriter(ctx, nil)
 	if err := r.putNotice(ctx, &w.lock); errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) {
@@ -42,8 +42,8 @@ func (r *Repository) Check(ctx context.Context, readData bool, others ...*Reposi
 	return c.result, nil
 }
 
-// maxUnlockedAttempts limits how often a check or audit without a lock runs because another host is
-// pruning.
+// maxUnlockedAttempts limits the attempts of a check or audit that holds no lock. Such a run starts
+// over when a prune on another host changes the packs.
 const maxUnlockedAttempts = 3
 
 // checkReadOnly is Check without a lock. A concurrent prune can then remove packs, so it starts
@@ -78,8 +78,8 @@ const maxParallelPackChecks = 3
 type checker struct {
 	r      *Repository
 	others []*Repository
-	w      *Writer // holds the lock against pruning; nil if read-only
-	packer *packer // takes the repaired blocks
+	w      *Writer // holds the lock that keeps a prune from deleting packs; nil if read-only
+	packer *packer // stores the repaired blocks in new packs
 	sizes  map[packID]int64
 	result CheckResult
 	bad    map[Hash]bool // blocks with a damaged copy
@@ -106,7 +106,7 @@ func (c *checker) check(ctx context.Context, readData bool) error {
 		}
 	}
 	c.r.mu.Lock()
-	clear(c.r.records) // force the records to be read too
+	clear(c.r.records) // clear the cache, so that the snapshot records are read and checked too
 	c.r.catalogCache = nil
 	c.r.mu.Unlock()
 	snapshots, err := c.r.Snapshots(ctx)
@@ -142,7 +142,7 @@ func (c *checker) keepAlive(ctx context.Context) error {
 	return c.w.keepAlive(ctx)
 }
 
-// publish writes an index for the repaired blocks and the adopted packs.
+// publish writes an index file for the repaired blocks and for the packs that were in no index.
 func (c *checker) publish(ctx context.Context) error {
 	if c.w == nil {
 		return nil
@@ -163,7 +163,8 @@ func (c *checker) publish(ctx context.Context) error {
 	return c.r.addWrittenPacks(files, packs)
 }
 
-// verifyPacks reads every pack and records the damaged packs in a notice.
+// verifyPacks reads every pack. It lists the damaged packs in a file in work/, so that no writer
+// relies on them.
 func (c *checker) verifyPacks(ctx context.Context, seen survey) error {
 	r := c.r
 	known := map[packID]bool{}
@@ -294,14 +295,14 @@ func (c *checker) checkBlock(ctx context.Context, h Hash, length, kind int) (goo
 			return false, err
 		}
 		c.healed[h] = true
-		if c.w == nil { // the read-only backend has a good copy
+		if c.w == nil { // a good copy exists, but a read-only backend cannot be repaired
 			return true, nil
 		}
 		c.result.Healed++
 		if err := c.packer.add(h, data, kind); err != nil || kind == kindData {
 			return true, err
 		}
-		return true, c.publish(ctx) // the walk reads this tree node next
+		return true, c.publish(ctx) // index the repaired tree node now, because the walk reads it next
 	}
 	c.lost[h] = true
 	return false, nil

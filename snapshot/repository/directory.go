@@ -24,7 +24,8 @@ type Directory struct {
 	// Spare is the number of bytes to leave free. Put returns ErrFull for a pack that would use
 	// them.
 	Spare int64
-	// Leave, if set, replaces Reserve with a value computed from the file system's total size.
+	// Leave, if set, overrides Spare. It returns how many bytes to leave free on a file system of
+	// total bytes.
 	Leave func(total int64) int64
 	// Files lets tests intercept file operations.
 	Files durable.Files
@@ -63,13 +64,13 @@ func (d *Directory) Put(ctx context.Context, name string, data []byte) error {
 		return err
 	}
 	return d.do(ctx, func() error {
-		if strings.HasPrefix(name, packsDir) { // other files are small, and needed to remove packs
+		if strings.HasPrefix(name, packsDir) { // only packs are refused: other files are small, and removing packs needs them
 			if err := d.checkSpace(int64(len(data))); err != nil {
 				return err
 			}
 		}
 		err := d.write(ctx, path, data)
-		if errors.Is(err, fs.ErrNotExist) && d.hasRepository() { // a copy may lack empty directories
+		if errors.Is(err, fs.ErrNotExist) && d.hasRepository() { // a copied repository may lack its empty directories
 			if err = d.Files.MakeDir(filepath.Dir(path)); err == nil {
 				err = d.write(ctx, path, data)
 			}
@@ -157,9 +158,9 @@ func (d *Directory) Get(ctx context.Context, name string, offset, length int64) 
 	return data, nil
 }
 
-// List calls each for every regular file below prefix. It fails on a symbolic link that may replace
-// repository files: if the link were skipped, a prune would remove the data that those files
-// reference.
+// List calls the callback for every regular file below prefix. It fails on a symbolic link that may
+// stand in for repository files. If the link were skipped, a prune would remove the data that those
+// files reference.
 func (d *Directory) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
 	root, err := d.path(prefix)
 	if err != nil {
@@ -228,11 +229,12 @@ func (d *Directory) Remove(ctx context.Context, name string) error {
 	return err
 }
 
-// cancelGracePeriod is how long do still waits for its system calls after the context is done.
+// cancelGracePeriod is how long a Directory operation still waits for its system calls after the
+// context is done.
 const cancelGracePeriod = 5 * time.Second
 
-// do runs calls in a goroutine, so that the caller can return although system calls hang on an
-// unresponsive share. An abandoned call that completes later is harmless.
+// do runs the calls function in a goroutine, so that the caller can return even if a system call
+// hangs on an unresponsive network share. An abandoned call that completes later is harmless.
 func (d *Directory) do(ctx context.Context, calls func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err

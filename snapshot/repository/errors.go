@@ -20,14 +20,14 @@ var (
 	ErrMissing = errors.New("files are missing")
 	// ErrFull means that the backend is out of space. The file being written is absent.
 	ErrFull = errors.New("not enough free space")
-	// ErrBusy means that another prune is running.
+	// ErrBusy means that another prune of the repository is running.
 	ErrBusy = errors.New("another prune is under way")
 	// ErrLockExpired means that a lock was not refreshed in time, so a prune may have removed data
 	// that its holder relies on.
 	ErrLockExpired = errors.New("the repository lock expired")
 )
 
-// RecordError identifies a snapshot in a listing whose record is unreadable.
+// RecordError reports that the record (metadata file) of one snapshot is unreadable.
 type RecordError struct {
 	ID  string
 	Err error

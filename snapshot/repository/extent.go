@@ -39,7 +39,7 @@ func (e Extents) add(start, end int64) Extents {
 	return append(e, Extent{start, end})
 }
 
-// Union returns the extents that are in e or in o.
+// Union returns the byte ranges that are in either list.
 func (e Extents) Union(o Extents) Extents {
 	all := slices.Concat(e, o)
 	slices.SortFunc(all, func(a, b Extent) int { return cmp.Compare(a.Start, b.Start) })

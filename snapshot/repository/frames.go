@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// frameCache is an LRU cache of decoded frames. A request for a frame that is being read waits for
-// that read. The zero value is ready to use.
+// frameCache is an LRU cache of decoded frames (runs of blocks that are compressed together). A
+// request for a frame that is being read waits for that read. The zero value is ready to use.
 type frameCache struct {
 	mu     sync.Mutex
 	frames map[frameID]*list.Element
@@ -36,7 +36,7 @@ const (
 	maxCachedFrames    = 32 // 1 MiB each
 	maxReadaheadFrames = 7
 	maxTrackedPacks    = 64
-	minSequentialRun   = frameSize / 2 // a shorter run does not predict the next read
+	minSequentialRun   = frameSize / 2 // fewer sequential bytes than this do not trigger readahead
 )
 
 // claim returns the cache entry of a frame. If the entry is new, ours is true and the caller must
@@ -59,8 +59,8 @@ func (c *frameCache) claim(l location) (f *cachedFrame, ours bool) {
 	return f, true
 }
 
-// planReadahead returns how many frames to read ahead on a cache miss for l, and the length of the
-// sequential run including l.
+// planReadahead returns how far to read ahead after a cache miss for l, and how many bytes were
+// read sequentially up to and including l.
 func (c *frameCache) planReadahead(l location) (next readahead) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,7 +149,7 @@ func (r *Repository) readFrames(ctx context.Context, first *cachedFrame) {
 	}
 	r.frames.recordRead(claimed[len(claimed)-1].location, run)
 	data, err := readRange(ctx, r.backend, first.pack.file(), first.frameID.at, length)
-	var decoding sync.WaitGroup // takes no r.threads token: the caller may hold one
+	var decoding sync.WaitGroup // takes no r.threads token, which could deadlock if the caller has one
 	for _, f := range claimed {
 		part := data[:min(len(data), f.stored):min(len(data), f.stored)]
 		data = data[len(part):]

@@ -20,7 +20,7 @@ const (
 	masterKeySize  = 32
 	maxHeaderSize  = 64 << 10
 	maxKeySlots    = 64
-	headerFile     = "vmctl-repository" // written after its copy
+	headerFile     = "vmctl-repository" // written after the header's backup copy
 	headerCopyFile = "vmctl-repository.copy"
 )
 
@@ -128,7 +128,8 @@ func readHeaderFile(ctx context.Context, backend Backend, name string) (header, 
 	return parseHeader(data)
 }
 
-// readHeader returns the header, or its copy if only the copy is intact.
+// readHeader returns the repository header. It falls back to the header's backup copy if only that
+// copy is intact.
 func readHeader(ctx context.Context, backend Backend) (header, error) {
 	h, err := readHeaderFile(ctx, backend, headerFile)
 	if errors.Is(err, ErrDamaged) || errors.Is(err, ErrNotFound) && wasInitialized(ctx, backend) {
@@ -145,8 +146,8 @@ func readHeader(ctx context.Context, backend Backend) (header, error) {
 	return h, err
 }
 
-// wasInitialized reports whether an Init has completed on the backend. An interrupted Init leaves a
-// header copy whose key nobody may have.
+// wasInitialized reports whether an Init has completed on the backend. An interrupted Init leaves
+// only the header's backup copy, encrypted with a key that may have been lost.
 func wasInitialized(ctx context.Context, backend Backend) bool {
 	found := func(string, int64) error { return ErrExists }
 	return errors.Is(backend.List(ctx, workDir, found), ErrExists) || errors.Is(backend.List(ctx, snapshotsDir, found), ErrExists)

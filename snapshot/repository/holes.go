@@ -1,7 +1,7 @@
 package repository
 
-// Holes returns the ranges of the stream whose leaf nodes are holes. It reads only the nodes above
-// the leaves, so it omits smaller holes.
+// Holes returns the large all-zero ranges of the stream: those that span whole leaf nodes of its
+// hash tree. It does not read the leaf nodes, so it omits smaller holes.
 func (s *Stream) Holes() (Extents, error) {
 	if s.tree.size == 0 {
 		return nil, nil

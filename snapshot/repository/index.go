@@ -10,8 +10,8 @@ import (
 	"sync"
 )
 
-// An index file holds copies of pack directories, so that opening a repository does not need a
-// request for every pack.
+// Each pack ends with a directory of its blocks. An index file holds copies of many such
+// directories, so that opening a repository does not need a request for every pack.
 const (
 	indexSize    = 8 << 20 // size at which a new file is started
 	maxIndexSize = 64 << 20
@@ -88,9 +88,9 @@ func (r *Repository) getWrapped(ctx context.Context, name string, maxSize int64)
 	return f.unwrap(data, 0)
 }
 
-// loadIndex reads the new index files. If index files have disappeared, packs have too, and it
-// rebuilds the table from all files. The entries of a damaged index file are recovered from the
-// packs.
+// loadIndex adds new index files to the in-memory block table. If an index file has disappeared, a
+// prune has removed packs, so the table is rebuilt from all files. The entries of a damaged index
+// file are recovered from the packs.
 func (r *Repository) loadIndex(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
@@ -175,8 +175,8 @@ func (r *Repository) loadIndexOnce(ctx context.Context) error {
 	return nil
 }
 
-// findUnindexedPacks adds the packs that are in no index to the table, for reading only. It
-// searches once per table, because many blocks may be lost.
+// findUnindexedPacks adds the packs that are in no index to the in-memory block table, for reading
+// only. It searches only once per table, because it is called for every block that cannot be found.
 func (r *Repository) findUnindexedPacks(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
@@ -192,8 +192,8 @@ func (r *Repository) findUnindexedPacks(ctx context.Context) error {
 	return err
 }
 
-// addWrittenPacks adds packs that this process has indexed to the table. files[i] is the index file
-// of packs[i].
+// addWrittenPacks updates the in-memory block table with packs that this process has just indexed.
+// files[i] is the index file of packs[i].
 func (r *Repository) addWrittenPacks(files []string, packs []indexEntry) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -220,8 +220,8 @@ func (r *Repository) listPacks(ctx context.Context) (sizes map[packID]int64, str
 	return sizes, stray, err
 }
 
-// adopt reads the directories of packs that are in no index, because a writer crashed or an index
-// file is damaged, and adds them to t. Unreadable packs are skipped.
+// adopt finds the packs that are in no index, reads their block directories, and adds them to t. A
+// crashed writer or a damaged index file leaves such packs. Unreadable packs are skipped.
 func (r *Repository) adopt(ctx context.Context, t *table, sizes map[packID]int64, trusted bool) error {
 	var unknown []packID
 	r.mu.RLock()

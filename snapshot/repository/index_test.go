@@ -17,7 +17,7 @@ func checkAllIndexed(t *testing.T, backend *Directory) {
 }
 
 // TestInterruptedTwice checks that a snapshot indexes the packs that it reuses from two interrupted
-// writers, the second of which had adopted the first one's packs.
+// writers. The second of those writers had itself reused the first one's packs.
 func TestInterruptedTwice(t *testing.T) {
 	t.Parallel()
 	r, backend := newRepository(t, Options{})

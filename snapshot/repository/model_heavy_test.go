@@ -34,7 +34,7 @@ type simulation struct {
 	committed map[string]modelSnapshot // by name
 	uncertain map[string]modelSnapshot // Commit or Remove failed: may be absent, but never damaged
 	begun     int
-	nested    bool // inside an interleaved operation
+	nested    bool // one process is running in the middle of the other's file operation
 	watching  sync.Mutex
 	buf       []byte // buffer reused by verify
 	log       []string
@@ -106,7 +106,7 @@ func (p *simProcess) fails() error {
 	return nil
 }
 
-// fail makes all file operations fail once another after operations have succeeded.
+// fail lets the given number of further file operations succeed, and makes all later ones fail.
 func (p *simProcess) fail(after int, failure error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -16,10 +16,10 @@ import (
 const lockTimeout = 3 * time.Hour
 
 // maxFutureSkew is how far ahead of this host's clock a lock's time may be. A lock that is dated
-// later is stale, because nobody could wait for it to expire.
+// further ahead is treated as stale, because it would take too long to expire.
 const maxFutureSkew = 24 * time.Hour
 
-// processToken identifies this process in notices.
+// processToken identifies this process in its lock files and other notices.
 var processToken = rand.Text()
 
 // notice is a small file in work/ through which the processes that share a backend coordinate: a
@@ -30,9 +30,9 @@ type notice struct {
 	Process string     `json:"process"`
 	Writer  string     `json:"writer,omitempty"` // Options.Writer
 	ProcessID
-	Time  time.Time `json:"time"`            // of the last write or refresh
-	Packs []string  `json:"packs,omitempty"` // condemned or damaged packs
-	After []string  `json:"after,omitempty"` // writers that may rely on the condemned packs; empty until listed
+	Time  time.Time `json:"time"`            // time of the last write or refresh
+	Packs []string  `json:"packs,omitempty"` // packs that a prune is about to delete, or that are damaged
+	After []string  `json:"after,omitempty"` // locks of the writers that may still use Packs; empty until the prune has listed them
 
 	id string
 }
@@ -42,8 +42,8 @@ type noticeKind string
 const (
 	noticeWriteLock noticeKind = "write" // a writer's lock
 	noticePruneLock noticeKind = "prune"
-	noticeCondemned noticeKind = "doom"   // nothing new may rely on these packs
-	noticeDamaged   noticeKind = "damage" // likewise, because of damage; stays while the packs exist
+	noticeCondemned noticeKind = "doom"   // a prune is about to delete these packs; new snapshots must not use them
+	noticeDamaged   noticeKind = "damage" // these packs are damaged; new snapshots must not use them; stays while the packs exist
 )
 
 const maxNoticeSize = 64 << 20
@@ -75,8 +75,8 @@ func (r *Repository) writeNotice(ctx context.Context, n notice) error {
 	return err
 }
 
-// reserveFile reserves space for notices, without which nothing could be removed from a full
-// backend.
+// reserveFile occupies space that is freed when the backend is full, so that a lock file can still
+// be written. Without a lock, nothing could be pruned.
 const reserveFile = workDir + "reserve"
 
 // ensureReserve creates the reserve file if it is missing and there is space.
@@ -132,8 +132,8 @@ func (r *Repository) holderExited(n notice) bool {
 	return n.HasExited() || n.Writer != "" && n.Writer == r.options.Writer && n.Process != r.process
 }
 
-// notices reads the notices in work/. Malformed files are skipped: notices are written atomically,
-// so a malformed file is never a notice in progress.
+// notices reads the lock files and pack lists in work/. Malformed files are skipped: these files
+// are written atomically, so a malformed one is never still being written.
 func (r *Repository) notices(ctx context.Context) (found []notice, err error) {
 	var names []string
 	if err := r.backend.List(ctx, workDir, func(name string, _ int64) error {

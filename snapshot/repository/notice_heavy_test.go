@@ -26,11 +26,11 @@ func TestParentRemovedDuringPrune(t *testing.T) {
 	hooks.list = func(prefix string) {
 		switch prefix {
 		case workDir:
-			if works++; works == 2 { // after the packs are condemned
+			if works++; works == 2 { // after the prune has marked the packs for deletion
 				gone = got(first.Commit(t.Context(), Description{}))(t)
 			}
 		case snapshotsDir:
-			if snapshots++; snapshots == 3 { // after the survey and the first markLive
+			if snapshots++; snapshots == 3 { // after the prune's initial listing and its first markLive
 				next = got(r.Begin(t.Context(), &gone))(t)
 				must(t, next.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{}))
 				must(t, r.Remove(t.Context(), gone.ID))

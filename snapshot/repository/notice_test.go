@@ -125,7 +125,7 @@ func TestPruneWithFastClock(t *testing.T) {
 		if prefix != snapshotsDir {
 			return
 		}
-		if snapshots++; snapshots == 2 { // after the survey, before the packs are condemned
+		if snapshots++; snapshots == 2 { // after the prune's initial listing, before it marks packs for deletion
 			w = got(r.Begin(t.Context(), nil))(t)
 			must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		}

@@ -16,7 +16,7 @@ const (
 	maxFrameSize = frameSize * 2      // hard limit
 	packSize     = 16 << 20           // size at which a pack is finished
 	maxPackSize  = packSize + 8<<20   // hard limit
-	tailSize     = 4 + len(packMagic) // wrapped directory's length, then the magic
+	tailSize     = 4 + len(packMagic) // the length of the encrypted or checksummed directory, then the magic
 	packMagic    = "vmctlpk1"
 )
 
@@ -73,8 +73,8 @@ func appendFrame(directory []byte, f frame) []byte {
 	return directory
 }
 
-// parseDirectory calls each for every frame in the directory of a pack of size bytes. each must not
-// retain f.blocks.
+// parseDirectory calls the callback for every frame in the directory of a pack of size bytes. The
+// callback must not retain f.blocks.
 func parseDirectory(directory []byte, size int64, each func(f frame, at int64)) error {
 	d := decoder{data: directory, bad: size > maxPackSize}
 	var blocks []block

@@ -26,8 +26,8 @@ type packer struct {
 	hadFullFrame [numKinds]bool // a full frame of that kind was written
 	queue        []*batch       // being compressed
 	pack         []byte         // frames of the pack being built
-	envelope     fileEnvelope   // envelope of pack
-	next         indexEntry     // index entry of pack, still growing
+	envelope     fileEnvelope   // encrypts or checksums the pack being built
+	next         indexEntry     // index entry of the pack being built
 	uploadSlots  chan struct{}  // one token per upload in progress
 	nextCapacity int            // capacity to allocate for the next pack
 	uploads      sync.WaitGroup
@@ -60,7 +60,8 @@ const (
 	numKinds
 )
 
-// add queues a block that no trusted pack contains. It copies data.
+// add queues a block for storing. It copies data. The caller has checked that no usable pack
+// contains the block.
 func (p *packer) add(h Hash, data []byte, kind int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

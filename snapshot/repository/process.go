@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// ProcessID identifies the process that wrote a notice, even if its PID is reused, so that other
-// processes on the same host detect its death immediately.
+// ProcessID identifies the process that wrote a lock file, even if its PID is reused. Other
+// processes on the same host can therefore detect its death immediately.
 type ProcessID struct {
 	Numbers string `json:"numbers,omitempty"` // boot ID and PID namespace in which PID is valid
 	PID     int    `json:"pid,omitempty"`

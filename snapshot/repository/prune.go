@@ -51,11 +51,11 @@ type pruner struct {
 	result PruneResult
 
 	seen       survey
-	table      *table // as of the survey; later packs are left alone
-	blockCount int    // number of blocks in table at the survey
-	packCount  int    // number of packs in table at the survey
+	table      *table // the block table at the start of the prune; later packs are left alone
+	blockCount int    // number of blocks in table at the start
+	packCount  int    // number of packs in table at the start
 	files      map[string]bool
-	need       []byte // per block copy: 1<<kind if it is the copy to retain
+	need       []byte // per stored copy of a block: 1<<kind if this copy is kept, otherwise 0
 	visited    map[string]bool
 
 	rewritten []packID // packs that this prune created
@@ -72,7 +72,7 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		}
 	}
 	var listed catalog
-	if r.options.Catalog { // while the locks of crashed writers still explain their packs
+	if r.options.Catalog { // audit before stale locks are removed: they identify the packs of crashed writers
 		if listed, err = r.auditBeforePrune(ctx); err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		return err
 	}
 	dead, toRewrite := p.classify()
-	if err := p.remove(ctx, dead); err != nil { // first, because rewriting may need the space
+	if err := p.remove(ctx, dead); err != nil { // delete first, because rewriting may need the space
 		return err
 	}
 	moved, err := p.rewrite(ctx, toRewrite)
@@ -259,9 +259,11 @@ func (p *pruner) copyLive(ctx context.Context, packer *packer, pack int) (comple
 	return complete, errors.Join(err, bad)
 }
 
-// remove condemns packs and then deletes those that nobody can rely on. The order matters: a writer
-// that has not taken its lock yet will see the condemnation, and a writer that has released its
-// lock has left a visible snapshot.
+// remove deletes packs in two steps. It first condemns them: it lists them in a file in work/, so
+// that new writers do not use them. It then deletes the packs that no writer or snapshot can need.
+//
+// The order matters. A writer that has not taken its lock yet will see the list, and a writer that
+// has released its lock has left a visible snapshot.
 func (p *pruner) remove(ctx context.Context, packs []int) error {
 	if len(packs) == 0 {
 		return nil
@@ -315,8 +317,9 @@ func (p *pruner) activeWriters(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// canDelete reports whether none of these writers can rely on a condemned pack: there are no
-// writers, or all of them started after an earlier prune condemned the pack.
+// canDelete reports whether none of these writers can be using a pack that is marked for deletion.
+// That is so if there are no writers, or if all of them started after an earlier prune marked the
+// pack.
 func (p *pruner) canDelete(id packID, writers []string) bool {
 	if len(writers) == 0 {
 		return true
@@ -330,8 +333,8 @@ func (p *pruner) canDelete(id packID, writers []string) bool {
 	return false
 }
 
-// sweep removes obsolete notices and unfinished temporary files. This prune has already renewed the
-// earlier condemnations that still apply.
+// sweep removes obsolete files from work/, and unfinished temporary files. It can remove the
+// deletion marks of earlier prunes, because this prune has already renewed those that still apply.
 func (p *pruner) sweep(ctx context.Context) error {
 	r := p.r
 	exists := func(id packID) bool { _, exists := p.seen.sizes[id]; return exists }
@@ -342,8 +345,8 @@ func (p *pruner) sweep(ctx context.Context) error {
 			}
 		}
 	}
-	// Remove temporary files only if no writer is active. A writer that starts later cannot own a
-	// file that the survey saw.
+	// Remove temporary files only if no writer is active. A writer that starts after this check
+	// cannot own a file that was listed at the start of the prune.
 	if writers, err := p.activeWriters(ctx); err != nil || len(writers) > 0 {
 		return err
 	}

@@ -24,8 +24,8 @@ type QuotaBackend struct {
 	counted time.Time // zero forces a recount
 }
 
-// NewQuotaBackend returns a backend whose Put fails with ErrFull if the packs would exceed limit
-// bytes.
+// NewQuotaBackend returns a backend whose Put fails with ErrFull if the total size of the packs
+// would exceed the limit.
 func NewQuotaBackend(backend Backend, limit int64) *QuotaBackend {
 	return &QuotaBackend{Backend: backend, limit: limit}
 }

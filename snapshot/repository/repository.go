@@ -34,17 +34,18 @@ type Options struct {
 	// Exclusive declares that no other process uses the backend, so the locks of other processes
 	// are stale immediately.
 	Exclusive bool
-	// Writer is a stable name for the caller, which at most one process uses at a time, even across
-	// reboots. Locks that an earlier process left under the same name are stale immediately. Empty
-	// means anonymous.
+	// Writer is a stable name for the caller, which is stored in its locks. At most one process may
+	// use the name at a time, even across reboots. Locks that an earlier process left under the
+	// same name are therefore stale immediately. Empty means anonymous.
 	Writer string
 	// Threads is how many blocks are hashed or compressed concurrently. The default is GOMAXPROCS.
 	Threads int
 	// HighCompression takes twice the CPU time to save about 10% of the space. It suits slow or
 	// expensive backends.
 	HighCompression bool
-	// Catalog maintains a list of the records inside the repository, and makes Prune refuse a
-	// repository that lacks files. It is meant for repositories that users copy and share.
+	// Catalog maintains, inside the repository, a list of the snapshots that it should have, and
+	// makes Prune refuse a repository that lacks files. It is meant for repositories that users
+	// copy and share.
 	Catalog bool
 	// Label returns a snapshot's label in the catalog, which identifies the snapshot if its record
 	// goes missing. Label may be nil.
@@ -58,7 +59,7 @@ type Repository struct {
 	header          header
 	envelope        envelope
 	now             func() time.Time
-	process         string // distinguishes its locks from those of a dead process
+	process         string // distinguishes this process's locks from those of a dead process
 	packTargetSize  int    // size at which a pack is finished
 	indexTargetSize int    // size at which an index file is finished
 
@@ -70,7 +71,7 @@ type Repository struct {
 	loading      sync.Mutex // serializes loading the index
 	mu           sync.RWMutex
 	table        *table                  // the loaded index; replaced when packs disappear
-	records      map[string]Snapshot     // cache of the last listing; records are immutable
+	records      map[string]Snapshot     // snapshots from the last listing, by ID; their records never change
 	catalogCache map[string]*catalogFile // cache of catalog files, by name
 }
 
@@ -117,8 +118,9 @@ func Init(ctx context.Context, backend Backend, options Options) (*Repository, e
 	return r, r.ensureReserve(ctx)
 }
 
-// Open opens the repository in a backend. It returns ErrUnreachable if there is none, because an
-// unmounted disk looks like an empty directory, and ErrWrongKey if the key does not match.
+// Open opens the repository in a backend. It returns ErrWrongKey if the key does not match. If the
+// backend has no repository, it returns ErrUnreachable, because an unmounted disk looks like an
+// empty directory.
 func Open(ctx context.Context, backend Backend, options Options) (*Repository, error) {
 	options.Key = trimKey(options.Key)
 	h, err := readHeader(ctx, backend)

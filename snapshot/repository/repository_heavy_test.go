@@ -64,7 +64,7 @@ func TestCopyReadsWhatIsNew(t *testing.T) {
 	disk := append(noise(1, 20<<20), make([]byte, 20<<20+7)...)
 	for _, change := range []struct {
 		at   int
-		read int64 // upper limit
+		read int64 // most bytes that the copy may read
 	}{{0, 20<<20 + blockSize}, {30 << 20, blockSize}, {5 << 20, blockSize}} {
 		copy(disk[change.at:], "changed")
 		s := storeSnapshot(t, local, nil, disk, nil)

@@ -23,7 +23,8 @@ type Description struct {
 	More map[string]string `json:"more,omitempty"`
 }
 
-// Snapshot is the content of a snapshot record.
+// Snapshot is the content of a snapshot's record: the file with its metadata and the list of its
+// parts.
 type Snapshot struct {
 	ID string `json:"-"` // the record's file name
 	Description
@@ -32,7 +33,7 @@ type Snapshot struct {
 	Done  time.Time `json:"done"`  // time of the commit
 }
 
-// Part is a stream or a blob in a snapshot.
+// Part is one named piece of a snapshot: a stream, such as a disk, or a small blob.
 type Part struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`

@@ -8,15 +8,15 @@ import (
 	"sync"
 )
 
-// Stream reads a stream of a snapshot and is safe for concurrent use. Stream implements Source, so
-// passing it to a Writer copies it to another repository. It does not need to be closed; its reads
-// use the context that it was opened with.
+// Stream reads one large part of a snapshot, such as a disk, and is safe for concurrent use. Stream
+// implements Source, so passing it to a Writer copies it to another repository. It does not need to
+// be closed; its reads use the context that it was opened with.
 type Stream struct {
 	ctx  context.Context
 	tree *tree
 }
 
-// OpenStream opens a stream of a snapshot.
+// OpenStream opens one part of a snapshot, such as a disk, for reading.
 func (r *Repository) OpenStream(ctx context.Context, id, name string) (*Stream, error) {
 	s, err := r.Get(ctx, id)
 	if err != nil {
@@ -33,7 +33,7 @@ func (r *Repository) stream(ctx context.Context, p Part) *Stream {
 	return &Stream{ctx, r.tree(p.Root, p.Size)}
 }
 
-// Blob returns a blob of a snapshot.
+// Blob returns the whole content of a small part of a snapshot.
 func (r *Repository) Blob(ctx context.Context, id, name string) ([]byte, error) {
 	s, err := r.OpenStream(ctx, id, name)
 	if err != nil {
@@ -95,7 +95,8 @@ func (s *Stream) Data(from int64) (Extent, error) {
 }
 
 // Changed returns the extents in which s may differ from another stream of the same repository. It
-// compares the hash trees and reads no data. The excess of the longer stream counts as changed.
+// compares the hash trees and reads no data. If the sizes differ, everything beyond the end of the
+// shorter stream counts as changed.
 func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
 	a, b := s.tree, other.tree
 	block, shorter := int64(a.block), min(a.size, b.size)
@@ -141,8 +142,8 @@ type Target interface {
 	Punch(off, length int64) error
 }
 
-// WriteTo writes the given extents of the stream to a target, or the whole stream if only is nil.
-// It writes concurrently and punches holes.
+// WriteTo writes the given extents of the stream to a target, or the whole stream if the extents
+// are nil. It writes concurrently and punches holes.
 func (s *Stream) WriteTo(to Target, only Extents) error {
 	if only == nil {
 		only = Extents{{0, s.tree.size}}
@@ -150,8 +151,8 @@ func (s *Stream) WriteTo(to Target, only Extents) error {
 	return s.forEachPiece(only, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
 }
 
-// forEachPiece calls each for every piece of these extents, from several goroutines. A piece is no
-// longer than buf unless the whole piece is a hole.
+// forEachPiece splits the extents into pieces and calls the callback for every piece, from several
+// goroutines. A piece is no longer than buf unless the whole piece is a hole.
 func (s *Stream) forEachPiece(only Extents, each func(s *Stream, from, end int64, buf []byte) error) error {
 	const piece = frameSize
 	ctx, cancel := context.WithCancelCause(s.ctx)
@@ -160,7 +161,7 @@ func (s *Stream) forEachPiece(only Extents, each func(s *Stream, from, end int64
 	var (
 		mu   sync.Mutex
 		next int64
-		run  Extent // the first data at or after the last piece's start
+		run  Extent // the first data range at or after the start of the last piece
 	)
 	take := func() (from, end int64, ok bool) { // returns the next piece
 		mu.Lock()

@@ -5,17 +5,18 @@ import (
 	"slices"
 )
 
-// survey is the state of the backend as seen after taking a lock.
+// survey lists the packs and coordination files that a writer or prune found in the backend after
+// taking its lock.
 type survey struct {
 	sizes        map[packID]int64
 	stray        []string     // files with unexpected names
-	notices      []notice     // without the caller's lock
+	notices      []notice     // all notices except the caller's own lock
 	adopted      []indexEntry // packs that were in no index
 	hasUntrusted bool         // some indexed packs cannot be relied on
 }
 
-// survey determines which packs a writer may rely on and records the result in the table. The lock
-// with the ID ownLock must already exist in the backend.
+// survey determines which packs a writer may rely on, and records the result in the in-memory block
+// table. The lock with the ID ownLock must already exist in the backend.
 func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err error) {
 	if s.notices, err = r.notices(ctx); err != nil {
 		return s, err
@@ -53,7 +54,7 @@ func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err 
 			damaged[id] = damaged[id] || n.Kind == noticeDamaged
 		}
 	}
-	if !busy { // otherwise their owner may still remove them
+	if !busy { // an active writer or prune may still remove its unindexed packs
 		if err = r.adopt(ctx, t, s.sizes, true); err != nil {
 			return s, err
 		}
@@ -66,14 +67,14 @@ func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err 
 		p.intact = exists && size == p.size && !damaged[p.id]
 		p.trusted = p.intact && !condemned[p.id] && (p.file != "" || !busy)
 		s.hasUntrusted = s.hasUntrusted || !p.trusted
-		if exists && p.file == "" && !busy { // includes packs adopted earlier
+		if exists && p.file == "" && !busy { // includes unindexed packs that an earlier survey found
 			s.adopted = append(s.adopted, t.indexEntry(i))
 		}
 	}
 	return s, nil
 }
 
-// packs returns the packs that a condemnation or damage notice lists.
+// packs returns the packs that the notice lists as damaged or about to be deleted.
 func (n notice) packs() (ids []packID) {
 	for _, name := range n.Packs {
 		if id, ok := parsePack(packsDir + name[:min(1, len(name))] + "/" + name); ok {

@@ -2,7 +2,8 @@ package repository
 
 import "io"
 
-// SyncTarget is a Target that already has content, which SyncTo reads to avoid needless writes.
+// SyncTarget is a destination that already has content, which SyncTo reads to avoid needless
+// writes.
 type SyncTarget interface {
 	io.ReaderAt
 	Target
@@ -12,8 +13,8 @@ type SyncTarget interface {
 }
 
 // SyncTo makes the target's content equal to the stream. The target must be at least as long as the
-// stream. If only is not nil, the target differs only in those extents. Otherwise SyncTo reads the
-// target and writes only the blocks whose hashes differ.
+// stream. If the extents are not nil, the caller guarantees that the target differs only there.
+// Otherwise SyncTo reads the target and writes only the blocks whose hashes differ.
 func (s *Stream) SyncTo(to SyncTarget, only Extents) error {
 	if only != nil {
 		return s.WriteTo(to, only)

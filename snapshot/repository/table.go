@@ -23,14 +23,14 @@ type packState struct {
 	id      packID
 	size    int64
 	file    string // first index file that listed the pack, or ""
-	first   uint32 // first frame; the next pack's first frame ends the range
+	first   uint32 // index of the pack's first frame; its frames end at the next pack's first frame
 	intact  bool   // present and not known to be damaged
-	trusted bool   // intact and not condemned at the last survey
+	trusted bool   // intact and not marked for deletion when the packs were last listed
 }
 
 type frameState struct {
 	pack, at, stored, raw uint32
-	first                 uint32 // first block; the next frame's first block ends the range
+	first                 uint32 // index of the frame's first block; its blocks end at the next frame's first block
 	compressed            bool
 }
 
@@ -91,7 +91,8 @@ func (t *table) addFile(name string) {
 	t.files[name] = true
 }
 
-// trustsPack reports whether a pack is known and trusted.
+// trustsPack reports whether new snapshots may reference a pack: it is known, intact and not marked
+// for deletion.
 func (t *table) trustsPack(id packID) bool {
 	i, known := t.byID[id]
 	return known && t.packs[i].trusted
@@ -194,7 +195,8 @@ func (t *table) hasIntactCopy(h Hash) bool {
 	return false
 }
 
-// locate returns every copy of a block, trusted copies first.
+// locate returns every copy of a block. Copies in packs that are intact and not marked for deletion
+// come first.
 func (t *table) locate(h Hash) (found []location) {
 	good := 0
 	for i := range t.copies(h) {

@@ -32,8 +32,9 @@ func span(level int) int64 {
 	return blocks
 }
 
-// sameRange reports whether a node that would end at byte end if it were full covers the same bytes
-// in streams of sizes a and b. Only then can the two hashes be compared or exchanged.
+// sameRange reports whether a tree node covers the same bytes in two streams of sizes a and b. end
+// is the offset at which the node would end if it were full. Only such nodes can be compared or
+// shared by their hashes.
 func sameRange(a, b, end int64) bool { return a == b || end <= min(a, b) }
 
 // treeBuilder builds a tree from a stream's block hashes, which are added in order.
@@ -46,8 +47,8 @@ func newTreeBuilder(size int64, block int, store func([]byte) (Hash, error)) *tr
 	return &treeBuilder{make([][]byte, len(levelSizes(size, block))), store}
 }
 
-// add appends the next hash of a level: 0 for a block, higher for a node. All lower levels must be
-// empty.
+// add appends the next hash of a level: 0 for a block, higher for a node. No lower level may have
+// hashes that are not yet in a node.
 func (b *treeBuilder) add(level int, h Hash) error {
 	b.levels[level] = append(b.levels[level], h[:]...)
 	if len(b.levels[level]) < fanout*hashSize || level == len(b.levels)-1 {
@@ -157,7 +158,8 @@ func (t *tree) blockLength(index int64) int {
 // is none. A run never extends past its leaf node.
 func (t *tree) nextData(ctx context.Context, from int64) (start, end int64, err error) {
 	for i := from; i < t.levels[0]; {
-		// The highest node that contains block i and is a hole is skipped in one step.
+		// Find the highest all-zero node that contains block i, and skip all its blocks in one
+		// step.
 		level := len(t.levels) - 1
 		width := span(level)
 		for ; level >= 1; level, width = level-1, width/fanout {

@@ -19,7 +19,7 @@ type Writer struct {
 	ctx            context.Context
 	parent         *Snapshot
 	parents        map[string]*Snapshot // per-stream overrides of parent
-	distrustParent bool                 // the parent's blocks may be gone or about to go
+	distrustParent bool                 // the parent snapshot's blocks may be missing or about to be pruned
 	adopted        []indexEntry
 	packer         *packer
 	read           atomic.Int64
@@ -54,7 +54,7 @@ func (r *Repository) Begin(ctx context.Context, parent *Snapshot) (*Writer, erro
 		if exists, err := r.snapshotExists(ctx, parent); err != nil {
 			return nil, errors.Join(err, w.Abort())
 		} else if !exists {
-			w.parent = nil // its blocks may be pruned, so read everything
+			w.parent = nil // the parent was removed and its blocks may be pruned, so read everything
 		}
 	}
 	return w, nil
@@ -175,7 +175,7 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 	if len(packs) > 0 {
 		files, err := w.r.putIndex(ctx, packs)
 		if err != nil {
-			w.packsShared = len(files) > 0 || !errors.Is(err, ErrFull) // a full backend has stored no index file
+			w.packsShared = len(files) > 0 || !errors.Is(err, ErrFull) // the packs stay private only if a full backend stored no index file
 			return err
 		}
 		if err := w.r.addWrittenPacks(files, packs); err != nil {
@@ -194,8 +194,9 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 		// The record may exist despite the error. That is safe, because its blocks exist too.
 		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
 	}
-	// A host with a skewed clock may have considered the lock stale. Such a host removes the lock
-	// first, and then the packs that no record referenced at that time.
+	// Check that the lock still exists. A prune on a host with a skewed clock may have considered
+	// the lock stale. Such a prune removes the lock first, and then the packs that no snapshot
+	// referenced at that time.
 	if _, err := w.r.backend.Get(ctx, workDir+w.lock.id, 0, 1); errors.Is(err, ErrNotFound) {
 		err = fmt.Errorf("%w according to a host whose clock differs by hours; correct the clocks and start again", ErrLockExpired)
 		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
@@ -220,7 +221,7 @@ func (w *Writer) Abort() error {
 	}
 	if w.packsShared || err != nil {
 		if failed := w.r.catalogWriterOutput(ctx, w.packer.attemptedPacks(), false); failed != nil {
-			return errors.Join(err, failed) // the lock stays, to explain the packs to an audit
+			return errors.Join(err, failed) // keep the lock, so that an audit does not report the packs as orphaned
 		}
 	}
 	return errors.Join(err, w.r.removeNotice(ctx, w.lock.id))
@@ -284,7 +285,8 @@ func (w *Writer) keepAlive(ctx context.Context) error {
 	return w.r.refreshLockIfDue(ctx, &w.lock)
 }
 
-// storeBlock stores a block unless a trusted pack already contains it.
+// storeBlock stores a block, unless it is already in a pack that is intact and not marked for
+// deletion.
 func (w *Writer) storeBlock(h Hash, data []byte, kind int) error {
 	w.r.mu.RLock()
 	exists := w.r.table.hasTrustedCopy(h)
@@ -316,8 +318,9 @@ type chunker struct {
 	freeBuffers [][]byte
 }
 
-// subtree adds the node with this index at a level of 1 or higher. It descends only if the node's
-// hash is unknown, so holes and unchanged ranges cost the same whatever their size.
+// subtree adds the hash tree node with this index and level (1 or higher) to the new tree. It
+// descends only if the node's hash is unknown, so holes and unchanged ranges cost the same whatever
+// their size.
 func (c *chunker) subtree(level int, index int64) error {
 	hash, known, err := c.knownNode(level, index)
 	if err != nil {
@@ -326,7 +329,7 @@ func (c *chunker) subtree(level int, index int64) error {
 	if known {
 		return c.push(&piece{level: level, hashes: []Hash{hash}})
 	}
-	width := span(level-1) * c.block // of a child
+	width := span(level-1) * c.block // bytes under one child node
 	first, end := index*fanout, min((index+1)*fanout, (c.size+width-1)/width)
 	if level == 1 {
 		return c.addBlocks(first, end)
@@ -344,7 +347,8 @@ func (c *chunker) knownNode(level int, index int64) (hash Hash, known bool, err 
 	width := span(level) * c.block
 	start, end := index*width, min((index+1)*width, c.size)
 	if c.parentTree != nil && start < c.parentTree.size && !c.changed.covers(start, min(end, c.parentTree.size)) {
-		// Some blocks come from the parent. The source need not have them, so its holes prove nothing.
+		// Some of the node's blocks come from the parent snapshot. The source may omit those
+		// blocks, so a hole in the source does not mean that the node is a hole.
 		if c.changed.overlaps(start, end) || !sameRange(c.parentTree.size, c.size, start+width) {
 			return hole, false, nil
 		}
@@ -354,7 +358,7 @@ func (c *chunker) knownNode(level int, index int64) (hash Hash, known bool, err 
 		}
 		c.parentTree = nil
 	}
-	if c.sourceTree != nil { // a stored node does not imply stored blocks, so skip only holes
+	if c.sourceTree != nil { // skip only holes: a node may be stored here although its blocks are not
 		hash, err := c.sourceTree.hashAt(c.ctx, level, index)
 		return hole, err == nil && hash == hole, err
 	}

@@ -9,7 +9,7 @@ import (
 // Calendar is a parsed systemd-style calendar expression. String returns the text that was parsed.
 type Calendar struct {
 	text     string
-	zone     *time.Location // nil means the zone of the queried time
+	zone     *time.Location // nil means the zone of the time that the caller passes in
 	weekdays []int          // Monday is 0; nil matches any day
 	years    valueSet
 	months   valueSet
@@ -31,9 +31,9 @@ func (c *Calendar) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Due reports whether a run is due. last is the start of the previous run, or the time at which the
-// schedule was set if there was none. Any number of missed runs makes one run due. next is the
-// first scheduled time after last, or zero if there is none.
+// Due reports whether a run is due. The first argument is the start of the previous run, or the
+// time at which the schedule was set if there was none. Any number of missed runs makes one run
+// due. next is the first scheduled time after the previous run, or zero if there is none.
 func (c Calendar) Due(last, now time.Time) (due bool, next time.Time) {
 	if last.After(now) { // the clock was wrong at the last run
 		last = now
@@ -45,9 +45,9 @@ func (c Calendar) Due(last, now time.Time) (due bool, next time.Time) {
 // lastYear limits the search for the next time.
 const lastYear = 2199
 
-// Next returns the first scheduled time after t, or zero if there is none. When the clocks are set
-// back, the repeated hour counts twice for a schedule that matches every hour, and once for any
-// other.
+// Next returns the first scheduled time after the given time, or zero if there is none. When the
+// clocks are set back, the repeated hour counts twice for a schedule that matches every hour, and
+// once for any other.
 func (c Calendar) Next(t time.Time) time.Time {
 	zone := c.zone
 	if zone == nil {
@@ -67,7 +67,8 @@ func (c Calendar) Next(t time.Time) time.Time {
 	return next
 }
 
-// next is Next in a given zone, with each time of day counted once.
+// next returns the first scheduled time after t in the given zone. A time of day that a clock
+// change repeats counts only once.
 func (c Calendar) next(t time.Time, zone *time.Location) time.Time {
 	local := t.In(zone)
 	year, month, day := local.Date()

@@ -2,8 +2,9 @@ package undo
 
 import "slices"
 
-// changeTracker tracks the blocks written since the last view that was saved as a snapshot, so that
-// the next snapshot can be incremental. It is guarded by Disk.mu and kept only in memory.
+// changeTracker tracks the blocks written since the last View (a point-in-time image of the disk)
+// that was saved as a snapshot, so that the next snapshot can be incremental. It is guarded by
+// Disk.mu and kept only in memory.
 type changeTracker struct {
 	savedView   string // name of the last saved view, or empty
 	sinceSaved  blockSet
@@ -27,8 +28,8 @@ func (s *changeTracker) recordWrite(off, length int64) {
 // reset discards the tracking after a rollback.
 func (s *changeTracker) reset() { s.savedView, s.latestView = "", "" }
 
-// MarkViewSaved records that the named view was saved as a snapshot. From then on Changed tracks
-// writes relative to that view instead of the previous one.
+// MarkViewSaved records that the named View was saved as a snapshot. From then on, changed blocks
+// are tracked relative to that View instead of the previously saved one.
 func (d *Disk) MarkViewSaved(name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -37,8 +38,8 @@ func (d *Disk) MarkViewSaved(name string) {
 	}
 }
 
-// LastSavedView returns the name of the last saved view, or "" if the changes since that view are
-// unknown.
+// LastSavedView returns the name of the last View that was saved as a snapshot, or "" if the
+// changes since then are unknown.
 func (d *Disk) LastSavedView() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -48,8 +49,9 @@ func (d *Disk) LastSavedView() string {
 // Span is the byte range [Start, End).
 type Span struct{ Start, End int64 }
 
-// Changed returns the ranges in which the disk may differ from the named saved view, in ascending
-// order. known is false if that view is not tracked.
+// Changed returns the ranges in which the disk may differ from the named View, which was saved as a
+// snapshot. The ranges are in ascending order. known is false if the changes since that View are
+// not tracked.
 func (d *Disk) Changed(name string) (spans []Span, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -59,8 +61,8 @@ func (d *Disk) Changed(name string) (spans []Span, known bool) {
 	return d.spans(d.changes.sinceSaved), true
 }
 
-// SinceView returns the ranges written since the marker of the latest view. known is false if that
-// view has another name or is no longer tracked.
+// SinceView returns the ranges written since the point in time of the most recently opened View.
+// known is false if that View has another name, or if the changes since then are not tracked.
 func (d *Disk) SinceView(name string) (spans []Span, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

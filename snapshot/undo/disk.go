@@ -23,8 +23,8 @@ var (
 	ErrSize = errors.New("disk has another size")
 	// errInUse means that another Disk has the image open.
 	errInUse = errors.New("disk is in use")
-	// ErrMarker means that a new marker is not newer than the last one, or that the requested
-	// marker or hold does not exist.
+	// ErrMarker means that a new rollback marker is not newer than the last one, or that the
+	// rollback marker or held content that a call needs does not exist.
 	ErrMarker = errors.New("no such marker")
 	// ErrDamaged means that an undo segment is corrupt or truncated. The image cannot be rolled
 	// back past that segment, and must be resynced with the other host.
@@ -41,8 +41,8 @@ type Disk struct {
 	mu       sync.Mutex // serializes writes, and orders each log record before its data
 	image    *durable.File
 	segments []*segment // oldest first; new records go to the last
-	held     *segment   // nil without a Hold
-	retained *retention // nil without a Retain
+	held     *segment   // log that preserves one content across a power loss; nil if there is none
+	retained *retention // log of a former owner's overwritten blocks; nil if there is none
 	view     *View      // nil without an open View
 	changes  changeTracker
 	observer Observer // optional
@@ -164,9 +164,9 @@ func (d *Disk) ReadAt(p []byte, off int64) (int, error) {
 	return n, nil
 }
 
-// WriteAt writes p at off, after logging the blocks that it overwrites for the first time since the
-// last marker. After an error the range may be partly written, but everything overwritten is
-// logged.
+// WriteAt writes p at off. It first saves in the undo log the old content of each block that has
+// not been overwritten since the last marker. After an error the range may be partly written, but
+// everything overwritten is logged.
 func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
 	if err := d.checkRange(off, int64(len(p))); err != nil {
 		return 0, fmt.Errorf("write: %w", err)

@@ -13,22 +13,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// When a former owner's disk becomes the replica in place, its diverged content is retained in a
-// log of the overwritten blocks, in the hold log format. The image and the log together reconstruct
-// the old disk, as long as every write is logged.
+// After a failover, the former owner's disk may hold writes that exist nowhere else. When that disk
+// is reused as the replica, a retention log saves every block that is overwritten. The image and
+// the log together reconstruct the old disk, as long as every write is logged. The log has the same
+// format as the hold log in hold.go.
 
-// Retention configures the log that retains a disk's old content.
+// Retention configures a retention log, which saves the blocks that replication overwrites in a
+// former owner's disk.
 type Retention struct {
 	Path string // a log created by CreateRetained
-	// Limit is the size at which the log is abandoned. A limit of 0 selects strict retention: the
-	// log is unlimited, and each block is durable in the log before it is overwritten.
+	// Limit is the size in bytes at which logging is abandoned. If it is 0, the log is unlimited,
+	// and each block is durable in the log before it is overwritten.
 	Limit int64
 	// Abandon is called before a write that cannot be logged. If it returns nil, logging stops and
 	// the write proceeds. Otherwise the write fails.
 	Abandon func(why error) error
 }
 
-// retention is an active Retention. It is guarded by Disk.mu.
+// retention is the state of an open retention log. It is guarded by Disk.mu.
 type retention struct {
 	Retention
 	log     *segment
@@ -87,13 +89,13 @@ func (d *Disk) StopRetaining() {
 
 func (d *Disk) stopRetaining() {
 	if d.retained != nil {
-		_ = d.retained.log.file.Close() // the blocks that matter were synced
+		_ = d.retained.log.file.Close() // every block that had to be durable is already synced
 		d.retained = nil
 	}
 }
 
-// retain logs the blocks that a write will overwrite. If flush is set, it also makes a strict log
-// durable. d.mu must be held.
+// retain saves the blocks that a write will overwrite in the retention log. If flush is set and the
+// log has no size limit, it also makes the log durable. d.mu must be held.
 func (d *Disk) retain(off, length int64, flush bool) error {
 	r := d.retained
 	if r == nil {
@@ -149,7 +151,8 @@ func (d *Disk) syncRetained() {
 	_ = d.finishSync(r.log, end, r.log.file.SyncData())
 }
 
-// Diverged is a retention log opened for reading.
+// Diverged reads a retention log: the blocks of a former owner's disk that replication has
+// overwritten.
 type Diverged struct {
 	disk *Disk
 	log  *segment
@@ -177,7 +180,7 @@ func OpenDiverged(path string) (*Diverged, error) {
 	return &Diverged{&Disk{size: size}, log}, nil
 }
 
-// Size returns the size of the old disk.
+// Size returns the size that the disk had when the log was created.
 func (v *Diverged) Size() int64 { return v.disk.size }
 
 // Close closes the log.
@@ -191,7 +194,7 @@ func (v *Diverged) Apply(image *os.File) error {
 		return err
 	}
 	v.log.end = info.Size()
-	all, _, err := (&Disk{size: 1 << 62}).durableRecords(v.log) // the replica may have grown
+	all, _, err := (&Disk{size: 1 << 62}).durableRecords(v.log) // accept any offset, because the replica may have grown
 	if err != nil {
 		return err
 	}

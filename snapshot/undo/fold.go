@@ -11,14 +11,16 @@ import (
 	"strings"
 )
 
-// foldName is the intent file that names the segment that Fold is appending to.
+// foldName is the name of a file that exists while segments are being merged. The file names the
+// segment that is being appended to, for recovery after a crash.
 const foldName = "fold"
 
-// Fold removes the markers between keep and before, except the newest marker, and merges their
-// records into keep's segment so that a rollback to keep remains possible. Abandoned markers
-// therefore take no more space than the size of the disk. Fold does not block writes. If it is
-// interrupted or fails, for example on a full disk, the log stays valid and Fold may be called
-// again. It does nothing if marker keep does not exist.
+// Fold removes the markers between keep and before, except the newest marker. It merges their undo
+// records into the segment of marker keep, so that a rollback to keep remains possible. However
+// many markers are removed, their records take no more space than the size of the disk.
+//
+// The merge does not block writes. If it is interrupted or fails, for example on a full disk, the
+// log stays valid and the call may be repeated. It does nothing if marker keep does not exist.
 func (d *Disk) Fold(keep, before uint64) error {
 	d.syncMu.Lock() // excludes Rollback, Drop, Sync and Close
 	defer d.syncMu.Unlock()
@@ -32,8 +34,8 @@ func (d *Disk) Fold(keep, before uint64) error {
 	return nil
 }
 
-// foldable returns the target and source segments for Fold. The current segment is never among
-// them.
+// foldable returns the segment of marker keep and the later segments to merge into it. The newest
+// segment is never among them.
 func (d *Disk) foldable(keep, before uint64) (into *segment, between []*segment) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -51,8 +53,9 @@ func (d *Disk) foldable(keep, before uint64) (into *segment, between []*segment)
 	return into, between
 }
 
-// fold copies the records and then removes the source segments. Segments are undone newest first,
-// so a block that is temporarily in both into and a later segment is harmless.
+// fold copies the records of the between segments to the into segment, and then removes the between
+// segments. A rollback undoes segments newest first, so a block that is temporarily in two segments
+// is harmless.
 func (d *Disk) fold(into *segment, between []*segment) error {
 	intent := filepath.Join(d.undoPath(), foldName)
 	if err := d.writeIntent(intent, into.sequence); err != nil {
@@ -85,7 +88,7 @@ func (d *Disk) fold(into *segment, between []*segment) error {
 	return d.files.Remove(intent)
 }
 
-// copyMissing appends to into the blocks of from that are not in saved.
+// copyMissing copies undo records from one segment to another, leaving out the blocks in saved.
 func (d *Disk) copyMissing(into, from *segment, saved blockSet) error {
 	all, err := d.verify(from)
 	if err != nil {
@@ -131,8 +134,8 @@ func (r record) blocks() (first, end int64) {
 	return r.offset / blockSize, (r.offset + r.length + blockSize - 1) / blockSize
 }
 
-// finishFold truncates the record that Fold was appending when the process died. The source segment
-// still has its content.
+// finishFold recovers from a crash during a merge of segments, by truncating the record that was
+// being appended. The source segment still has that record's content.
 func (d *Disk) finishFold() error {
 	path := filepath.Join(d.undoPath(), foldName)
 	raw, err := os.ReadFile(path)
@@ -150,5 +153,5 @@ func (d *Disk) finishFold() error {
 			}
 		}
 	}
-	return d.files.Remove(path) // also if the intent is torn: nothing was appended yet
+	return d.files.Remove(path) // also if the file is torn, because nothing was appended yet in that case
 }

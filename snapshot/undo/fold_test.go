@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// However many markers are abandoned, the log stays within three times the disk size: once for the
-// retained marker and once for each of the last two.
+// However many markers are merged away, the undo log stays within three times the disk size: once
+// for the retained marker and once for each of the last two markers.
 func TestFoldBoundsTheLog(t *testing.T) {
 	const size = 1 << 20
 	random := rand.New(rand.NewPCG(1, 1))

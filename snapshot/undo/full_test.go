@@ -12,7 +12,7 @@ import (
 )
 
 // An operation that fails on a full disk leaves nothing behind: neither a temporary file nor a hold
-// that was reported as failed.
+// log whose creation was reported as failed.
 func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	for name, operation := range map[string]func(*Disk) error{
 		"hold":     (*Disk).Hold,
@@ -21,7 +21,7 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			failed := 0
-			for fail := 1; failed == fail-1; fail++ { // until no change is left to fail
+			for fail := 1; failed == fail-1; fail++ { // fail each file change in turn, until none is left
 				path := filepath.Join(t.TempDir(), fmt.Sprint(fail))
 				changes := 0
 				full := durable.Files{}

@@ -14,8 +14,8 @@ import (
 // A disk grows only while it is closed, and only if the caller states the old size. An image that
 // is too short for any other reason is damaged.
 //
-// Records of the smaller disk stay valid. The new part was empty at every earlier point, so
-// Rollback and Restore leave it empty, and it is logged like any other part from then on. If the
+// Undo records written before the disk grew stay valid. The new part was empty at every earlier
+// time, so a rollback leaves it empty, and it is logged like any other part from then on. If the
 // old size was not a multiple of the block size, the last block was logged only in part; see
 // record.fullBlocks.
 

@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// A disk that has grown repeatedly rolls back to every marker and to its hold, with the new part
-// reading as zeroes.
+// A disk that has grown repeatedly rolls back to every marker and to its held content, with the new
+// part reading as zeroes.
 func TestGrownDiskRollsBack(t *testing.T) {
 	for seed := range uint64(60) {
 		random := rand.New(rand.NewPCG(seed, 9))
@@ -62,7 +62,7 @@ func TestGrownDiskRollsBack(t *testing.T) {
 			must(t, d.CheckHold())
 			must(t, d.Restore())
 			same("what was held", held)
-			newest = 1 // Restore is not logged for markers set after Hold
+			newest = 1 // restoring the held content is not logged, so later markers cannot be used
 		}
 		for n := newest; n > 0; n-- {
 			if want := marks[n]; want != nil {

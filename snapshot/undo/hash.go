@@ -80,7 +80,7 @@ func (d *Disk) Hash(off, length int64) (Sum, error) {
 	return Sum(hash.Sum(nil)[:16]), nil
 }
 
-// Holes returns the first holes in a range, at most limit of them.
+// Holes returns the first holes in a range, up to the given number.
 func (d *Disk) Holes(off, length int64, limit int) (holes []Span, err error) {
 	if err := d.checkRange(off, length); err != nil {
 		return nil, fmt.Errorf("find holes: %w", err)

@@ -9,9 +9,10 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// A hold preserves one state of the disk across a power loss, which a marker does not. It has its
-// own log next to the segments, and a block's old content is durable in that log before the block
-// is first overwritten. A hold does not affect the markers, but a Rollback makes the hold invalid.
+// A hold preserves one state of the disk so that the disk can be rolled back to it. Unlike a
+// marker, a hold survives a power loss. It has its own undo log, the hold log, and a block's old
+// content is durable in that log before the block is first overwritten. A hold does not affect the
+// markers, but a Rollback to a marker makes the hold invalid.
 //
 // Each record stores how much of the log was durable when the record was written. Anything that a
 // power loss tore or dropped lies beyond that offset and belongs to blocks that were not
@@ -21,13 +22,14 @@ const holdName = "hold.log"
 
 func (d *Disk) holdPath() string { return filepath.Join(d.undoPath(), holdName) }
 
-// Hold preserves the current content until Release, so that Restore can bring it back. All earlier
-// writes are durable when it returns. It does nothing if a hold already exists.
+// Hold preserves the disk's current content in a durable undo log, the hold log, so that the
+// content can be restored even after a power loss. All earlier writes are durable when it returns.
+// It does nothing if a content is already held.
 func (d *Disk) Hold() error {
 	if d.HasHold() {
 		return nil
 	}
-	if err := d.Sync(); err != nil { // flush the bulk without blocking writes
+	if err := d.Sync(); err != nil { // flush most data before taking the lock that blocks writes
 		return err
 	}
 	d.mu.Lock()
@@ -60,20 +62,21 @@ func createHold(files durable.Files, path string, diskSize int64) (*segment, err
 		return nil, err
 	}
 	if err = files.SyncDir(filepath.Dir(path)); err != nil {
-		return nil, errors.Join(err, s.remove()) // a later Open must not mistake it for a valid hold
+		return nil, errors.Join(err, s.remove()) // a later Open must not mistake the file for a valid hold log
 	}
 	return s, nil
 }
 
-// HasHold reports whether a hold exists, even a damaged one.
+// HasHold reports whether an earlier content of the disk is preserved in a hold log, even a damaged
+// one.
 func (d *Disk) HasHold() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
 }
 
-// CheckHold returns ErrMarker if there is no hold, and ErrDamaged if the hold is known to be
-// damaged. It does no I/O.
+// CheckHold returns ErrMarker if no earlier content is preserved in a hold log, and ErrDamaged if
+// that log is known to be damaged. It does no I/O.
 func (d *Disk) CheckHold() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -83,7 +86,7 @@ func (d *Disk) CheckHold() error {
 	return d.held.damage
 }
 
-// HoldBytes returns the size of the hold log.
+// HoldBytes returns the size of the log that preserves the held content, or 0 if there is none.
 func (d *Disk) HoldBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,9 +96,9 @@ func (d *Disk) HoldBytes() int64 {
 	return d.held.end
 }
 
-// Prepare logs the blocks that a write to the range will overwrite, in the hold and retention logs.
-// After SyncHold, which can cover many ranges, the write does not have to wait for a sync. Without
-// those logs both methods do nothing.
+// Prepare saves the blocks that a write to the range will overwrite in the hold log and the
+// retention log, without syncing them. One SyncHold call can then cover many ranges, and the writes
+// themselves need not wait for a sync. If the disk has neither log, both methods do nothing.
 func (d *Disk) Prepare(off, length int64) error {
 	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
@@ -113,7 +116,7 @@ func (d *Disk) Prepare(off, length int64) error {
 
 // SyncHold makes the hold and retention logs durable without blocking writes.
 func (d *Disk) SyncHold() error {
-	d.syncMu.Lock() // excludes Release and Close
+	d.syncMu.Lock() // keeps the log from being deleted or closed during the sync
 	defer d.syncMu.Unlock()
 	d.syncRetained()
 	d.mu.Lock()
@@ -155,7 +158,8 @@ func (s *segment) failSync(err error) error {
 	return fmt.Errorf("sync the hold log: %w", err)
 }
 
-// VerifyHold reads the whole hold log, and returns an error if Restore could not use it.
+// VerifyHold reads the whole hold log, and returns an error if the held content could not be
+// restored from it.
 func (d *Disk) VerifyHold() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
@@ -168,9 +172,9 @@ func (d *Disk) VerifyHold() error {
 	return err
 }
 
-// Restore durably rolls the image back to its content at Hold. The hold remains, so Restore can be
-// repeated, even after a power loss, provided that nothing is written in between. After ErrDamaged,
-// or ErrMarker if there is no hold, nothing has changed.
+// Restore durably rolls the image back to the content that the hold log preserves. The log remains,
+// so the call can be repeated, even after a power loss, provided that nothing is written in
+// between. After ErrDamaged, or ErrMarker if there is no hold log, nothing has changed.
 func (d *Disk) Restore() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
@@ -196,8 +200,9 @@ func (d *Disk) Restore() error {
 	return nil
 }
 
-// Release deletes the hold. After a crash the hold may reappear at the next Open with stale
-// content, so the caller must record the release durably itself.
+// Release deletes the hold log, and with it the preserved content. The deletion is not synced:
+// after a crash, the log may reappear at the next Open with stale content. The caller must
+// therefore record the release durably itself.
 func (d *Disk) Release() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()

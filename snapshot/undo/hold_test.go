@@ -103,7 +103,7 @@ func TestTornHold(t *testing.T) {
 	}
 }
 
-// A failed sync marks the hold damaged, even if a later sync succeeds.
+// A failed sync marks the hold log damaged, even if a later sync succeeds.
 func TestFailedSyncDamagesHold(t *testing.T) {
 	broken := errors.New("input/output error")
 	fail := false

@@ -20,8 +20,8 @@ func (d *Disk) loadHold() error {
 	return err
 }
 
-// openHold opens a log in the hold format. The caller must close a non-nil segment, even after an
-// error.
+// openHold opens a hold log or a retention log, which have the same format. The caller must close a
+// non-nil segment, even after an error.
 func (d *Disk) openHold(path string) (*segment, error) {
 	s, err := openSegment(d.files, path, 0, d.size)
 	if err != nil {
@@ -56,8 +56,9 @@ func (d *Disk) resumeHold(s *segment) error {
 	return s.syncLocked()
 }
 
-// durableRecords returns the records of a hold log up to the first incomplete one. For records that
-// a later record declares durable, it checks only the header and not the content.
+// durableRecords returns the records of a hold log up to the first incomplete one. Each record
+// stores how much of the log was durable when it was written. For records within that durable part,
+// only the header is checked and not the content.
 func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 	var listed []record
 	var durableEnd int64

@@ -66,8 +66,9 @@ func (d *Disk) current() *segment {
 	return d.segments[len(d.segments)-1]
 }
 
-// Mark sets a marker for the current content. sequence must be greater than that of every existing
-// marker. Blocks overwritten from now on are logged for this marker.
+// Mark sets a marker, a point to which the disk can be rolled back, at the current content.
+// sequence must be greater than that of every existing marker. Blocks overwritten from now on are
+// logged for this marker.
 func (d *Disk) Mark(sequence uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -111,8 +112,8 @@ func (d *Disk) LogBytes() int64 {
 	return used
 }
 
-// Drop removes the markers older than before. If no marker remains, nothing is logged until the
-// next Mark.
+// Drop removes the markers that are older than the given one. If no marker remains, nothing is
+// logged until the next marker is set.
 func (d *Disk) Drop(before uint64) error {
 	d.syncMu.Lock() // do not close a segment that is being synced
 	defer d.syncMu.Unlock()
@@ -136,8 +137,9 @@ func (d *Disk) Drop(before uint64) error {
 	return nil
 }
 
-// preserve logs the old content of a range in every active log that lacks it: the retention log,
-// the hold log (durably), the current segment and the view. d.mu must be held.
+// preserve saves the old content of a range before it is overwritten, in every active log that
+// lacks it: the retention log, the hold log (durably), the newest marker's segment and the open
+// View's log. d.mu must be held.
 func (d *Disk) preserve(off, length int64) error {
 	if d.closed {
 		return fmt.Errorf("write %s: %w", d.path, ErrClosed)

@@ -13,10 +13,11 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// intentName is the intent file that names the target marker of a rollback in progress.
+// intentName is the name of a file that exists during a rollback. The file names the target marker,
+// so that Open can finish the rollback after a crash.
 const intentName = "rollback"
 
-// Rollback restores the image exactly to marker to, makes it durable, and removes the newer
+// Rollback restores the image exactly to the given marker, makes it durable, and removes the newer
 // markers. After ErrMarker or ErrDamaged nothing has changed. If the process dies, the next Open
 // finishes the rollback. After a power loss the caller must call Rollback again; see SyncLog.
 func (d *Disk) Rollback(to uint64) error {
@@ -81,16 +82,16 @@ func (d *Disk) rollback(to uint64) error {
 		}
 		d.segments = d.segments[:last]
 	}
-	// The target segment keeps its records. They match the image now, and they allow the rollback
-	// to be repeated whatever a power loss leaves of the other segments.
+	// The target marker's segment keeps its records, which now match the image. With them, the
+	// rollback can be repeated after a power loss, whichever of the newer segments reappear.
 	if err := d.segments[first].resume(d.size); err != nil {
 		return err
 	}
 	return d.files.Remove(intent)
 }
 
-// writeIntent writes an intent file that names a marker. The write is atomic if the process dies,
-// but is not synced.
+// writeIntent writes a file that names the marker of an operation in progress, for recovery after a
+// crash. The write is atomic if the process dies, but is not synced.
 func (d *Disk) writeIntent(path string, to uint64) error {
 	file, err := d.files.WriteAtomic(path, func(file *durable.File) error {
 		_, err := file.Write(strconv.AppendUint(nil, to, 10))
@@ -165,8 +166,8 @@ func (d *Disk) finishRollback() error {
 }
 
 // Discard deletes the undo log of the image at path, which must not be open. The image is left
-// unchanged, and the caller must resync it with the other host. Use Discard to recover when Open
-// returns ErrDamaged.
+// unchanged, and the caller must resync it with the other host. Use this function to recover when
+// Open returns ErrDamaged.
 func Discard(path string) error {
 	if err := os.RemoveAll(path + ".undo"); err != nil {
 		return fmt.Errorf("discard the undo log of %s: %w", path, err)

@@ -37,12 +37,12 @@ type segment struct {
 	// onRecord, if set, is called with the disk range and the data offset of each new record.
 	onRecord func(off, length, data int64, zero bool)
 
-	hold   bool  // the segment is a hold log; see hold.go
+	hold   bool  // the segment is the log of a held content, not of a marker; see hold.go
 	synced int64 // durable size of a hold log
 }
 
-// stamp returns the value for the header of new records: the durable size in a hold log, and
-// otherwise the marker's sequence number.
+// stamp returns the value for the sequence field of a new record's header. For a marker's segment,
+// that is the marker's sequence number. For a hold log, it is the size of the log's durable part.
 func (s *segment) stamp() uint64 {
 	if s.hold {
 		return uint64(s.synced)

@@ -24,8 +24,8 @@ var ErrViewInvalid = errors.New("the view of the disk is no longer valid")
 type View struct {
 	disk      *Disk
 	size      int64
-	files     []*durable.File // oldest first; the last is the file of log
-	log       *segment        // appended to under Disk.mu
+	files     []*durable.File // segment files, oldest first, followed by the file of the log field
+	log       *segment        // blocks overwritten since the view was opened; appended to under Disk.mu
 	checkedAt int64           // size of log at the last free space check
 
 	mu         sync.RWMutex
@@ -46,8 +46,8 @@ const zeroLocation location = 1
 // locationFileShift is the position of the bits in a location that hold the file index plus 1.
 const locationFileShift = 48
 
-// View opens a view of the disk at a marker. name identifies the view to MarkViewSaved. Only one
-// view can be open at a time.
+// View opens a read-only image of the disk as it was at a marker. name identifies the view to
+// MarkViewSaved. Only one view can be open at a time.
 func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
 	v := &View{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}}
 	defer func() {
@@ -62,14 +62,15 @@ func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
 	if err != nil {
 		return nil, err
 	}
-	// The oldest content wins, so index it last.
+	// Index the segments newest first, so that the oldest saved content of a block replaces any
+	// newer one.
 	for i, s := range slices.Backward(older) {
 		all, _, err := s.records(v.size)
 		if err != nil {
 			return nil, err
 		}
 		d.mu.Lock()
-		for _, r := range all { // written since the marker
+		for _, r := range all { // these blocks were written between the marker and now
 			if d.changes.latestView == name && name != "" {
 				d.changes.sinceLatest.add(r.blocks())
 			}
@@ -140,8 +141,8 @@ func (v *View) index(file int, off, length, data int64, zero bool) {
 	v.set(file, off, length, data, zero, true)
 }
 
-// indexNew is index for blocks that are being overwritten now. Existing entries are older and take
-// precedence.
+// indexNew records the location of the old content of blocks that are being overwritten now.
+// Existing entries are older and take precedence.
 func (v *View) indexNew(file int, off, length, data int64, zero bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -177,8 +178,9 @@ func (v *View) find(block int64) location {
 // Size returns the size of the disk in bytes.
 func (v *View) Size() int64 { return v.size }
 
-// ReadAt reads the content at the marker. It must read the image first: a block that is overwritten
-// concurrently is then indexed by the time patch looks it up.
+// ReadAt reads the disk's content as of the view's marker. It reads the current image first, and
+// then replaces the overwritten blocks with their old content. In this order, the old content of a
+// block that is overwritten concurrently is indexed by the time it is looked up.
 func (v *View) ReadAt(p []byte, off int64) (n int, err error) {
 	if off < 0 || off > v.size {
 		return 0, fmt.Errorf("read: %w", ErrRange)

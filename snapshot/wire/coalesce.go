@@ -34,8 +34,8 @@ func NewCoalescingConn(raw net.Conn) *CoalescingConn {
 // the body.
 const tlsRecordHeaderSize = 5
 
-// Read never reads past the end of a TLS record. TLS does not expose bytes that it has received
-// beyond a record, so all read-ahead must stay here, where Conn.Buffered can count it.
+// Read never reads past the end of a TLS record. crypto/tls would hide any further bytes in its own
+// buffer, and Conn.Buffered could not count them.
 func (g *CoalescingConn) Read(p []byte) (int, error) {
 	if g.left > 0 {
 		n, err := g.in.Read(p[:min(len(p), g.left)])

@@ -55,7 +55,7 @@ type Conn struct {
 
 	in    *bufio.Reader
 	buf   []byte
-	maxIn int // see LimitReceive
+	maxIn int // lower frame size limit for Receive, set by LimitReceive; 0 if none
 }
 
 // NewConn returns a Conn that takes ownership of raw.
@@ -67,7 +67,8 @@ func NewConn(raw net.Conn, opts Options) *Conn {
 		opts.Buffer = 64 << 10
 	}
 	c := &Conn{raw: raw, opts: opts, in: bufio.NewReaderSize(raw, opts.Buffer)}
-	// Coalesce only after the TLS handshake, whose messages must not be delayed.
+	// Merge writes only once the TLS handshake is complete, because its messages must not be
+	// delayed.
 	if secure, ok := raw.(*tls.Conn); ok && secure.ConnectionState().HandshakeComplete {
 		c.coalescing, _ = secure.NetConn().(*CoalescingConn)
 	}
@@ -117,7 +118,7 @@ func (c *Conn) Send(kind Kind, body any) error {
 
 // Receive waits for one frame. The body is the raw msgpack value for Decode, and is valid until the
 // next Receive. io.EOF means that the peer closed the connection between two frames.
-func (c *Conn) Receive() (Kind, []byte, error) {
+func (c *Conn) Receive() (kind Kind, body []byte, _ error) {
 	if c.opts.ReadTimeout > 0 {
 		if err := c.raw.SetReadDeadline(time.Now().Add(c.opts.ReadTimeout)); err != nil {
 			return 0, nil, fmt.Errorf("receive frame: %w", err)

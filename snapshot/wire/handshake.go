@@ -57,8 +57,8 @@ func (r *Refused) Error() string { return r.Message }
 // Unwrap makes errors.Is(err, ErrRefused) true.
 func (r *Refused) Unwrap() error { return ErrRefused }
 
-// Greet performs the client side of the handshake and returns the Welcome with the negotiated
-// version. A refusal is returned as a *Refused.
+// Greet performs the client side of the handshake and returns the server's Welcome with the
+// negotiated version. If the server refuses, the error wraps a *wire.Refused.
 func Greet(c *Conn, hello Hello) (Welcome, error) {
 	hello.Magic, hello.Version, hello.MinVersion = magic, Version, MinVersion
 	if err := c.Send(kindHello, hello); err != nil {
@@ -89,9 +89,9 @@ func Greet(c *Conn, hello Hello) (Welcome, error) {
 	return Welcome{}, fmt.Errorf("handshake: unexpected frame of kind %d: %w", kind, ErrMalformed)
 }
 
-// Accept performs the server side of the handshake. Accept validates the magic and the version, and
-// check validates everything else. An error from check is sent to the peer as a refusal and is also
-// returned.
+// Accept performs the server side of the handshake. It validates the magic and the version itself,
+// and calls the check function to validate everything else. An error from that function is sent to
+// the peer as a refusal and is also returned.
 func Accept(c *Conn, self string, check func(Hello) error) (Hello, error) {
 	kind, body, err := c.Receive()
 	if err != nil {

@@ -31,8 +31,8 @@ func WithRawSyscalls(conn net.Conn) net.Conn {
 	return &RawSyscallConn{Conn: conn, raw: raw}
 }
 
-// maxSyscallBytes limits the size of one system call, because a goroutine cannot be preempted
-// during a raw one.
+// maxSyscallBytes limits the bytes per system call, because the Go scheduler cannot preempt a
+// goroutine during a raw system call.
 const maxSyscallBytes = 256 << 10
 
 // Read implements net.Conn.

@@ -14,9 +14,10 @@ const maxDepth = 32
 // stack: an array or map with more elements than there are bytes left, or nesting beyond maxDepth.
 func checkShape(body []byte) error { return CheckElements(body, math.MaxUint64) }
 
-// CheckElements is like the check that precedes all decoding, and also rejects an array or map with
-// more than limit elements. An element of one byte can decode to a large struct, so the size of a
-// frame alone does not bound the decoder's memory.
+// CheckElements scans one msgpack value without decoding it. It rejects an array or map with more
+// elements than the given limit or than there are bytes left, and nesting beyond maxDepth. An
+// element of one byte can decode to a large struct, so the size of a frame alone does not limit the
+// decoder's memory.
 func CheckElements(body []byte, limit uint64) error {
 	var open [maxDepth]uint64 // remaining elements per level
 	open[0] = 1
@@ -85,8 +86,9 @@ func skipBytes(body []byte, size uint64) ([]byte, uint64, error) {
 	return body[size:], 0, nil
 }
 
-// valueHead describes what follows a msgpack type byte. First comes a count that is length bytes
-// wide. A container then has count*each elements, and any other value has count+fixed bytes.
+// valueHead describes what follows a msgpack type byte. First comes a count; the length field is
+// its width in bytes. An array or map then has count*each elements, and any other value has
+// count+fixed bytes.
 type valueHead struct {
 	length int
 	fixed  uint64

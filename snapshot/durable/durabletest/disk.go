@@ -24,10 +24,10 @@ var ErrCrashed = errors.New("the process has died")
 // entries of one directory change in order, as in a journal. There is no order between directories,
 // between entries and content, or within content: any 512-byte sector may or may not survive.
 //
-// A Disk can crash at a given change. It rejects that change and all later ones, except that a torn
-// write is half made.
+// The simulation can crash at a given change. That change and all later ones are then rejected,
+// except that a torn write stores half of its data.
 type Disk struct {
-	root string // paths outside it are treated as tmpfs: their changes are only counted
+	root string // paths outside root are treated as tmpfs: their changes are only counted
 	Slow func() // if set, called before each change to simulate a slow disk
 
 	mu      sync.Mutex
@@ -66,9 +66,9 @@ func (d *directory) entriesAfter(changes int) map[string]*inode {
 	return names
 }
 
-// New returns a Disk for root, whose existing content is durable. The disk crashes at change number
-// crashAt, or only on Crash if crashAt is 0. If torn is set, a write at the crash point is half
-// made.
+// New returns a simulated disk for root, whose existing content is durable. The disk crashes at
+// change number crashAt, or only on Crash if crashAt is 0. If torn is set, a write at the crash
+// point stores half of its data.
 func New(t testing.TB, root string, crashAt int, torn bool) *Disk {
 	t.Helper()
 	p := &Disk{root: root, crashAt: crashAt, torn: torn, dirs: map[string]*directory{}, open: map[*durable.File]*inode{}}
