@@ -105,7 +105,8 @@ func stderrOf(err error) []byte {
 const allTags = "-tags=long"
 
 // TestToolsSeeEveryFile checks that no build constraint other than the CPU architecture hides code
-// from vet and staticcheck. Files that only set underRace are exempt.
+// from vet and staticcheck. The files that only define underRace, which tells tests whether the
+// race detector is on, are exempt.
 func TestToolsSeeEveryFile(t *testing.T) {
 	out, err := exec.Command("go", "list", "-e", allTags, "-f", `{{range .IgnoredGoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}`, "./...").Output()
 	if err != nil {

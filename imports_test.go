@@ -43,8 +43,8 @@ var layerLevels = func() map[string]int {
 	return levels
 }()
 
-// allowedImporters maps an external module, or a package that is an implementation detail of
-// another, to the only layers that may import it.
+// allowedImporters restricts who may import certain packages. Each key is an external module or an
+// internal helper package, and its value lists the only layers that may import it.
 var allowedImporters = map[string][]string{
 	"go.etcd.io/bbolt":                    {"store"},
 	"github.com/urfave/cli/v2":            {"node/cli"},
@@ -54,14 +54,15 @@ var allowedImporters = map[string][]string{
 	"vmctl/vm/qmp":                        {"vm", "node/e2e"},
 }
 
-// edge lists the directories whose packages serve, call or present the HTTP API. Together with
-// package node, which wires them to the core, only they may import node/api. The core uses
-// node/model instead, so that HTTP types do not become the domain model.
+// edge lists the directories whose packages serve, call or present the HTTP API. Only these
+// packages and package node may import node/api. All other packages use node/model instead, so that
+// HTTP types do not become the domain model.
 var edge = []string{
 	"node/api", "node/audit", "node/backup", "node/cli", "node/e2e", "node/metrics", "node/service", "node/web", "node/witness", "packaging",
 }
 
-// isEdge reports whether a package may import node/api. A new package below node may not.
+// isEdge reports whether a package may import node/api. A package below node/ may do so only if the
+// variable edge lists its directory.
 func isEdge(importPath string) bool {
 	return importPath == "vmctl/node" || slices.ContainsFunc(edge, func(dir string) bool { return within(importPath, "vmctl/"+dir) })
 }
@@ -102,8 +103,9 @@ func layerOf(importPath string) (layer string, known bool) {
 	return "", false
 }
 
-// checkImport returns why an import is forbidden, or "" if it is allowed. A test may also import
-// layers on the same level and the module's own restricted packages, but never a higher layer.
+// checkImport returns why package from must not import package to, or "" if the import is allowed.
+// Test files have two more rights: they may import other layers of the same level, and this
+// module's packages that allowedImporters restricts. They still must not import a higher layer.
 func checkImport(from, to string, test bool) string {
 	layer, known := layerOf(from)
 	if !known {
@@ -132,7 +134,7 @@ func checkImport(from, to string, test bool) string {
 	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
 		return ""
 	case layer == "node/e2e" && within(to, "vmctl/packaging/testguest"):
-		return "" // the guest that these tests run
+		return "" // the end-to-end tests may import the test guest that they boot
 	}
 	return from + " imports " + to + ": a package may import only from its own layer or a lower one"
 }

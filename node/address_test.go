@@ -19,7 +19,7 @@ func TestPeerAddressChange(t *testing.T) {
 		cluster, err := a.Cluster(t.Context())
 		return err == nil && cluster.Members[1].Addr == b.addr && cluster.Members[1].Reachable
 	})
-	a.stop() // a must then find b from its stored state
+	a.stop() // after its restart, node a must find node b from the stored address
 	a = runAgent(t, a.config)
 	eventually(t, "the peer to be heard after a restart", func() bool {
 		cluster, err := a.Cluster(t.Context())

@@ -9,12 +9,13 @@ import (
 	"vmctl/node/state"
 )
 
-// modeAlarmDelay is how long guests may wait for another voter to store their arbiter before an
-// alarm is raised. A short wait is normal whenever a guest becomes protected.
+// modeAlarmDelay is how long ha.AlarmModePending is delayed. That alarm means that the peer or the
+// witness has not yet stored which tiebreaker decides a guest's failover. A short wait is normal
+// whenever a guest becomes protected.
 const modeAlarmDelay = 3 * time.Second
 
-// delayedAlarms holds back lease core alarms that are probably transient. It also holds back alarms
-// about a guest that is protected only for the duration of a migration.
+// delayedAlarms postpones alarms of the lease protocol that are probably transient. It also
+// postpones alarms about a guest that is protected only for the duration of a migration.
 type delayedAlarms struct {
 	mu   sync.Mutex
 	held map[alarmKey]heldAlarm
@@ -30,8 +31,9 @@ type heldAlarm struct {
 	since time.Time
 }
 
-// submit passes an alarm to raise, unless the alarm is on and hold returns true for it. A held
-// alarm of the same kind and guest is discarded in either case.
+// submit calls raise with the alarm, or postpones the alarm if it is being raised and the predicate
+// hold returns true. In both cases the alarm replaces any postponed alarm of the same kind and
+// guest.
 func (e *delayedAlarms) submit(a ha.Alarm, now time.Time, hold func(heldAlarm) bool, raise func(ha.Alarm)) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -46,7 +48,7 @@ func (e *delayedAlarms) submit(a ha.Alarm, now time.Time, hold func(heldAlarm) b
 	raise(a)
 }
 
-// release raises the held alarms for which hold no longer returns true.
+// release calls raise for each postponed alarm for which the predicate hold now returns false.
 func (e *delayedAlarms) release(hold func(heldAlarm) bool, raise func(ha.Alarm)) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -58,7 +60,7 @@ func (e *delayedAlarms) release(hold func(heldAlarm) bool, raise func(ha.Alarm))
 	}
 }
 
-// reset discards all held alarms. It is called when the lease core is replaced.
+// reset discards all postponed alarms. It is called when the lease state machine is replaced.
 func (e *delayedAlarms) reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -83,10 +85,10 @@ func shouldDelayAlarm(n *Node) func(heldAlarm) bool {
 // raised. Every guest is unprotected for a few seconds after it starts.
 const initialSyncGrace = 10 * time.Second
 
-// isInitialSync reports whether a guest's replica is syncing, without errors so far, for the first
-// time since the guest started or failed over to this node. A replica that was lost is outdated and
-// does not qualify. A migrating guest always qualifies: the migration may rebuild the replica and
-// reports its own errors.
+// isInitialSync reports whether a guest's replica is in its first sync since the guest started or
+// failed over to this node, and has had no error so far. It returns false for a replica that became
+// outdated. It always returns true for a migrating guest, because the migration may rebuild the
+// replica and reports its own errors.
 func isInitialSync(now state.State) bool {
 	return now.Record().Move != nil || now.Reason() == "" && (now.Phase() == state.Unreplicated || now.Phase() == state.Connecting || now.Phase() == state.Resync)
 }

@@ -35,7 +35,7 @@ func TestDelayedAlarms(t *testing.T) {
 	submit("long", true)
 	want()
 	submit("short", false)
-	want("short off") // clears an alarm that was never raised
+	want("short off") // only the clearing is passed on; the alarm itself was never raised
 	e.release(hold, raise)
 	want()
 	held = false

@@ -11,16 +11,18 @@ import (
 
 const (
 	// alarmWouldNotFit is active while one node alone could not run the guests of both. This
-	// happens after a forced admission or when a node's memory shrinks.
+	// happens after a user bypasses the capacity check with --force, or when a node's memory
+	// shrinks.
 	alarmWouldNotFit      = "would-not-fit"
 	capacityCheckInterval = time.Second
 )
 
-// alarmPeerLacks is active while the peer is missing a prerequisite of a protected guest.
+// alarmPeerLacks is active while the peer is missing something that a protected guest needs in
+// order to run there, such as a bridge.
 const alarmPeerLacks = "peer-lacks"
 
-// watchFailoverCapacity updates alarmWouldNotFit and alarmPeerLacks until ctx is done. It also
-// releases delayed alarms.
+// watchFailoverCapacity raises and clears alarmWouldNotFit and alarmPeerLacks until ctx is done. It
+// also raises the postponed alarms in delayedAlarms once their delay is over.
 func (n *Node) watchFailoverCapacity(ctx context.Context) {
 	task.Every(ctx, capacityCheckInterval, func() {
 		n.delayedAlarms.release(shouldDelayAlarm(n), n.raiseCoreAlarm)

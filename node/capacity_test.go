@@ -10,9 +10,9 @@ import (
 	"vmctl/node/api"
 )
 
-// TestWouldNotFit checks that admission refuses guests that one node alone could not run. After a
-// forced admission both nodes raise an alarm until the guests fit again. They also raise it when an
-// agent restarts with less guest memory.
+// TestWouldNotFit checks that a guest is refused if one node alone could not run it along with all
+// others. If the guest is forced in, both nodes raise an alarm until the guests fit again. They
+// also raise the alarm when an agent restarts with less guest memory.
 func TestWouldNotFit(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

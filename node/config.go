@@ -58,16 +58,20 @@ type Config struct {
 
 	defaultRAMDir bool // RAMDir was not configured
 
-	Verbose bool `yaml:"verbose"` // applied by the caller that creates Log
+	Verbose bool `yaml:"verbose"` // enables debug logging; the caller applies it when it creates Log
 
 	// ShutdownTimeout limits the time spent switching over or stopping guests when the node shuts
 	// down. Zero means two minutes.
 	ShutdownTimeout time.Duration `yaml:"shutdown-timeout"`
 
-	// KeptCopies and KeptFor set the retention of diverged disks, which a former owner sets aside
-	// when it becomes a standby. KeptCopies is how many of a guest's newest copies are retained (a
-	// number or "all"; default 2). KeptFor is the minimum retention of the other copies. Zero means
-	// one week, and then applies only to copies with acknowledged writes that the new owner lacks.
+	// KeptCopies and KeptFor set the retention of diverged disks: the copies of a guest's disks
+	// that its former owner sets aside after a failover.
+	//
+	// KeptCopies is how many of a guest's newest copies are always retained: a number or "all". The
+	// default is 2.
+	//
+	// KeptFor is how long the older copies are retained at least. If KeptFor is zero, an older copy
+	// is retained for one week, and only if it holds acknowledged writes that the new owner lacks.
 	KeptCopies string        `yaml:"kept-copies"`
 	KeptFor    time.Duration `yaml:"kept-for"`
 
@@ -79,10 +83,10 @@ type Config struct {
 	Host    ServiceManager `yaml:"-"` // nil selects this host's systemd, if any
 	BootID  string         `yaml:"-"` // empty selects the kernel's boot ID
 
-	dirsFile string // records the directories in use across reboots; optional
+	dirsFile string // path of the file that remembers the agent's directories across reboots; optional
 }
 
-// configTypeNames describes the config file's Go types for parse errors.
+// configTypeNames gives the config file's Go types the plain names that parse errors show to users.
 var configTypeNames = parse.Hints{
 	StructNames: map[string]string{"Config": "the settings", "FenceDevice": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
 	Expected: map[string]string{
@@ -204,7 +208,7 @@ func makeDir(flag, dir string) error {
 // Socket returns the path of the API socket.
 func (c *Config) Socket() string { return filepath.Join(c.RuntimeDir, "vmctl.sock") }
 
-// Default retention of diverged disks.
+// Default retention of diverged disks, which a guest's former owner sets aside after a failover.
 const (
 	defaultDivergedCopies    = 2
 	defaultDivergedRetention = 7 * 24 * time.Hour

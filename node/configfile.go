@@ -26,8 +26,8 @@ const alarmConfiguration = "configuration"
 // last successful start.
 const lastConfigName = "last-config.yaml"
 
-// RunFile calls Run with the settings in the config file at path. complete applies flags and
-// defaults to the parsed settings.
+// RunFile calls Run with the settings in the config file at path, after the caller's callback has
+// applied flags and defaults to them.
 //
 // A host without an agent loses its guests. If the agent cannot start with the file, RunFile
 // therefore falls back to the settings of the last successful start and raises an alarm.
@@ -86,10 +86,12 @@ func extractStateDir(data []byte) string {
 }
 
 // readLastConfig returns the settings of the last successful start from stateDir, and the time they
-// were saved. It fails if they equal data, the current file, or if startErr may concern the state
+// were saved. data is the current config file, and startErr is why the agent could not start with
+// it. readLastConfig fails if the saved file equals data, or if startErr may concern the state
 // directory.
 func readLastConfig(stateDir string, data []byte, startErr error) (Config, time.Time, error) {
-	// Never fall back to an older state directory, because it holds stale votes.
+	// The saved settings may belong to a state directory that the user has replaced. Never fall
+	// back to such a directory, because its failover votes are stale.
 	if strings.Contains(api.AsError(startErr).Message, "state-dir") || stateDirKey.Match(data) && extractStateDir(data) == "" {
 		return Config{}, time.Time{}, errors.New("the error may concern the state directory")
 	}
@@ -146,7 +148,7 @@ func CheckFile(path string, complete func(*Config)) error {
 	if err := checkRAMDir(config.RAMDir, config.Log); err != nil {
 		return err
 	}
-	host, _ := vm.FindHost(vm.AccelTCG) // the memory size is set even on error
+	host, _ := vm.FindHost(vm.AccelTCG) // FindHost fills in the host's memory size even if it fails
 	if _, _, err := config.memoryLimits(host.Memory); err != nil {
 		return err
 	}

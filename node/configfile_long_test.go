@@ -18,7 +18,7 @@ func TestInvalidConfigFallsBack(t *testing.T) {
 	good := "name: a\nlisten: " + w.config.Listen + "\n"
 	w.write(t, good)
 	first := w.run(t)
-	if _, err := first.Init(t.Context(), "shop"); err != nil { // a node outside a cluster would accept a new name
+	if _, err := first.Init(t.Context(), "shop"); err != nil { // only a cluster member refuses a change of its name
 		t.Fatal(err)
 	}
 	first.stop()

@@ -42,8 +42,9 @@ func (w configFileAgent) run(t *testing.T) *agent {
 	})
 }
 
-// TestInvalidConfigWithoutFallback checks that the agent does not start if there are no earlier
-// settings, or if they may belong to another state directory with stale votes.
+// TestInvalidConfigWithoutFallback checks that an agent with an invalid config file does not start
+// if no earlier settings were saved. It must not start either if the saved settings may belong to
+// another state directory, whose failover votes are stale.
 func TestInvalidConfigWithoutFallback(t *testing.T) {
 	t.Parallel()
 	w := newConfigFileAgent(t)

@@ -6,8 +6,8 @@ import (
 	"vmctl/ha"
 )
 
-// deliver passes a message from a lease link to the lease core, and records when the peer was last
-// seen.
+// deliver passes a lease protocol message from the peer or the witness to the lease state machine,
+// and records when the peer was last seen.
 func (n *Node) deliver(m ha.Message) {
 	if other, ok := n.members.Peer(); ok && m.Sender() == ha.NodeID(other.Name) {
 		n.contact.MarkSeen(time.Now())

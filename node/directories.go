@@ -51,8 +51,9 @@ func (c *Config) dirsFiles() []string {
 	return files
 }
 
-// checkDirs rejects directories that would make the agent abandon its guests or forget its cluster.
-// Only errors about the state directory may contain "state-dir"; see readLastConfig.
+// checkDirs rejects directory settings that would make the agent abandon its guests or forget its
+// cluster. Only errors about the state directory may contain the text "state-dir", because
+// readLastConfig recognizes those errors by that text.
 func (c *Config) checkDirs() error {
 	if point := disk.MissingMount(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
 		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).WithHint("Mount it.")
@@ -70,10 +71,11 @@ func (c *Config) checkDirs() error {
 	return nil
 }
 
-// checkRunning rejects directories that differ from those of a running guest of this node. A guest
-// that shares neither the state nor the runtime directory belongs to another agent.
+// checkRunning fails if the running guest that l describes was started with other directories than
+// c configures. It ignores a guest that shares neither the state nor the runtime directory with c,
+// because that guest belongs to another agent.
 func (c *Config) checkRunning(l guard.Launch) error {
-	state, runtime := ancestor(l.ExitPath, 3), ancestor(l.ConfigPath, 3) // see vm.Layout
+	state, runtime := ancestor(l.ExitPath, 3), ancestor(l.ConfigPath, 3) // vm.Layout puts both files three levels below these directories
 	ownState, ownRuntime := sameDir(state, c.StateDir), sameDir(runtime, c.RuntimeDir)
 	changed := func(option, now, before string) *api.Error {
 		return api.Errorf(api.Conflict, "start the agent: %s is %s, but guest %s is running with %s", option, now, l.Guest.Name, before).
@@ -98,17 +100,18 @@ func (c *Config) checkRunning(l guard.Launch) error {
 func ramDirOf(l guard.Launch) string {
 	for _, arg := range l.Argv {
 		if _, rest, ok := strings.Cut(arg, "memory-backend-file,id=ram,share=on,mem-path="); ok {
-			return filepath.Dir(strings.ReplaceAll(rest, ",,", ",")) // the options that follow have no slash
+			return filepath.Dir(strings.ReplaceAll(rest, ",,", ",")) // undo QEMU's comma escaping; Dir also drops the trailing options, which have no slash
 		}
 	}
 	return ""
 }
 
-// checkLastUsed compares the state directory with the one recorded in file.
+// checkLastUsed fails if the configured state directory differs from the one recorded in file, and
+// the change would lose this node's guests or cluster.
 func (c *Config) checkLastUsed(file string) error {
 	last, err := readUsedDirs(file)
 	if errors.Is(err, fs.ErrNotExist) && file == c.dirsFile && !hasDatabase(c.StateDir) && filepath.Base(file) == usedDirsName && hasDatabase(filepath.Dir(file)) {
-		last, err = usedDirs{State: filepath.Dir(file)}, nil // an earlier release ran in the default directory
+		last, err = usedDirs{State: filepath.Dir(file)}, nil // an earlier release, which wrote no such file, used the default state directory
 	}
 	switch {
 	case err != nil:
@@ -152,7 +155,7 @@ func checkMovedState(db *store.DB, stateDir string) error {
 	return db.View(func(tx *store.Tx) error {
 		for row, err := range records.LocalStates.Prefix(tx, "") {
 			if err != nil {
-				continue // loading the guest reports it
+				continue // the error is reported later, when the guest is loaded
 			}
 			own := "/guests/" + row.Key + "/"
 			for _, moved := range row.Value.Moved {

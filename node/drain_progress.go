@@ -19,7 +19,8 @@ type drainProgress struct {
 	migrations   map[string]api.Migration // by guest name
 }
 
-// Emptying implements api.Hosts. It returns the progress of the current drain.
+// Emptying returns the progress of the current drain, which moves all guests off this node. It
+// implements api.Hosts.
 func (n *Node) Emptying(context.Context) (api.Emptying, error) {
 	e := &n.drain
 	e.mu.Lock()

@@ -30,7 +30,7 @@ var badFrames = map[string][]byte{
 	"empty":                   {0, 0, 0, 0},
 	"without a body":          {0, 0, 0, 1, 0x10},
 	"of nonsense":             append([]byte{0, 0, 0, 9, 0x10}, bytes.Repeat([]byte{0xc1}, 8)...),
-	"that promises much":      {0, 0, 0, 6, 0x10, 0xdd, 0xff, 0xff, 0xff, 0xff}, // an array of 2^32 elements
+	"that promises much":      {0, 0, 0, 6, 0x10, 0xdd, 0xff, 0xff, 0xff, 0xff}, // the frame announces a msgpack array of 2^32 elements
 	"of another protocol":     []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
 	"of an unknown kind":      {0, 0, 0, 2, 0x7b, 0x80},
 	"of the handshake, again": {0, 0, 0, 2, 0x01, 0x80},

@@ -51,8 +51,8 @@ func qemuVersion(program string) string {
 	return "unknown"
 }
 
-// accelerator returns the accelerator for guests on this host. The result is provisional while the
-// KVM probe is pending.
+// accelerator returns whether guests on this host use KVM or emulation. The result is provisional
+// until the startup test of KVM has finished.
 func (n *Node) accelerator() host.AccelResult {
 	if n.accel == nil {
 		return host.AccelResult{Accel: n.host.Accel}

@@ -133,7 +133,7 @@ func TestReplacedHost(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, "the peer to hear whose "+name+" is", func() bool {
-			ha, err := a.HA(ctx) // the view of a's own lease core
+			ha, err := a.HA(ctx) // ask node a how its own lease state machine sees the cluster
 			return err == nil && slices.ContainsFunc(ha.Guests, func(g api.HAGuest) bool { return g.VM == name && g.Owner == "b" })
 		})
 	}

@@ -52,7 +52,7 @@ func TestUsedAndForeignTokens(t *testing.T) {
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
 		t.Errorf("a node that comes back: %v", err)
 	}
-	witnessToken := "vmctl-g6FrpHdpdG5lc3M" // truncated as well
+	witnessToken := "vmctl-g6FrpHdpdG5lc3M" // a witness token, and a truncated one
 	wantError(t, "a token of the wrong kind", errOf(startAgent(t, "c").Join(ctx, a.addr, witnessToken)), api.Usage, "token")
 	wantError(t, "a join token for a witness", errOf(a.AddWitness(ctx, a.addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
 	wantError(t, "no witness to remove", a.RemoveWitness(ctx), api.NotFound, "there is none")
@@ -77,7 +77,7 @@ func TestStartRefused(t *testing.T) {
 		t.Errorf("the first agent after all that: %v", err)
 	}
 
-	if _, err := a.Init(t.Context(), "shop"); err != nil { // a node outside a cluster would accept a new name
+	if _, err := a.Init(t.Context(), "shop"); err != nil { // only a cluster member refuses a change of its name
 		t.Fatal(err)
 	}
 	a.stop()

@@ -44,8 +44,9 @@ func (n *Node) listenAPI() (net.Listener, error) {
 // listenPeer opens the listener for peer connections. It returns nil if no address is configured or
 // if servePeer should retry later.
 //
-// A bind failure is an error only on a node without guests or a cluster. Any other node starts
-// without the listener, because its guests must not stop just because the network was down at boot.
+// A bind failure is an error only on a node that has neither guests nor a cluster. Any other node
+// starts without the listener, because its guests must not stop just because the network was down
+// at boot.
 func (n *Node) listenPeer() (net.Listener, error) {
 	if n.config.Listen == "" {
 		return nil, nil

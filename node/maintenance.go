@@ -32,8 +32,8 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 		return report, nil
 	}
 	n.journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node migrates its guests to the peer")
-	// Notify the peer first, so that it does not mistake this node's absence for a failure,
-	// whatever happens next.
+	// This call also tells the peer about the maintenance. It comes first, so that the peer does
+	// not report a failure if this node goes offline during the drain.
 	refusal := n.checkPeerAcceptsGuests(ctx)
 	n.maintenanceMu.Lock()
 	defer n.maintenanceMu.Unlock()
@@ -43,7 +43,7 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 	for _, result := range n.evacuateAll(drainCtx, refusal) {
 		g, err := result.guest, result.err
 		switch {
-		case g.State().Removed(): // removed by the user
+		case g.State().Removed(): // the user removed the guest during the drain
 		case err == nil:
 			report.Moved = append(report.Moved, g.Name())
 		case g.IsRunning() || g.ShouldRun():
@@ -107,8 +107,9 @@ type drainResult struct {
 	err   error
 }
 
-// evacuateAll migrates this node's guests to the peer. If refusal is not nil, it migrates nothing
-// and returns refusal for every guest. Guests that need no copying go first, one at a time.
+// evacuateAll migrates this node's guests to the peer. Guests that need no copying go first, one at
+// a time. refusal is the reason why the peer accepts no guests. If it is not nil, evacuateAll
+// migrates nothing and returns refusal as each guest's error.
 func (n *Node) evacuateAll(ctx context.Context, refusal error) (all []*drainResult) {
 	for _, g := range n.guests.List() {
 		if g.IsOwner() {
@@ -147,8 +148,9 @@ func isReplicated(g *guest.Guest) bool {
 	return service.IsProtected(g) && (!now.IsRunning() || now.Phase() == state.Synced)
 }
 
-// evacuateGuest moves a running or stopped guest to the peer. If the live migration of an unpaused
-// guest with disk-only protection fails, the guest is shut down and booted on the peer.
+// evacuateGuest moves a running or stopped guest to the peer. A guest with disk-only protection has
+// a fallback: if its live migration fails and it is not paused, it is shut down and booted on the
+// peer.
 func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	n.drain.begin(g)
 	defer n.drain.end(g)
@@ -159,7 +161,7 @@ func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 			return migrateErr
 		}
 		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s will be shut down and booted on the peer, because its live migration failed: %v", g.Name(), migrateErr))
-		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // the migration changed the protection level
+		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // the failed migration changed the protection level, so the replica must sync again
 		defer cancel()
 		_ = g.Await(synced, func(s *state.State) bool { return s.Phase() == state.Synced || !s.IsRunning() })
 		return g.SwitchOver(ctx)
@@ -195,7 +197,8 @@ func (n *Node) advertisedState() cluster.NodeState {
 	return cluster.NodeState{Node: n.config.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
 }
 
-// onPeerState records the state and the diverged disks that the peer advertised.
+// onPeerState records what the peer advertised: its maintenance or shutdown state, and the diverged
+// disks that it set aside after failovers.
 func (n *Node) onPeerState(state cluster.NodeState, diverged map[string][]records.DivergedDisks) {
 	n.peer.SetState(state)
 	n.peer.SetDivergedDisks(diverged)

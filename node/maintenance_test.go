@@ -134,7 +134,8 @@ func TestMaintenanceLiveMigrates(t *testing.T) {
 			t.Errorf("%s was booted: %v", name, kinds)
 		}
 	}
-	// The user did not ask to protect plain, so it must not raise an "unprotected" alarm.
+	// The guest named "plain" is protected only for its migration, so it must not raise an
+	// "unprotected" alarm.
 	if kinds := slices.Concat(a.guestEventKinds(t, "plain"), b.guestEventKinds(t, "plain")); slices.Contains(kinds, "unprotected") || !slices.Contains(kinds, "guest-migrated") {
 		t.Errorf("of the move of an unprotected guest is told: %v", kinds)
 	}

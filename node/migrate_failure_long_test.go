@@ -45,9 +45,9 @@ func (a *agent) startSlowMigration(t *testing.T) (v api.VM, moved <-chan error) 
 	return v, ended
 }
 
-// TestFailedMigrationReportsFrozenGuest covers an unprotected guest, which holds a lease while it
-// migrates and is frozen if the other voters go silent. The error must say so and explain what to
-// do.
+// TestFailedMigrationReportsFrozenGuest checks the error of a migration whose peer goes silent.
+// Even an unprotected guest holds a lease while it migrates, so the guest is frozen when that lease
+// expires. The error must say so and explain what to do.
 func TestFailedMigrationReportsFrozenGuest(t *testing.T) {
 	t.Parallel()
 	a, b := startPair(t)
@@ -78,8 +78,8 @@ func TestRemoveDuringMigration(t *testing.T) {
 	b.wantNoDisks(t, v)
 }
 
-// TestChangeMigratedGuestThatFailsToStart checks that such a guest can be reconfigured, since a
-// change may be the fix.
+// TestChangeMigratedGuestThatFailsToStart checks that a guest that was migrated but fails to start
+// on its new node can be reconfigured, since a change may be the fix.
 func TestChangeMigratedGuestThatFailsToStart(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

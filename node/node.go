@@ -79,15 +79,15 @@ type Node struct {
 	shutdownMu    sync.Mutex // held during a drain for shutdown
 	maintenanceMu sync.Mutex // held during a drain for maintenance
 	shutdownOnce  sync.Once
-	adopted       chan struct{} // closed once running guests are adopted, or after adoptTimeout
+	adopted       chan struct{} // closed once the agent has reattached to the guests that were already running, or after adoptTimeout
 	shutdownDone  chan struct{} // closed after a node shutdown, to stop the agent
 }
 
-// Run runs the agent until ctx is done or the node is shut down. It calls ready once the API is
-// being served. Guests keep running after Run returns, unless the node or its host is shutting
+// Run runs the agent until ctx is done or the node is shut down. It calls the callback once the API
+// is being served. Guests keep running after Run returns, unless the node or its host is shutting
 // down.
 func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
-	if config.Name == "" { // the node keeps its name if the host is renamed
+	if config.Name == "" { // prefer the stored name, so that renaming the host does not rename the node
 		config.Name = cluster.ReadNodeName(filepath.Join(config.StateDir, "vmctl.db"))
 	}
 	if err := config.check(); err != nil {
@@ -187,7 +187,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	return n.loadCore()
 }
 
-// loadCore builds the lease core from the persisted records.
+// loadCore builds the lease state machine (ha.Core) from the stored lease records.
 func (n *Node) loadCore() error {
 	owned, err := n.core.Load(n.config.Name, n.self.Current().Boot)
 	if err != nil {
@@ -202,7 +202,7 @@ func (n *Node) loadCore() error {
 		}
 	}
 	for _, g := range n.guests.List() {
-		g.Wake() // wake the guests only after all are loaded
+		g.Wake() // trigger each guest's reconcile loop only after all guests are loaded
 	}
 	return nil
 }
@@ -308,11 +308,12 @@ func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
 	}
 }
 
-// adoptTimeout limits how long startup waits for running guests to be adopted before the agent
-// reports that it is ready.
+// adoptTimeout limits how long a starting agent tries to reattach to already running guests before
+// it reports that it is ready.
 const adoptTimeout = 3 * time.Second
 
-// linkChanged notifies the lease core that the link to a voter went up or down.
+// linkChanged notifies the lease state machine that the connection to the peer or a witness went up
+// or down.
 func (n *Node) linkChanged(to ha.NodeID, up bool) {
 	if other, ok := n.members.Peer(); ok && other.Name == string(to) {
 		if up {
@@ -327,7 +328,7 @@ func (n *Node) linkChanged(to ha.NodeID, up bool) {
 // Socket returns the path of the API socket.
 func (n *Node) Socket() string { return n.config.Socket() }
 
-// IsHealthy reports whether the lease core responds within timeout.
+// IsHealthy reports whether the goroutine of the lease state machine responds within timeout.
 func (n *Node) IsHealthy(ctx context.Context, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/service"
 )
 
-// onCoreNotice handles the lease core's informational actions: alarms, the reasons for its
-// decisions, and guests that it has forgotten.
+// onCoreNotice handles the purely informational output of the lease state machine: alarms, the
+// reasons for its decisions, and notices that it has dropped a guest's record.
 func (n *Node) onCoreNotice(action ha.Action) {
 	switch a := action.(type) {
 	case ha.Alarm:
@@ -26,8 +26,9 @@ func (n *Node) onCoreNotice(action ha.Action) {
 	}
 }
 
-// raiseCoreAlarm publishes an alarm of the lease core. An alarm about a silent peer goes through
-// [cluster.Peer], because the peer may have announced its absence.
+// raiseCoreAlarm raises or clears an alarm of the lease state machine. It passes the alarm about an
+// unreachable peer to [cluster.Peer] instead, which knows whether the peer announced a planned
+// absence.
 func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 	if a.Kind == ha.AlarmPeerLost {
 		n.peer.SetLost(a.On, a.Text)

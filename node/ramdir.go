@@ -69,7 +69,7 @@ func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	unmount = func() {
 		mounts, _ := os.ReadFile("/proc/self/mounts")
 		if real, _ := filepath.EvalSymlinks(dir); strings.Contains("\n"+string(mounts), "\n"+ramMountSource+" "+real+" ") && isEmptyDir(dir) {
-			_ = unix.Unmount(dir, 0) // a busy mount stays for the next agent
+			_ = unix.Unmount(dir, 0) // fails if the tmpfs is busy, which leaves it for the next agent
 		}
 	}
 	var here, parent unix.Stat_t
@@ -85,7 +85,7 @@ func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	default:
 		const flags, options = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC, "size=100%,mode=0700"
 		if err = unix.Mount(ramMountSource, dir, "tmpfs", flags, options+",huge=within_size"); errors.Is(err, unix.EINVAL) {
-			err = unix.Mount(ramMountSource, dir, "tmpfs", flags, options) // the kernel lacks huge page support
+			err = unix.Mount(ramMountSource, dir, "tmpfs", flags, options) // retry without huge pages, which this kernel lacks
 		}
 	}
 	if err != nil {

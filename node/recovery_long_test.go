@@ -92,7 +92,7 @@ func TestRecoveryWaitsForMissingDisk(t *testing.T) {
 	}
 	a = runAgent(t, a.config)
 	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarmKinds(t), "guest-failed") })
-	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // only one attempt is allowed
+	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // the guest has a single start attempt, which must not be used up
 		t.Errorf("it does not wait: %+v, %v", v, err)
 	}
 	if err := os.Rename(disk+".away", disk); err != nil {

@@ -24,7 +24,7 @@ const ownerWaitTimeout = 2 * time.Second
 
 // Route implements api.Router. It returns a transport to the peer if the peer owns the named guest,
 // or nil if this node should handle the request.
-func (n *Node) Route(name string) (http.RoundTripper, error) {
+func (n *Node) Route(name string) (toOwner http.RoundTripper, _ error) {
 	g, err := n.guests.Lookup(name)
 	if err != nil {
 		return nil, nil // the local handler reports "not found"

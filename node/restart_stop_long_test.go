@@ -50,9 +50,9 @@ func killQEMUOnCleanup(t *testing.T, uuid string) {
 	})
 }
 
-// TestCanceledRequests checks that canceling a start, or a kill of a starting guest, leaves no
-// guest running against its desired state. It also checks that a canceled stop that the guest
-// ignores can be undone by a start.
+// TestCanceledRequests checks two things. A canceled start request, or a canceled kill request for
+// a starting guest, leaves no guest running that should be stopped. And if a stop request is
+// canceled while the guest ignores its power button, a start request undoes the stop.
 func TestCanceledRequests(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -89,7 +89,7 @@ func TestCanceledRequests(t *testing.T) {
 		if rounds == 30 {
 			t.Fatal("no start could be broken off")
 		}
-		if rounds == 3 { // on a busy host the guest is up before its process is found
+		if rounds == 3 { // cancel earlier from now on: on a busy host the guest is up before the test finds its process
 			begun = wanted
 		}
 		// The guest was up before the request was canceled, although the client may not have seen

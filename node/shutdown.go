@@ -21,13 +21,13 @@ import (
 
 // Limits of a planned shutdown.
 const (
-	defaultShutdownTimeout = 2 * time.Minute        // for the whole drain
+	defaultShutdownTimeout = 2 * time.Minute        // limits the migration or stop of all guests together
 	maxConcurrentStops     = 4                      // guests switched over or stopped at a time
-	copyEstimateDelay      = 3 * time.Second        // until a copy's time estimate is trusted
+	copyEstimateDelay      = 3 * time.Second        // how long a migration must copy before its estimate of the remaining time is trusted
 	stopTimeoutExtension   = 20 * time.Second       // stop timeout extension requested from systemd
 	killMargin             = 5 * time.Second        // maximum time reserved for killing QEMU
-	notifyFlushTimeout     = 300 * time.Millisecond // for notifications when only the agent stops
-	shutdownStepTimeout    = 3 * time.Second        // for notifications and each final step of a node shutdown
+	notifyFlushTimeout     = 300 * time.Millisecond // wait for pending notifications when the agent stops but guests keep running
+	shutdownStepTimeout    = 3 * time.Second        // limits each final step of a node shutdown, including the wait for notifications
 )
 
 // ServiceManager is the agent's interface to the init system.
@@ -38,7 +38,7 @@ type ServiceManager interface {
 	ExtendTimeout(d time.Duration)
 	// StopService asks the service manager to stop this process and not restart it. It returns
 	// false if the process is not a managed service.
-	StopService(ctx context.Context) (bool, error)
+	StopService(ctx context.Context) (isService bool, err error)
 }
 
 // Shutdown implements api.Hosts. It migrates running guests to the peer, stops those that cannot be
@@ -70,16 +70,16 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 		return report, err
 	}
 	defer n.drain.reset()
-	for _, g := range n.guests.List() { // lift rate limits: the host will not wait
+	for _, g := range n.guests.List() { // lift the bandwidth limits of migrations, because the host's shutdown will not wait
 		g.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { p.Rate = 0 })
 	}
 	refusal := n.checkPeerAcceptsGuests(ctx)
 	copyDeadline := time.Now().Add(timeout / 2)
 	tried := map[string]bool{}
-	for { // a guest may finish starting during the drain
+	for { // repeat, because a guest may finish starting during the drain
 		var pending []*guest.Guest
 		for _, g := range n.guests.List() {
-			// No new starts are admitted, but wait for a start in progress.
+			// No further guest may start now, but a start that is in progress must finish first.
 			_ = g.Await(ctx, func(s *state.State) bool { return !s.Starting() })
 			if g.IsOwner() && g.IsRunning() && !tried[g.ID] {
 				pending, tried[g.ID] = append(pending, g), true
@@ -105,8 +105,9 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 	for _, g := range pending {
 		wg.Go(func() {
 			switchoverErr := refusal
-			// Live-migrate a paused guest with disk-only protection: a switchover would have to
-			// unpause the guest to shut it down.
+			// Live migration is needed for a guest without a complete replica. It is also tried for
+			// a paused guest with disk-only protection, which a plain switchover would have to
+			// unpause and reboot.
 			copied := isReplicated(g)
 			if switchoverErr == nil && (!copied || service.RebootsOnSwitchover(g) && service.IsPaused(g)) {
 				copies <- struct{}{}
@@ -123,7 +124,7 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
-			case g.State().Removed(): // removed by the user
+			case g.State().Removed(): // the user removed the guest during the drain
 			case moved:
 				report.Moved = append(report.Moved, g.Name())
 			case err == nil:
@@ -169,9 +170,9 @@ func checkCopyFits(seconds float64, left time.Duration) error {
 	return fmt.Errorf("%w, which would take %v more", errNoTimeToCopy, time.Duration(seconds)*time.Second)
 }
 
-// switchOverOrStop switches one guest over to the peer, unless switchoverErr already rules that
-// out. If the guest cannot be switched over, it is shut down, and reason describes how it stopped
-// and why.
+// switchOverOrStop switches one guest over to the peer. It shuts the guest down instead if the
+// switchover fails, or if switchoverErr, an earlier obstacle to it, is not nil. reason then
+// describes how the guest stopped and why.
 func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverErr error) (moved bool, reason string, err error) {
 	if switchoverErr == nil && g.IsOwner() {
 		switchoverErr = g.SwitchOver(ctx)
@@ -190,7 +191,7 @@ func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverE
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, powerdownTimeout(time.Until(deadline), cmp.Or(n.config.ShutdownTimeout, defaultShutdownTimeout)))
 	}
-	// QEMU is killed after the timeout, because the host goes down regardless.
+	// Shutdown kills QEMU after the timeout, because the host goes down regardless.
 	outcome, err := m.Shutdown(context.WithoutCancel(ctx), timeout)
 	if err != nil {
 		return false, "", fmt.Errorf("it could not be moved to the peer (%w) and could not be stopped: %w", switchoverErr, err)
@@ -200,9 +201,9 @@ func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverE
 	return false, reason, nil
 }
 
-// powerdownTimeout returns how much of the remaining time a guest gets to shut down cleanly. The
-// rest is reserved for killing QEMU. The reserve scales with total, the configured shutdown
-// timeout, which may be very short.
+// powerdownTimeout returns how much of the time left a guest gets to shut down cleanly. The rest is
+// reserved for killing QEMU. total is the configured shutdown timeout, and the reserve shrinks if
+// total is very short.
 func powerdownTimeout(left, total time.Duration) time.Duration {
 	return max(left-min(killMargin, total/10), left/2, 0)
 }

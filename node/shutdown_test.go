@@ -12,7 +12,7 @@ func TestPowerdownTimeout(t *testing.T) {
 	for _, c := range []struct{ left, whole, want time.Duration }{
 		{2 * time.Second, 2 * time.Second, 1800 * time.Millisecond},
 		{2 * time.Minute, 2 * time.Minute, 115 * time.Second},
-		{4 * time.Second, 2 * time.Minute, 2 * time.Second}, // a switchover used the rest
+		{4 * time.Second, 2 * time.Minute, 2 * time.Second}, // a failed switchover has used most of the shutdown timeout
 		{-time.Second, 2 * time.Minute, 0},
 	} {
 		if got := powerdownTimeout(c.left, c.whole); got != c.want {
@@ -21,7 +21,8 @@ func TestPowerdownTimeout(t *testing.T) {
 	}
 }
 
-// TestCheckCopyFits checks that a missed deadline and a too-long estimate give the same reason.
+// TestCheckCopyFits checks that a migration gets the same error whether its deadline has passed or
+// its estimated copy time exceeds the time left.
 func TestCheckCopyFits(t *testing.T) {
 	for _, c := range []struct {
 		seconds float64

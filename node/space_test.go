@@ -10,7 +10,7 @@ func TestIsSpaceLow(t *testing.T) {
 	}{
 		{6 * gib, 100 * gib, false, false},
 		{4 * gib, 100 * gib, false, true},
-		{5*gib + gib/2, 100 * gib, true, true}, // hysteresis
+		{5*gib + gib/2, 100 * gib, true, true}, // space that was low still counts as low slightly above the threshold
 		{5*gib + gib/2, 100 * gib, false, false},
 		{6*gib + 1, 100 * gib, true, false},
 		{11 * gib, 4000 * gib, false, false},

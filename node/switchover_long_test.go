@@ -16,9 +16,10 @@ import (
 	"vmctl/store"
 )
 
-// TestUncertainSwitchoverKillsLocalGuest covers an agent that could not tell whether a switchover
-// was persisted and let the guest continue. The next agent must kill the local QEMU before it
-// contacts the peer, because the peer then starts the guest immediately.
+// TestUncertainSwitchoverKillsLocalGuest covers an agent that let a guest keep running because it
+// could not tell whether the guest's switchover had reached the database. If it had, the next agent
+// must kill the local QEMU before it contacts the peer, because the peer then starts the guest
+// immediately.
 func TestUncertainSwitchoverKillsLocalGuest(t *testing.T) {
 	t.Parallel()
 	a, b := startPair(t)
@@ -35,7 +36,8 @@ func TestUncertainSwitchoverKillsLocalGuest(t *testing.T) {
 	if len(left) != 1 {
 		t.Fatalf("processes %v run on without their agent", left)
 	}
-	// Stop the guard, so that the agent cannot rely on a timely response from it.
+	// Suspend the guard, the process that supervises QEMU, so that the agent cannot rely on a
+	// timely response from it.
 	if err := syscall.Kill(parentPID(t, left[0]), syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}

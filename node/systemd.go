@@ -71,8 +71,8 @@ func (h *Systemd) IsStopping(ctx context.Context) bool {
 	return strings.Trim(value, `"`) == "stopping"
 }
 
-// ExtendTimeout asks systemd to wait d from now for this process to exit or to extend the timeout
-// again.
+// ExtendTimeout asks systemd to wait for the given time, counted from now, before it kills this
+// stopping process. It may be called repeatedly.
 func (h *Systemd) ExtendTimeout(d time.Duration) {
 	if h.isService {
 		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=moving guests to the peer", d.Microseconds()))
@@ -81,7 +81,7 @@ func (h *Systemd) ExtendTimeout(d time.Duration) {
 
 // StopService asks systemd to stop this process's service, so that it is not restarted, and does
 // not wait for the result. It reports whether the process runs as a service.
-func (h *Systemd) StopService(ctx context.Context) (bool, error) {
+func (h *Systemd) StopService(ctx context.Context) (isService bool, _ error) {
 	if !h.booted || !h.isService {
 		return false, nil
 	}

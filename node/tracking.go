@@ -9,8 +9,9 @@ import (
 	"vmctl/vm/uffd"
 )
 
-// dirtyTrackingSelector returns a function that selects the dirty page tracking mode for the
-// dirty-tracking setting. An error from that function selects hashing.
+// dirtyTrackingSelector validates the dirty-tracking setting and returns a function that picks the
+// userfaultfd mode for finding dirty guest pages. If that function returns an error, dirty pages
+// are found by hashing guest memory instead.
 func dirtyTrackingSelector(setting string) (func() (uffd.Mode, error), error) {
 	switch setting {
 	case "", "auto":

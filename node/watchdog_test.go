@@ -109,9 +109,9 @@ func TestWatchdogDaemon(t *testing.T) {
 	}
 }
 
-// TestLeaseTooShortForInheritedWatchdog checks that a short lease is refused while an earlier
-// agent's watchdog daemon still covers guests, even if the current agent has no watchdog. That
-// daemon would reset the host.
+// TestLeaseTooShortForInheritedWatchdog checks that a short lease duration is refused while the
+// watchdog daemon of an earlier agent still monitors guests, even if the current agent has no
+// watchdog configured. With a shorter lease, that daemon would reset the healthy host.
 func TestLeaseTooShortForInheritedWatchdog(t *testing.T) {
 	t.Parallel()
 	config := newConfig(t, "a")

@@ -13,9 +13,9 @@ type NodeAlarms struct {
 
 // Alarmer lists active alarms.
 type Alarmer interface {
-	// Standing returns the alarms of this node and of a reachable peer. If here is true, it does
-	// not ask the peer.
-	Standing(ctx context.Context, here bool) []NodeAlarms
+	// Standing returns the active alarms of this node and of a reachable peer. If localOnly is
+	// true, it does not ask the peer.
+	Standing(ctx context.Context, localOnly bool) []NodeAlarms
 }
 
 func (b *Backend) listAlarms(r request) ([]NodeAlarms, error) {

@@ -260,7 +260,7 @@ func TestHandlerBugFailsOnlyOneCall(t *testing.T) {
 	if _, err := c.VM(t.Context(), "web"); asErrorOrZero(err).Code != Failed {
 		t.Errorf("a value that has no JSON: %v", err)
 	}
-	f.console = nil // calling the nil function panics
+	f.console = nil // makes the console handler panic, because it calls this nil function
 	if _, err := c.Console(t.Context(), "web"); asErrorOrZero(err).Code != Failed || strings.Contains(err.Error(), "goroutine") {
 		t.Errorf("a panic: %v", err)
 	}

@@ -22,11 +22,13 @@ type Machines interface {
 	List(ctx context.Context) ([]VM, error)
 	// Show returns the named guest.
 	Show(ctx context.Context, name string) (VM, error)
-	// Remove deletes a guest, its disks and its replica.
+	// Remove deletes a guest, its disks and its replica. With force it kills a running guest, and
+	// proceeds even if the peer is unreachable.
 	Remove(ctx context.Context, name string, force bool) error
-	// RemoveKept deletes the diverged disks that a former owner retained: on both nodes, or only on
-	// this node if here is true.
-	RemoveKept(ctx context.Context, name string, epoch uint64, here bool) error
+	// RemoveKept deletes diverged disks: the copy of a guest's disks that the owner at the given
+	// epoch set aside after a failover. It deletes them on both nodes, or only on this node if
+	// localOnly is true.
+	RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error
 }
 
 // Verb is a lifecycle operation on a guest.
@@ -43,10 +45,10 @@ const (
 	Unpause Verb = "unpause"
 )
 
-// Option holds the parameters of a lifecycle operation.
+// Option holds the parameters of a guest's start, stop or other lifecycle operation.
 type Option struct {
-	Bound time.Duration // timeout of Stop before the guest is killed; 0 means the default
-	Force bool          // skip the failover capacity check of Start
+	Bound time.Duration // how long Stop waits for a clean shutdown before it kills the guest; 0 means the default
+	Force bool          // start the guest even if one node alone could then not run all protected guests
 }
 
 // Operator controls the lifecycle of guests and gives access to their consoles.
@@ -76,7 +78,7 @@ type Clusters interface {
 	Cluster(ctx context.Context) (Cluster, error)
 }
 
-// Witnesses adds and removes the cluster's witness.
+// Witnesses is the part of the API that adds and removes the cluster's witness.
 type Witnesses interface {
 	// AddWitness enrolls the cluster with the witness at addr.
 	AddWitness(ctx context.Context, addr, token string) (Witness, error)
@@ -84,8 +86,8 @@ type Witnesses interface {
 	RemoveWitness(ctx context.Context) error
 }
 
-// Thirds configures quorum: the tiebreaker of a pair without a witness (fencing, bias or none) and
-// the lease duration.
+// Thirds is the part of the API that configures quorum. It sets the lease duration, and the
+// tiebreaker of a cluster without a witness: a fencing device, a preferred node ("bias") or none.
 type Thirds interface {
 	// SetMode changes the tiebreaker.
 	SetMode(ctx context.Context, change ModeChange) (Cluster, error)
@@ -108,11 +110,11 @@ type Observer interface {
 	Events(ctx context.Context, filter EventFilter) iter.Seq2[Event, error]
 }
 
-// Hosts takes the node out of service and returns it to service.
+// Hosts is the part of the API that takes this node out of service and returns it to service.
 type Hosts interface {
 	// Maintenance drains the node or, if on is false, returns it to service.
 	Maintenance(ctx context.Context, on bool) (Maintenance, error)
-	// Emptying returns the progress of a drain for maintenance or shutdown.
+	// Emptying returns the progress of moving all guests off this node for maintenance or shutdown.
 	Emptying(ctx context.Context) (Emptying, error)
 	// Shutdown drains the node and then stops its agent.
 	Shutdown(ctx context.Context) (Shutdown, error)
@@ -120,11 +122,13 @@ type Hosts interface {
 	NotifyTest(ctx context.Context) ([]NotifyTest, error)
 }
 
-// Registrar re-registers guests that have files on this node but no record.
+// Registrar re-registers guests whose files are on this node but which are missing from its
+// database.
 type Registrar interface {
-	// Unregistered lists the guests that have files on this node but no record.
+	// Unregistered lists the guests whose files are on this node but which are missing from its
+	// database.
 	Unregistered(ctx context.Context) ([]Unregistered, error)
-	// Register creates a stopped guest from the files. guest is a UUID or a name.
+	// Register adds such a guest to the database, as a stopped guest. guest is a UUID or a name.
 	Register(ctx context.Context, guest string, option Registration) (VM, error)
 }
 

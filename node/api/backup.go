@@ -6,18 +6,19 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// BackupPlace describes a backup target.
+// BackupPlace describes a backup target: a directory or S3 bucket that holds a backup repository.
 type BackupPlace struct {
 	Name   string `json:"name"`
 	URL    string `json:"url"`
 	Sealed bool   `json:"sealed"`
-	// New is set if the repository was just created. Key is returned only then.
+	// New is set if the target's repository was just created. Only then does the response include
+	// Key, the repository's encryption key.
 	New bool   `json:"new,omitempty"`
 	Key string `json:"key,omitempty"`
 	// Reason explains why the target is unavailable. It is empty if the target is usable.
 	Reason   string   `json:"reason,omitempty"`
 	ReadOnly bool     `json:"read_only,omitempty"` // backups can be restored but not created
-	Backups  int      `json:"backups"`             // number of backups; unknown while Reason is set
+	Backups  int      `json:"backups"`             // number of backups; unknown while the target is unavailable
 	Warnings []string `json:"warnings,omitempty"`
 	// LeftBytes is the target's free space, omitted if unknown. LimitBytes is the quota that the
 	// user has set.
@@ -33,7 +34,7 @@ type BackupPlan struct {
 	Schedule string     `json:"schedule"` // empty means manual backups only
 	Keep     BackupKeep `json:"keep"`
 	NoMemory bool       `json:"no_memory,omitempty"`
-	Quiesce  bool       `json:"quiesce,omitempty"` // applies if the guest agent responds
+	Quiesce  bool       `json:"quiesce,omitempty"` // freeze the guest's file systems, if its guest agent responds
 	Off      bool       `json:"off,omitempty"`     // in a request, removes the plan
 }
 
@@ -42,20 +43,21 @@ type BackupPlan struct {
 // backups.
 type BackupKeep = schedule.Policy
 
-// MostCA is the maximum size in bytes of a bucket's CA certificates, which both nodes store.
+// MostCA is the maximum size in bytes of the CA certificates for an S3 backup target. Both nodes
+// store the certificates.
 const MostCA = 64 << 10
 
 // BackupPlaceOptions holds the location and credentials of a backup target. The API never returns
-// these keys.
+// the credentials.
 type BackupPlaceOptions struct {
 	Name      string `json:"name"`
 	URL       string `json:"url"`           // dir:PATH or s3:URL
-	Key       string `json:"key,omitempty"` // if empty, a key is generated for a new repository
+	Key       string `json:"key,omitempty"` // encryption key; if empty, one is generated for a new repository
 	AccessKey string `json:"access_key,omitempty"`
 	SecretKey string `json:"secret_key,omitempty"`
 	Region    string `json:"region,omitempty"`
 
-	SessionToken string `json:"session_token,omitempty"` // for a temporary access key
+	SessionToken string `json:"session_token,omitempty"` // S3 session token, needed with a temporary access key
 	CA           string `json:"ca,omitempty"`            // PEM certificates trusted in addition to the host's; at most MostCA bytes
 
 	LimitBytes int64 `json:"limit_bytes,omitempty"` // quota for backups on the target; 0 means unlimited
@@ -79,15 +81,15 @@ type Backup struct {
 	Disks       []SnapshotDisk `json:"disks"`
 
 	// Origin is the name of the cluster that wrote the backup, or of the node if it was not in a
-	// cluster. Origin and OriginID are "unknown" for a foreign backup from a release that recorded
-	// no origin.
+	// cluster. Origin and OriginID are "unknown" if another cluster wrote the backup with a release
+	// that recorded no origin.
 	Origin   string `json:"origin"`
 	OriginID string `json:"origin_id"`
 	Foreign  bool   `json:"foreign"` // written by another cluster
 }
 
-// BackupList holds the backups on all reachable targets. Away maps each unreachable target to the
-// reason.
+// BackupList holds the backups on all reachable targets. Its field Away maps the name of each
+// unreachable target to the reason.
 type BackupList struct {
 	Backups []Backup          `json:"backups"`
 	Away    map[string]string `json:"away,omitempty"`
@@ -109,10 +111,10 @@ type BackupWork struct {
 
 // BackupTestOptions selects the backup for a restore test and defines when the test passes.
 type BackupTestOptions struct {
-	ID    string `json:"id,omitempty"`    // see BackupRestoreOptions
-	Place string `json:"place,omitempty"` // see BackupRestoreOptions
+	ID    string `json:"id,omitempty"`    // backup ID or a prefix of it; empty means the newest
+	Place string `json:"place,omitempty"` // name of the backup target; empty means any
 
-	Origin string `json:"origin,omitempty"` // see BackupRestoreOptions
+	Origin string `json:"origin,omitempty"` // name or ID of the cluster that wrote the backup; same default as in BackupRestoreOptions
 	// Console is the console output that shows that the guest is up; the default is "login:". A
 	// response from the guest agent also passes the test.
 	Console        string  `json:"console,omitempty"`
@@ -129,10 +131,11 @@ type BackupCheck struct {
 	Broken    []string `json:"broken"`  // backups that are not fully readable, with the affected parts
 	// ReadOnly is set if the target rejects writes, so nothing was repaired.
 	ReadOnly bool `json:"read_only,omitempty"`
-	// Incomplete is set if records or packs are missing from the target. The target is not pruned
-	// until they are restored or their loss is accepted.
+	// Incomplete is set if backup records or pack files are missing from the target's repository.
+	// The target is not pruned until the files are restored, or a check with AcceptLoss gives them
+	// up.
 	Incomplete bool     `json:"incomplete,omitempty"`
-	Accepted   []string `json:"accepted,omitempty"` // losses that this check accepted
+	Accepted   []string `json:"accepted,omitempty"` // missing files that this check gave up as lost; see AcceptLoss
 	Warnings   []string `json:"warnings,omitempty"`
 }
 
@@ -140,7 +143,8 @@ type BackupCheck struct {
 type BackupPruned struct {
 	Removed []Backup `json:"removed"`
 	Kept    int      `json:"kept"`
-	// OtherOrigins is the number of retained backups that were skipped because of their origin.
+	// OtherOrigins is the number of backups that the prune left alone because another cluster than
+	// the selected one wrote them.
 	OtherOrigins int `json:"other_origins,omitempty"`
 	// FreedBytes is the space that was freed. WaitingBytes will be freed later, because another
 	// writer is using the target.
@@ -151,16 +155,17 @@ type BackupPruned struct {
 // BackupCheckOptions holds the parameters of an integrity check.
 type BackupCheckOptions struct {
 	ReadData bool `json:"read_data"` // read all data instead of only checking that it exists
-	// AcceptLoss writes off the missing records and packs, so that the target can be pruned again.
+	// AcceptLoss gives up the repository's missing backup records and pack files as lost, so that
+	// the target can be pruned again.
 	AcceptLoss bool `json:"accept_loss,omitempty"`
 }
 
 // BackupPruneOptions selects the backups to prune and the retention policy.
 type BackupPruneOptions struct {
 	VM     string     `json:"vm,omitempty"` // empty means all guests
-	Keep   BackupKeep `json:"keep"`         // empty means the policy of each plan
+	Keep   BackupKeep `json:"keep"`         // retention policy; if empty, each guest's BackupPlan supplies it
 	DryRun bool       `json:"dry_run,omitempty"`
-	// Origin is the name or ID of the origin whose backups are pruned, or "all". The default is
+	// Origin is the name or ID of the cluster whose backups are pruned, or "all". The default is
 	// this cluster.
 	Origin string `json:"origin,omitempty"`
 }
@@ -179,7 +184,8 @@ type GuestBackup struct {
 	AgeSeconds *float64 `json:"age_seconds"`
 	// Waiting lists the targets to which a backup has yet to be copied.
 	Waiting []string `json:"waiting,omitempty"`
-	// Tried is the restore test of the newest backup that was tested, or null if none was.
+	// Tried is the result of the restore test of the newest backup that has been tested. It is null
+	// if no backup has been tested.
 	Tried *BackupTrial `json:"tried"`
 	// Unscheduled is set if the guest was restored from another cluster's backup and has no
 	// schedule in this cluster.
@@ -192,7 +198,7 @@ type BackupTrial struct {
 	Place string `json:"place"`
 	Made  Time   `json:"made"` // capture time of the backup
 	Time  Time   `json:"time"`
-	// Seconds is the time from the start until the guest first responded.
+	// Seconds is the time from the start of the test guest until it first responded.
 	Seconds float64 `json:"seconds"`
 	Failed  string  `json:"failed,omitempty"` // reason for the failure; empty if the test passed
 }
@@ -218,8 +224,8 @@ type BackupRestoreOptions struct {
 	As    string `json:"as,omitempty"`    // name of a new guest; empty restores the original guest
 	Start bool   `json:"start,omitempty"` // start the guest regardless of its state in the backup
 
-	// Origin is the name or ID of the origin whose backup is restored. The default is this cluster,
-	// or the only origin on the target.
+	// Origin is the name or ID of the cluster that wrote the backup to restore. The default is this
+	// cluster, or the only cluster with backups on the target.
 	Origin string `json:"origin,omitempty"`
 
 	// Instant starts the guest immediately and streams its disks from the backup while it runs.
@@ -230,7 +236,8 @@ type BackupRestoreOptions struct {
 	Force          bool `json:"force,omitempty"`           // skip the checks of disk space and failover capacity
 }
 
-// BackupKeeper manages backup targets and backups. onProgress may be called frequently.
+// BackupKeeper is the part of the API that manages backup targets and backups. Its methods may call
+// their onProgress callback frequently.
 type BackupKeeper interface {
 	// AddPlace adds a backup target to both nodes.
 	AddPlace(ctx context.Context, options BackupPlaceOptions) (BackupPlace, error)

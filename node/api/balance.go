@@ -15,7 +15,7 @@ type Balance struct {
 	To      string            `json:"to,omitempty"`
 	Bytes   int64             `json:"bytes,omitempty"` // estimated amount of data to transfer
 	Reason  string            `json:"reason"`
-	Stay    map[string]string `json:"stay,omitempty"` // why each of the other guests stays
+	Stay    map[string]string `json:"stay,omitempty"` // by guest name: why that guest is not recommended for migration
 }
 
 // BalanceHost is a host's utilization, from 0 to 1, before and after the recommended migration.
@@ -25,7 +25,8 @@ type BalanceHost struct {
 	Memory      float64 `json:"memory"`
 	CPUAfter    float64 `json:"cpu_after"`
 	MemoryAfter float64 `json:"memory_after"`
-	// NeededBytes is the memory that the host would need after the migration if its peer failed.
+	// NeededBytes is the memory that the host would need for the guests of both nodes if its peer
+	// failed after the recommended migration.
 	NeededBytes int64 `json:"needed_bytes"`
 	MemoryBytes int64 `json:"memory_bytes"`
 	Fits        bool  `json:"fits"`
@@ -36,10 +37,11 @@ type Switch struct {
 	On bool `json:"on"`
 }
 
-// Service is a virtual IP address whose connections are load-balanced across instances.
+// Service is a virtual IP address whose connections are load-balanced across several backends,
+// called instances.
 type Service struct {
 	Name    string   `json:"name"`
-	Address string   `json:"address"` // with prefix length
+	Address string   `json:"address"` // virtual IP address with its prefix length, such as 192.0.2.10/24
 	Gateway string   `json:"gateway,omitempty"`
 	Bridge  string   `json:"bridge"`
 	Ports   []int    `json:"ports"`
@@ -51,15 +53,16 @@ type Service struct {
 	Problem string   `json:"problem,omitempty"`
 }
 
-// Balancer balances guests across the hosts and connections across the instances of services.
+// Balancer is the part of the API for load balancing: of guests across the hosts, and of
+// connections to a virtual IP address (a Service) across its backends.
 type Balancer interface {
 	// Balance returns the current recommendation.
 	Balance(ctx context.Context) (Balance, error)
 	// SetAuto turns automatic balancing on or off.
 	SetAuto(ctx context.Context, on bool) (Balance, error)
-	// Services lists the services. If here is true, it returns this node's view without asking the
-	// peer.
-	Services(ctx context.Context, here bool) ([]Service, error)
+	// Services lists the load-balanced virtual IP addresses. If localOnly is true, it returns this
+	// node's view without asking the peer.
+	Services(ctx context.Context, localOnly bool) ([]Service, error)
 	// SetService adds a service, or replaces the service with the same name.
 	SetService(ctx context.Context, s Service) (Service, error)
 	// RemoveService removes the named service.
@@ -69,17 +72,17 @@ type Balancer interface {
 // Outlook predicts what happens to a guest if a host or the witness loses power.
 type Outlook struct {
 	VM      string  `json:"vm"`
-	Fate    string  `json:"fate"`              // goes-on, halts, resumes, boots or stays-down
-	Node    string  `json:"node"`              // node that would make the decision
+	Fate    string  `json:"fate"`              // goes-on (keeps running), halts (loses its lease), resumes or boots (fails over), or stays-down
+	Node    string  `json:"node"`              // node whose lease state machine made this prediction
 	Seconds float64 `json:"seconds,omitempty"` // time until failover
 	Reason  string  `json:"reason"`
 }
 
 // Forecaster asks the nodes' lease state machines to predict the effect of a failure.
 type Forecaster interface {
-	// Without predicts what happens to each guest if the node or witness named lost fails. If here
-	// is true, it does not ask the peer.
-	Without(ctx context.Context, lost string, here bool) ([]Outlook, error)
+	// Without predicts what happens to each guest if the node or witness named failedMember fails.
+	// If localOnly is true, it does not ask the peer.
+	Without(ctx context.Context, failedMember string, localOnly bool) ([]Outlook, error)
 }
 
 func (b *Backend) predictFailure(r request) ([]Outlook, error) {
@@ -106,8 +109,8 @@ func (b *Backend) removeService(r request) (empty, error) {
 	return empty{}, b.Balancer.RemoveService(r.Context(), r.PathValue("name"))
 }
 
-// Balance returns the load balancer's recommendation. If auto is not nil, Balance first turns
-// automatic balancing on or off.
+// Balance returns the load balancer's recommendation. If the *bool argument is not nil, Balance
+// first turns automatic balancing on or off.
 func (l Loads) Balance(ctx context.Context, auto *bool) (out Balance, err error) {
 	if auto != nil {
 		return out, l.Client.call(ctx, http.MethodPut, "/v1/balance/auto", Switch{*auto}, &out)
@@ -130,7 +133,7 @@ func (l Loads) RemoveService(ctx context.Context, name string) error {
 	return l.Client.callVM(ctx, http.MethodDelete, "services", name, "", nil, nil)
 }
 
-// WhatIf predicts what happens to each guest if the node or witness named lost fails.
+// WhatIf predicts what happens to each guest if the named node or witness fails.
 func WhatIf(ctx context.Context, c *Client, lost string) (out []Outlook, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/what-if?lost="+url.QueryEscape(lost), nil, &out)
 }

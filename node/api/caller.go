@@ -6,15 +6,16 @@ import (
 	"net/url"
 )
 
-// callerHeader is the HTTP header that carries a Caller. An agent trusts the header from its own
-// web console and from its peer. From any other client it accepts only the sudo user.
+// callerHeader is the HTTP header that says on whose behalf a request is made (a Caller). An agent
+// trusts the whole header if its own web console or its peer sent it. From any other client it
+// accepts only Caller.SudoUser.
 const callerHeader = "Vmctl-Caller"
 
 // Caller identifies who requested a change.
 type Caller struct {
-	User     string // host or web console account; empty for an agent
+	User     string // Unix user or web console account; empty if an agent makes the call itself
 	SudoUser string // user who ran sudo or doas, taken from the command's environment
-	Login    string // login user according to the kernel, if different from User
+	Login    string // user of the login session (the kernel's loginuid), if different from User
 	Address  string // address of a web console client; empty for the agent's socket
 }
 

@@ -37,13 +37,14 @@ func NewClient(socket string) *Client {
 	return newClient(socket, &http.Transport{DialContext: dial})
 }
 
-// NewRemoteClient returns a client that reaches the agent of node through transport.
+// NewRemoteClient returns a client that reaches the named node's agent through transport.
 func NewRemoteClient(node string, transport http.RoundTripper) *Client {
 	return newClient("node "+node, &peerTransport{transport})
 }
 
 func newClient(name string, transport http.RoundTripper) *Client {
-	// The API never redirects on purpose, and following a redirect would make a different call.
+	// The API has no redirects of its own. One from net/http's path cleaning would lead to a
+	// different call, so it is not followed.
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &Client{socket: name, http: &http.Client{Transport: transport, CheckRedirect: noRedirect}, pingInterval: defaultPingInterval}
 }
@@ -155,7 +156,8 @@ func resourcePath(collection, name, rest string) (string, error) {
 	return "/v1/" + collection + "/" + url.PathEscape(name) + rest, nil
 }
 
-// callVM is like call for a named resource in a collection, usually a guest.
+// callVM sends in as JSON to the URL of a named resource, usually a guest, and decodes the response
+// into out.
 func (c *Client) callVM(ctx context.Context, method, collection, name, rest string, in, out any) error {
 	path, err := resourcePath(collection, name, rest)
 	if err != nil {
@@ -195,7 +197,7 @@ func (c *Client) NewToken(ctx context.Context) (out Token, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/token", nil, &out)
 }
 
-// Join adds this node to the cluster of the node at addr.
+// Join adds this node to the cluster of the node at the given address.
 func (c *Client) Join(ctx context.Context, addr, token string) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", map[string]string{"addr": addr, "token": token}, &out)
 }
@@ -250,8 +252,7 @@ func (c *Client) Create(ctx context.Context, spec []byte) (out VM, err error) {
 	return c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), spec)
 }
 
-// Change updates a guest's spec. change is a partial spec, in YAML or JSON, with the fields to
-// update.
+// Change updates a guest's spec with the fields of a partial spec in YAML or JSON.
 func (c *Client) Change(ctx context.Context, name string, change []byte) (VM, error) {
 	path, err := resourcePath("vms", name, "")
 	if err != nil {
@@ -271,8 +272,8 @@ func (c *Client) sendSpec(ctx context.Context, method, path string, body []byte)
 	return out, c.decode(response.Body, &out)
 }
 
-// Act starts, stops, kills, resets, pauses or unpauses a guest. timeout limits how long a stop may
-// take before the guest is killed; 0 means the default.
+// Act starts, stops, kills, resets, pauses or unpauses a guest. The timeout limits how long a stop
+// may take before the guest is killed; 0 means the default.
 func (c *Client) Act(ctx context.Context, name string, verb Verb, timeout time.Duration) (out VM, err error) {
 	params := url.Values{}
 	if timeout > 0 {
@@ -295,7 +296,8 @@ func (c *Client) query(params url.Values) string {
 	return "?" + params.Encode()
 }
 
-// Remove deletes a guest, its disks and its replica.
+// Remove deletes a guest, its disks and its replica. With force it kills a running guest, and
+// proceeds even if the peer is unreachable.
 func (c *Client) Remove(ctx context.Context, name string, force bool) error {
 	return c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("?force=%t", force), nil, nil)
 }

@@ -30,7 +30,7 @@ func (c BackupClient) RemovePlace(ctx context.Context, name string) error {
 }
 
 func targetPath(name, rest string) (string, error) {
-	if name == "" || name == "." || name == ".." { // would change the URL path
+	if name == "" || name == "." || name == ".." { // such a name would turn the URL into that of another call
 		return "", Errorf(NotFound, "no backup target is named %q", name).WithHint("`vmctl backup target ls` lists them.")
 	}
 	return "/v1/backup/places/" + url.PathEscape(name) + rest, nil
@@ -66,7 +66,7 @@ func (c BackupClient) streamTargetCall(ctx context.Context, target, verb string,
 	return requireBackupDone(streamCall(ctx, c.Client, path, verb+" target "+target, options, onProgress))
 }
 
-// List returns the backups of a guest, or of all guests if vm is empty.
+// List returns the backups of a guest, or of all guests if the guest name is empty.
 func (c BackupClient) List(ctx context.Context, vm string) (out BackupList, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/backup/backups?"+url.Values{"vm": {vm}}.Encode(), nil, &out)
 }
@@ -88,9 +88,9 @@ func (c BackupClient) Restore(ctx context.Context, vm string, options BackupRest
 	return requireBackupDone(streamCall(ctx, c.Client, path, "restore "+vm, options, onProgress))
 }
 
-// Remove removes a backup and returns its description. id may be a prefix of the backup's ID.
+// Remove removes a backup and returns its description. A prefix of the backup's ID is sufficient.
 func (c BackupClient) Remove(ctx context.Context, vm, id string, options BackupRemoveOptions) (out Backup, err error) {
-	if id == "" || id == "." || id == ".." { // would change the URL path
+	if id == "" || id == "." || id == ".." { // such an ID would turn the URL into that of another call
 		return out, Errorf(NotFound, "there is no backup %q", id).WithHint("`vmctl backup ls` lists them.")
 	}
 	query := url.Values{"place": {options.Place}, "force": {strconv.FormatBool(options.Force)}}

@@ -11,7 +11,7 @@ func (c *Client) Maintenance(ctx context.Context, on bool) (out Maintenance, err
 	return out, c.call(ctx, http.MethodPost, "/v1/node/maintenance", map[string]bool{"on": on}, &out)
 }
 
-// Emptying returns the progress of the node's drain.
+// Emptying returns the progress of moving all guests off the node for maintenance or shutdown.
 func (c *Client) Emptying(ctx context.Context) (out Emptying, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/node/emptying", nil, &out)
 }
@@ -26,7 +26,8 @@ func (c *Client) NotifyTest(ctx context.Context) (out []NotifyTest, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/node/notify-test", nil, &out)
 }
 
-// Unregistered lists the guests that have files on the node but no record.
+// Unregistered lists the guests whose files are on the node but which are missing from its
+// database.
 func (c *Client) Unregistered(ctx context.Context) (out []Unregistered, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/node/unregistered", nil, &out)
 }
@@ -36,8 +37,9 @@ func (c *Client) Register(ctx context.Context, guest string, option Registration
 	return out, c.callVM(ctx, http.MethodPost, "node/unregistered", guest, "", option, &out)
 }
 
-// RemoveKept deletes the diverged disks that a former owner retained. If localOnly is set, only the
-// node that receives the call deletes them.
+// RemoveKept deletes diverged disks: the copy of a guest's disks that the owner at the given epoch
+// set aside after a failover. If localOnly is set, only the node that receives the call deletes
+// them.
 func (c *Client) RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error {
 	return c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/kept/%d?here=%t", epoch, localOnly), nil, nil)
 }

@@ -9,14 +9,15 @@ import (
 // Role is the permission level of a web console or remote API account.
 type Role string
 
-// Roles in ascending order; each includes the permissions of the preceding ones. Look is read-only.
+// Roles in ascending order; each includes the permissions of the preceding ones. The first, Look,
+// is the read-only role that users know as "viewer".
 const (
 	Look       Role = "look"
 	Operate    Role = "operate"
 	Administer Role = "administer"
 )
 
-// May reports whether r includes the permissions of needed.
+// May reports whether r includes the permissions of the given role.
 func (r Role) May(needed Role) bool {
 	roles := []Role{Look, Operate, Administer}
 	return slices.Contains(roles, needed) && slices.Index(roles, r) >= slices.Index(roles, needed)

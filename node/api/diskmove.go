@@ -32,10 +32,12 @@ const (
 	DiskMoved   = "done"
 )
 
-// DefaultDirectory selects the directory in which vmctl creates a guest's disks.
+// DefaultDirectory, as DiskMoveOptions.Directory, moves a disk to the directory in which vmctl
+// creates the guest's disks.
 const DefaultDirectory = "default"
 
-// OriginalFile selects the file that was specified for the disk with path=.
+// OriginalFile, as DiskMoveOptions.Directory, moves a disk back to the file that the user gave with
+// the disk's path= option.
 const OriginalFile = "original"
 
 // DiskMoveOptions holds the destination of a disk relocation.
@@ -59,7 +61,7 @@ func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(D
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally
 // with the result. If ctx is done before that, the disk stays in its old location.
 func (c *Client) MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove) error) (last DiskMove, err error) {
-	if disk == "" || disk == "." || disk == ".." { // would change the URL path
+	if disk == "" || disk == "." || disk == ".." { // such a name would turn the URL into that of another call
 		return last, Errorf(NotFound, "%s has no disk %q", name, disk)
 	}
 	last, err = streamGuestCall(ctx, c, name, "disks/"+url.PathEscape(disk)+"/move", options, onProgress)

@@ -5,26 +5,29 @@ import (
 	"strconv"
 )
 
-// KeptExportOptions selects diverged disks by epoch, and the directory to export them to. Both are
-// on the node that receives the call.
+// KeptExportOptions selects the diverged disks to export (see Kept) by the epoch of their former
+// owner, and the directory to write them to. The disks and the directory are on the node that
+// receives the call.
 type KeptExportOptions struct {
 	Epoch     uint64 `json:"epoch"`
 	Directory string `json:"directory"`
 }
 
-// KeptExport is the progress or result of an export of diverged disks.
+// KeptExport is the progress or result of exporting diverged disks, which a guest's former owner
+// set aside after a failover.
 type KeptExport struct {
 	VM         string   `json:"vm"`
 	DoneBytes  int64    `json:"done_bytes"` // progress within the current disk
 	TotalBytes int64    `json:"total_bytes"`
 	Done       bool     `json:"done"`
 	Files      []string `json:"files,omitempty"`
-	// Exact is set if the files match the diverged disks byte for byte. Otherwise, blocks that were
-	// written later have their current content.
+	// Exact is set if the exported files match the diverged disks byte for byte. Otherwise, blocks
+	// that the guest has overwritten since the failover are exported with their newer content.
 	Exact bool `json:"exact"`
 }
 
-// KeptExporter rebuilds disk images from the retained blocks of diverged disks.
+// KeptExporter exports diverged disks (see Kept) as complete disk images, which it rebuilds from
+// the retained blocks.
 type KeptExporter interface {
 	// ExportKept writes the diverged disks of the named guest to image files.
 	ExportKept(ctx context.Context, name string, options KeptExportOptions, onProgress func(KeptExport)) (KeptExport, error)

@@ -23,7 +23,7 @@ func (r request) flag(name string) bool { return r.query(name) == "true" }
 // fromPeer reports whether the peer's agent sent the request.
 func (r request) fromPeer() bool { return r.Header.Get(forwardedHeader) != "" }
 
-// empty stands for an absent request body, or for the response {}.
+// empty is the body type of a request without a body, and of a response that is just {}.
 type empty struct{}
 
 // responseFormat is the encoding of a successful response.
@@ -36,20 +36,20 @@ const (
 	protocolUpgrade                // a bidirectional byte stream
 )
 
-// endpoint is a handler together with its body types. The functions below derive the types from the
-// handler's signature, so the OpenAPI document cannot differ from what the handler accepts and
-// returns.
+// endpoint is a route's handler together with the types of its request and response bodies. The
+// constructors in this file derive the types from the handler's signature, so the OpenAPI document
+// cannot differ from what the handler accepts and returns.
 type endpoint struct {
 	serve   func(*Backend, http.ResponseWriter, request)
 	in, out reflect.Type // nil if there is no JSON body
 	format  responseFormat
 
-	forwarded bool                // the guest's owner serves the request
-	longLived bool                // the request uses Lanes.Streams
+	forwarded bool                // the request is forwarded to the node that owns the guest
+	longLived bool                // the response is a stream, so the request is admitted through Lanes.Streams
 	available func(*Backend) bool // nil if every backend serves the route
 }
 
-// bodyType returns the type T, or nil if T is empty.
+// bodyType returns the reflect.Type of T, or nil if T is the type named empty.
 func bodyType[T any]() reflect.Type {
 	if t := reflect.TypeFor[T](); t != reflect.TypeFor[empty]() {
 		return t
@@ -57,7 +57,8 @@ func bodyType[T any]() reflect.Type {
 	return nil
 }
 
-// decodeBody decodes the JSON request body. If In is empty, it leaves the body unread.
+// decodeBody decodes the JSON request body. If In is the type named empty, it leaves the body
+// unread.
 func decodeBody[In any](r request) (in In, err error) {
 	if bodyType[In]() != nil {
 		err = readJSON(r.Request, &in)
@@ -103,18 +104,21 @@ func reportsProgress[In, Out any](handle func(*Backend, request, In, func(Out)) 
 }
 
 // streams returns an endpoint whose handler writes the response itself, possibly for as long as the
-// client stays connected. Out is the type of a line for jsonLines, and empty for other formats.
+// client stays connected. For the format jsonLines, Out is the type of one line. For other formats,
+// Out is the type named empty.
 func streams[Out any](format responseFormat, handle func(*Backend, http.ResponseWriter, request)) endpoint {
 	return endpoint{out: bodyType[Out](), format: format, longLived: true, serve: handle}
 }
 
-// parsing declares the request body of a handler that parses the body itself.
+// parsing returns e with In as its documented request body type. It is for handlers that parse the
+// body themselves.
 func parsing[In any](e endpoint) endpoint {
 	e.in = bodyType[In]()
 	return e
 }
 
-// onOwner has the request forwarded to the peer if the peer owns the guest in the path.
+// onOwner returns e, marked so that its requests are forwarded to the peer if the peer owns the
+// guest that the URL path names.
 func onOwner(e endpoint) endpoint {
 	e.forwarded = true
 	return e

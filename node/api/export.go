@@ -25,7 +25,7 @@ type ExportWork struct {
 	Guest *ExportedGuest `json:"guest,omitempty"`
 	// Foreign is set instead of Guest if the guest comes from another hypervisor.
 	Foreign *ForeignGuest `json:"foreign,omitempty"`
-	// At is the point in time that the copy of a running machine (P2V) represents.
+	// At is the capture time of the disks when a running physical machine is imported (P2V).
 	At *Time `json:"at,omitempty"`
 	// Device describes the block device that an export would overwrite.
 	Device *TargetDevice `json:"device,omitempty"`
@@ -33,7 +33,7 @@ type ExportWork struct {
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
 }
 
-// Phases of an ExportWork. A dry run ends with MigrationChecked.
+// Values of ExportWork.Phase. A dry run ends with the phase MigrationChecked instead.
 const (
 	ExportWriting = "writing"
 	ExportReading = "reading"
@@ -53,16 +53,17 @@ type ExportOptions struct {
 	// Disk selects the guest disk when the output holds only one. It may be empty if the guest has
 	// a single disk.
 	Disk string `json:"disk,omitempty"`
-	// Replace confirms that Device may be overwritten. It must be the TargetDevice.Mark that the
-	// user was shown. If Replace is empty, the call only describes the device.
+	// Replace confirms that Device may be overwritten. If Replace is empty, the call only returns a
+	// description of the device. To overwrite it, repeat the call with that description's
+	// TargetDevice.Mark as Replace.
 	Replace string `json:"replace,omitempty"`
 }
 
 // ImportOptions selects what to import and configures the resulting guest.
 type ImportOptions struct {
 	Path string `json:"path"` // path on the node
-	// Name creates a separate guest with its own UUID and addresses. If Name is empty, the guest
-	// keeps the identity it was exported with.
+	// Name, if set, imports the guest as a separate guest with this name and with a new UUID and
+	// new addresses. If Name is empty, the guest keeps the identity it was exported with.
 	Name     string `json:"name"`
 	Start    bool   `json:"start"`
 	NoMemory bool   `json:"no_memory"`
@@ -74,8 +75,8 @@ type ImportOptions struct {
 	Bridge string `json:"bridge,omitempty"`
 	// Guest selects one guest, by name or ID, from an OVF that contains several.
 	Guest string `json:"guest,omitempty"`
-	// DiskDir is an additional directory in which the descriptor may reference disks, besides its
-	// own directory.
+	// DiskDir is a further directory in which the imported guest's descriptor, such as an OVF or
+	// VMX file, may refer to disks. The descriptor's own directory is always allowed.
 	DiskDir string `json:"disk_dir,omitempty"`
 	// CPUs and Memory override the values of a guest from another hypervisor; 0 keeps the source's
 	// value.

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// showTimeout limits how long the owner may take to describe a guest. After that, this node
-	// responds with its own view.
+	// showTimeout limits how long the node that owns a guest may take to answer a forwarded request
+	// for the guest's status. After that, this node answers from what it knows itself.
 	showTimeout = 2 * time.Second
 	// ownerCheckInterval is how often this node checks that the owner is still reachable while the
 	// owner serves a forwarded request. A connection to a dead host does not close by itself.
@@ -82,7 +82,7 @@ func (b *Backend) showFromOwner(w http.ResponseWriter, r *http.Request, peer htt
 
 // forward proxies a request to the owner, and aborts it if the owner becomes unreachable.
 func (b *Backend) forward(w http.ResponseWriter, r *http.Request, peer http.RoundTripper) {
-	// Buffer the body first. The server closes the body when the response starts, and a proxy that
+	// Buffer the request body first. net/http closes it when the response starts, and a proxy that
 	// was still reading the body would then abort the request.
 	body, err := readBody(r)
 	if err != nil {

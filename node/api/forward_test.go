@@ -21,7 +21,8 @@ func startPair(t *testing.T) (first, second *fakeBackend, c *Client, stop func()
 	socket := filepath.Join(t.TempDir(), "b")
 	stop = serveAt(t, second, socket)
 	first.route = func(string) (http.RoundTripper, error) { return socketTransport(socket), nil }
-	// The second agent routes everything back, to expose any request that is forwarded twice.
+	// The second agent claims that the first owns every guest, so a request that is forwarded twice
+	// would show up there.
 	back := socketTransport(serve(t, first))
 	second.route = func(string) (http.RoundTripper, error) { return back, nil }
 	return first, second, newTestClient(t, serve(t, first)), stop

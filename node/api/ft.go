@@ -4,11 +4,12 @@ import (
 	"context"
 )
 
-// HeldTrial is the progress or result of measuring the overhead of output buffering, which
-// protection level ft uses. Before is measured without buffering and With is measured with it.
+// HeldTrial is the progress or result of measuring what protection level ft would cost a guest.
+// That level buffers the guest's network output until the peer has the next checkpoint. The field
+// Before is measured without buffering, and the field With is measured with it.
 type HeldTrial struct {
 	VM       string   `json:"vm"`
-	State    string   `json:"state"`    // measuring, holding or done
+	State    string   `json:"state"`    // measuring (without buffering), holding (with buffering) or done
 	Progress float64  `json:"progress"` // 0 to 1
 	Before   HeldCost `json:"before"`
 	With     HeldCost `json:"with"`
@@ -26,10 +27,11 @@ const (
 	HeldDone      = "done"
 )
 
-// HeldCost is the measured overhead of a guest's protection.
+// HeldCost is the overhead of a guest's checkpoints, measured either with or without output
+// buffering.
 type HeldCost struct {
-	Checkpoints float64 `json:"checkpoints"`  // per second
-	PauseMS     float64 `json:"pause_ms"`     // median pause
+	Checkpoints float64 `json:"checkpoints"`  // checkpoints per second
+	PauseMS     float64 `json:"pause_ms"`     // median time for which a checkpoint pauses the guest
 	Stopped     float64 `json:"stopped"`      // fraction of time that the guest is paused
 	BytesSecond int64   `json:"bytes_second"` // memory and device state sent to the peer
 	CPU         float64 `json:"cpu"`          // the agent's CPU use for all guests, in cores
@@ -48,7 +50,8 @@ type HeldOptions struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// Holder measures the overhead of buffering a guest's output.
+// Holder is the part of the API that measures the overhead of buffering a guest's network output,
+// as protection level ft does.
 type Holder interface {
 	// TryHeld buffers the guest's output for a limited time and recommends a protection level.
 	TryHeld(ctx context.Context, name string, options HeldOptions, onProgress func(HeldTrial)) (HeldTrial, error)

@@ -11,7 +11,7 @@ import (
 	"vmctl/vm/convert"
 )
 
-// Tuned lists the tuning steps that were applied inside a guest.
+// Tuned lists the changes that Fitter.Tune made to the operating system inside a guest.
 type Tuned struct {
 	Steps []convert.Step `json:"steps"`
 }
@@ -20,15 +20,15 @@ type Tuned struct {
 type Fitter interface {
 	// AddDisk attaches a disk to a guest.
 	AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (VM, error)
-	// RemoveDisk detaches a disk. The disk's file is deleted only if erase is set.
-	RemoveDisk(ctx context.Context, name, disk string, erase bool) (VM, error)
+	// RemoveDisk detaches a disk. The disk's file is deleted only if deleteFile is set.
+	RemoveDisk(ctx context.Context, name, disk string, deleteFile bool) (VM, error)
 	// AddNIC attaches a NIC to a guest.
 	AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (VM, error)
 	// RemoveNIC removes a NIC, identified by its MAC address or its position in the spec.
 	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
-	// Tune applies tuning steps inside a guest through the guest agent. If dry is true, it only
-	// reports the steps.
-	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
+	// Tune adjusts the operating system inside a guest through the guest agent. If dryRun is true,
+	// it only reports the steps.
+	Tune(ctx context.Context, name string, dryRun bool) (Tuned, error)
 }
 
 func (b *Backend) addDisk(r request) (VM, error) {
@@ -59,8 +59,8 @@ func (b *Backend) tune(r request) (Tuned, error) {
 	return b.Fitter.Tune(r.Context(), r.guest(), r.flag("dry_run"))
 }
 
-// readSpecItem parses the request body with the spec parser, as the only item of the named spec
-// list.
+// readSpecItem parses the request body, which describes one disk or NIC. It returns a spec with
+// that device as the only entry of list, which is "disks" or "nics".
 func readSpecItem(r *http.Request, list string) (vm.Spec, error) {
 	var item map[string]json.RawMessage
 	if err := readJSON(r, &item); err != nil {
@@ -73,7 +73,8 @@ func readSpecItem(r *http.Request, list string) (vm.Spec, error) {
 	return vm.ParseSpec(specJSON)
 }
 
-// Fitting is the client for adding and removing devices. Its list arguments are "disks" or "nics".
+// Fitting is the client for adding and removing a guest's disks and NICs. Its methods take the kind
+// of device as "disks" or "nics".
 type Fitting struct{ *Client }
 
 // Add adds a disk or NIC to a guest.
@@ -83,13 +84,13 @@ func (c Fitting) Add(ctx context.Context, name, list string, item map[string]any
 
 // Remove removes a disk or NIC from a guest.
 func (c Fitting) Remove(ctx context.Context, name, list, item string, erase bool) (out VM, err error) {
-	if item == "" || item == "." || item == ".." { // would change the URL path
+	if item == "" || item == "." || item == ".." { // such a name would turn the URL into that of another call
 		return out, Errorf(NotFound, "%s has no %q among its %s", name, item, list)
 	}
 	return out, c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/%s/%s?delete=%t", list, url.PathEscape(item), erase), nil, &out)
 }
 
-// Tune applies tuning steps inside a guest through the guest agent.
+// Tune adjusts the operating system inside a guest through the guest agent, and returns the steps.
 func (c Fitting) Tune(ctx context.Context, name string, dryRun bool) (out Tuned, err error) {
 	return out, c.callVM(ctx, http.MethodPost, "vms", name, fmt.Sprintf("/tune?dry_run=%t", dryRun), nil, &out)
 }

@@ -2,7 +2,7 @@ package api
 
 // ForeignGuest describes a guest of another hypervisor and how the import maps it to vmctl.
 type ForeignGuest struct {
-	Kind     string        `json:"kind"`             // descriptor format
+	Kind     string        `json:"kind"`             // format of the file that describes the source guest
 	Name     string        `json:"name"`             // name on the source
 	System   string        `json:"system,omitempty"` // operating system, as the source names it
 	CPUs     int           `json:"cpus"`
@@ -10,8 +10,8 @@ type ForeignGuest struct {
 	Firmware string        `json:"firmware"` // bios or uefi
 	Disks    []ForeignDisk `json:"disks"`
 	NICs     []ForeignNIC  `json:"nics"`
-	// Left lists the features of the source guest that are not imported. Notes lists other
-	// differences.
+	// Left lists the features of the source guest that the import omits. Notes lists the other
+	// differences between the source and the imported guest.
 	Left  []string `json:"left"`
 	Notes []string `json:"notes"`
 }
@@ -20,7 +20,7 @@ type ForeignGuest struct {
 type ForeignDisk struct {
 	Name   string `json:"name"`   // name in vmctl
 	File   string `json:"file"`   // source file; empty for a blank disk without a file
-	Format string `json:"format"` // format of File; empty while the file is still packed
+	Format string `json:"format"` // format of File; empty until the file is extracted from its archive
 	Size   int64  `json:"size"`
 }
 
@@ -37,8 +37,8 @@ type ForeignNIC struct {
 // Additional phases of an ExportWork.
 const (
 	ExportUnpacking = "unpacking" // unpacking disks that cannot be read in place
-	// Phases of copying a running machine (P2V). Changed blocks are detected first while the
-	// machine runs, and then while its file systems are frozen.
+	// These are the phases of importing a running physical machine (P2V). Changed blocks are
+	// detected first while the machine runs, and then while its file systems are frozen.
 	ExportComparing = "comparing"
 	ExportFrozen    = "standing still"
 )
@@ -61,6 +61,7 @@ type TargetDevice struct {
 	Name     string   `json:"name"` // vendor and model
 	Size     int64    `json:"size"`
 	Contents []string `json:"contents"`
-	// Mark is the value to pass as ExportOptions.Replace after the user has seen this description.
+	// Mark identifies the device as described here. A client passes it as ExportOptions.Replace to
+	// confirm that the user has agreed to overwrite the device.
 	Mark string `json:"mark"`
 }

@@ -14,8 +14,8 @@ import (
 	"vmctl/node/throttle"
 )
 
-// Lanes holds separate admission queues for three classes of calls, so that a flood in one class
-// does not delay the others. docs/reference/limits.md documents the limits.
+// Lanes holds one admission queue each for reads, streams and changes, so that a flood of one class
+// of calls does not delay the others. docs/reference/limits.md documents the limits.
 type Lanes struct {
 	Reads   *throttle.Lane
 	Streams *throttle.Lane // events, logs, serial consoles and VNC
@@ -29,7 +29,8 @@ const (
 	MaxOtherBody = 4 << 10
 )
 
-// streamRoutes matches the calls that use Lanes.Streams, including the web console's WebSockets.
+// streamRoutes matches the calls with long-lived responses, including the web console's WebSockets.
+// They are admitted through Lanes.Streams.
 var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /lines/{vm}/{line}", http.NotFoundHandler())
@@ -41,7 +42,7 @@ var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 	return mux
 })
 
-// For returns the lane of a request.
+// For returns the admission queue for the request's class: read, stream or change.
 func (l Lanes) For(r *http.Request) *throttle.Lane {
 	if _, pattern := streamRoutes().Handler(r); pattern != "" {
 		return l.Streams
@@ -52,8 +53,9 @@ func (l Lanes) For(r *http.Request) *throttle.Lane {
 	return l.Changes
 }
 
-// socketLanes returns the lanes for the agent's socket. Their queues are long because older CLI
-// releases do not retry. A single client that makes sequential calls never waits for a worker.
+// socketLanes returns the admission queues for the agent's Unix socket. The queues are long because
+// older CLI releases do not retry a refused call. The limits never delay a single client that makes
+// one call at a time.
 func socketLanes() Lanes {
 	base := throttle.Limits{
 		Active: throttle.Limit{PerClient: 64, Total: 256}, Queued: throttle.Limit{PerClient: 512, Total: 1024}, Timeout: time.Minute,
@@ -61,7 +63,7 @@ func socketLanes() Lanes {
 	}
 	reads, streams, changes := base, base, base
 	reads.Active, reads.Hold, reads.Bandwidth, reads.Stall = throttle.Limit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
-	streams.Bandwidth = 16 << 20 // no Stall: a pager may stop reading indefinitely
+	streams.Bandwidth = 16 << 20 // no write timeout, because a pager may stop reading indefinitely
 	changes.Body = MaxBody
 	return Lanes{Reads: throttle.NewLane(reads), Streams: throttle.NewLane(streams), Changes: throttle.NewLane(changes)}
 }
@@ -78,7 +80,7 @@ func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt
 	server.MaxHeaderBytes = 32 << 10
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		client := throttle.SourceOf(r.Context())
-		if client == exempt || r.URL.Path == "/v1" { // /v1 is the liveness ping of a queued client
+		if client == exempt || r.URL.Path == "/v1" { // /v1 is the liveness ping, which must be answered while the client's real call is queued
 			defer throttle.Pin(r.Context())()
 			next.ServeHTTP(w, r)
 		} else if err := lanes.For(r).Serve(w, r, client, next); err != nil {
@@ -89,7 +91,7 @@ func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt
 	return table.Guard(server, listener)
 }
 
-// Refuse writes the error response for a request that a lane did not admit.
+// Refuse writes the error response for a request that an admission queue rejected.
 func Refuse(w http.ResponseWriter, err error) {
 	failure := Errorf(Unreachable, "%v", err).WithHint("Nothing was changed. Try again in a moment.")
 	if errors.Is(err, throttle.ErrBody) {

@@ -137,8 +137,8 @@ func TestRefusalsAreShort(t *testing.T) {
 	}
 }
 
-// TestFullLaneRefuses checks on a real socket that a full lane rejects calls while the ping and the
-// other lanes are still served.
+// TestFullLaneRefuses checks on a real socket that a full admission queue rejects calls, while the
+// liveness ping and the calls in other queues are still served.
 func TestFullLaneRefuses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", path)

@@ -19,11 +19,11 @@ type Load struct {
 type HostLoad struct {
 	Name     string  `json:"name"`
 	CPU      float64 `json:"cpu"`    // fraction of all CPUs
-	Memory   float64 `json:"memory"` // fraction of memory that is not available
+	Memory   float64 `json:"memory"` // fraction of the host's memory that is in use
 	Disk     float64 `json:"disk"`   // used fraction of the file system with the guests' disks
 	Received float64 `json:"received_bytes"`
 	Sent     float64 `json:"sent_bytes"`
-	// The following fields are used only for thresholds and are not stored in the history.
+	// The following fields only feed the threshold alarms. They are not stored in the load history.
 	Errors            float64  `json:"-"` // NIC errors per minute
 	Pressure, Celsius *float64 `json:"-"`
 }
@@ -38,12 +38,11 @@ type GuestLoad struct {
 	Written  float64 `json:"written_bytes"`
 	Received float64 `json:"received_bytes"`
 	Sent     float64 `json:"sent_bytes"`
-	// MemoryUsed is the fraction of guest memory that is not available, as reported by the guest
-	// agent.
+	// MemoryUsed is the fraction of guest memory that is in use, as reported by the guest agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
 	// CheckpointAge is the age of the newest checkpoint on the peer, in seconds.
 	CheckpointAge *float64 `json:"checkpoint_age_seconds,omitempty"`
-	// The following fields are used only for thresholds and are not stored in the history.
+	// The following fields only feed the threshold alarms. They are not stored in the load history.
 	CPUs    int           `json:"-"`
 	Latency time.Duration `json:"-"` // mean request latency of the slowest disk
 }

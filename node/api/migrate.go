@@ -20,8 +20,8 @@ type Migration struct {
 	SentBytes        int64   `json:"sent_bytes"`        // memory sent
 	Rounds           int     `json:"rounds"`            // number of pre-copy rounds
 	WrittenPerSecond int64   `json:"written_bytes_per_second"`
-	LinkPerSecond    int64   `json:"link_bytes_per_second"` // guest memory transferred, before any compression
-	Slowdown         float64 `json:"slowdown"`              // fraction of run time that the guest loses, 0 to 1
+	LinkPerSecond    int64   `json:"link_bytes_per_second"` // bytes of guest memory sent per second, counted before any compression
+	Slowdown         float64 `json:"slowdown"`              // fraction of time for which the migration pauses or throttles the guest, 0 to 1
 	// ExpectedDowntimeSeconds is the estimated downtime if the switchover happened now.
 	// DowntimeSeconds is the measured downtime, up to the moment when this node learned that the
 	// guest runs on the peer.
@@ -49,7 +49,8 @@ func (m Migration) Over() bool { return m.Phase == MigrationDone || m.Phase == M
 
 // MigrationOptions holds the parameters of a migration.
 type MigrationOptions struct {
-	// Protect keeps the checkpoint protection that the migration sets up enabled afterwards.
+	// Protect leaves the guest protected afterwards. A live migration replicates the guest to the
+	// peer by checkpoints, and with Protect that replication stays enabled.
 	Protect bool `json:"protect"`
 	DryRun  bool `json:"dry_run"` // only run the checks
 	// TimeoutSeconds limits the time until the guest is paused for the switchover; 0 means no
@@ -62,7 +63,7 @@ type MigrationOptions struct {
 	// if the target cannot be reached.
 	DowntimeSeconds    float64 `json:"downtime_seconds"`
 	MaxDowntimeSeconds float64 `json:"max_downtime_seconds"`
-	MaxSlowdown        float64 `json:"max_slowdown"`  // fraction of run time that the guest may lose, 0 to 0.9
+	MaxSlowdown        float64 `json:"max_slowdown"`  // limit on the fraction of time for which the guest is paused or throttled, 0 to 0.9
 	MaxBandwidth       int64   `json:"max_bandwidth"` // bytes per second while the guest runs; 0 means unlimited
 }
 

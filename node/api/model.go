@@ -14,7 +14,8 @@ type EventFilter = model.EventFilter
 // Alarm is a problem that stays active until its cause is resolved.
 type Alarm = model.Alarm
 
-// MemberState is the service state that a node announces.
+// MemberState says whether a node is in service, in maintenance or shut down, as the node itself
+// announced.
 type MemberState = model.MemberState
 
 // Values of MemberState.

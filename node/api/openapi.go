@@ -17,9 +17,9 @@ import (
 type object = map[string]any
 
 // OpenAPI returns the OpenAPI 3.0 description of the API as JSON.
-func OpenAPI() ([]byte, error) {
+func OpenAPI() (documentJSON []byte, err error) {
 	paths, types := map[string]object{}, schemaRegistry{named: map[string]object{}}
-	for _, route := range Routes() { // request types first, so that none of their fields is marked required
+	for _, route := range Routes() { // register request types first, so that a type that is also in a response gets no required fields
 		if route.in != nil {
 			types.schemaFor(route.in)
 		}
@@ -46,7 +46,7 @@ type errorResponse struct {
 // schemaRegistry collects the schemas of named struct types.
 type schemaRegistry struct {
 	named         map[string]object
-	responsesOnly bool // types added from now on appear only in responses
+	responsesOnly bool // the types registered while this is set appear in no request
 }
 
 func (s schemaRegistry) body(description, kind string, t reflect.Type) object {
@@ -127,9 +127,9 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 	return object{"type": "integer", "format": "int64"}
 }
 
-// schemaName returns the name of a struct type in the document: the type's name, prefixed with its
-// package unless that is api or model. Generated clients depend on the names, so a type that is
-// renamed or moved needs a case here to keep its released name.
+// schemaName returns the name of a struct type in the OpenAPI document. That is the type's name,
+// prefixed with its package unless the package is api or model. Generated clients depend on the
+// names, so a type that is renamed or moved needs a case here to keep its released name.
 func schemaName(t reflect.Type) string {
 	switch t {
 	case reflect.TypeFor[errorResponse]():

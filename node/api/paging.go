@@ -45,9 +45,9 @@ func paginate(r request, result any) (any, error) {
 	return list.Slice(int(offset), int(end)).Interface(), nil
 }
 
-// Events calls each for every event that matches filter, until each fails. With filter.Follow,
-// Events runs until ctx is done and then returns ctx's error. Otherwise it fetches one page at a
-// time.
+// Events calls the callback for every event that matches filter, and stops if the callback fails.
+// With filter.Follow, Events runs until ctx is done and then returns ctx's error. Otherwise it
+// fetches one page at a time.
 func (c *Client) Events(ctx context.Context, filter EventFilter, each func(Event) error) error {
 	if filter.Follow {
 		return c.fetchEvents(ctx, filter, 0, each)

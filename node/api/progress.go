@@ -37,7 +37,7 @@ func streamProgress[T any](b *Backend, w http.ResponseWriter, r *http.Request, w
 	case err != nil && !started.Load():
 		b.writeError(w, r, err)
 	case err != nil:
-		emit(map[string]*Error{"error": AsError(err)}) // the status code was already sent
+		emit(map[string]*Error{"error": AsError(err)}) // the error goes into the stream, because status 200 was already sent
 	default:
 		emit(last)
 	}

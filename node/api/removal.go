@@ -6,7 +6,8 @@ import (
 	"net/http"
 )
 
-// Remover is an optional interface of Machines that reports which files a removal deleted.
+// Remover may be implemented in addition to Machines, to report which files the removal of a guest
+// deleted.
 type Remover interface {
 	// RemoveVM is like Machines.Remove, but also returns a report.
 	RemoveVM(ctx context.Context, name string, force bool) (Removal, error)

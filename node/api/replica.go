@@ -7,8 +7,8 @@ import (
 // ReplicaOptions is a request from a guest's owner to the node that holds the replica: either
 // snapshot the replica, or copy an existing snapshot to a backup target.
 type ReplicaOptions struct {
-	// Snapshot is the ID of an existing snapshot to copy to the target Place. If Snapshot is empty,
-	// a new snapshot is taken.
+	// Snapshot is the ID of an existing snapshot to copy to the backup target that the field Place
+	// names. If Snapshot is empty, a new snapshot is taken.
 	Snapshot string `json:"snapshot,omitempty"`
 	Place    string `json:"place,omitempty"`
 
@@ -18,11 +18,12 @@ type ReplicaOptions struct {
 	After       Time   `json:"after,omitzero"` // earliest acceptable capture time, by the owner's clock
 }
 
-// ReplicaWork is the progress or result of a request with ReplicaOptions.
+// ReplicaWork is the progress or result of backing up a guest from its replica; see ReplicaOptions.
 type ReplicaWork struct {
 	BackupWork
-	// Lacks is one of the Lacks constants if nothing was copied for a cause that the owner can
-	// handle. Reason gives the details.
+	// Lacks says what was missing if nothing was copied: LacksSnapshot, LacksPlace or LacksRoom.
+	// These causes are not errors, because the guest's owner can handle them. Reason gives the
+	// details.
 	Lacks  string `json:"lacks,omitempty"`
 	Reason string `json:"reason,omitempty"`
 }

@@ -21,10 +21,11 @@ func (b *Backend) resizeDisk(r request, in resizeRequest) (VM, error) {
 	return b.Resizer.ResizeDisk(r.Context(), r.guest(), r.PathValue("disk"), in.Size, r.flag("force"))
 }
 
-// ResizeDisk enlarges a guest's disk. See Resizer for the format of size.
+// ResizeDisk enlarges a guest's disk, either to a size such as "20G" or by an increment such as
+// "+5G".
 func (c *Client) ResizeDisk(ctx context.Context, name, disk, size string) (out VM, err error) {
 	rest := "/disks/" + url.PathEscape(disk) + "/resize" + c.query(nil)
-	if disk == "" || disk == "." || disk == ".." { // would change the URL path
+	if disk == "" || disk == "." || disk == ".." { // such a name would turn the URL into that of another call
 		return out, Errorf(NotFound, "%s has no disk %q", name, disk)
 	}
 	return out, c.callVM(ctx, http.MethodPost, "vms", name, rest, map[string]string{"size": size}, &out)

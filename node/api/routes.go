@@ -108,7 +108,7 @@ func Routes() []Route {
 		{"POST /v1/vms/{vm}/backup", Operate, "back a guest up", "", onOwner(reportsProgress((*Backend).runBackup))},
 		{"POST /v1/vms/{vm}/restore-backup", Administer, "restore a guest from a backup", "", onOwner(reportsProgress((*Backend).restoreBackup))},
 		{"GET /v1/backup/backups", Look, "list backups", "vm", returnsJSON((*Backend).listBackups)},
-		// A clone is not forwarded, because the owner may be gone.
+		// This route is not forwarded to the guest's owner, because that node may be gone.
 		{"POST /v1/backup/backups/{vm}/clone", Administer, "create a guest from a backup", "", reportsProgress((*Backend).restoreBackup)},
 		{"POST /v1/backup/backups/{vm}/test", Operate, "run a restore test", "", reportsProgress((*Backend).testBackup)},
 		{"DELETE /v1/backup/backups/{vm}/{backup}", Administer, "remove a backup", "place force?", returnsJSON((*Backend).removeBackup)},
@@ -120,7 +120,8 @@ func Routes() []Route {
 		{"POST /v1/backup/places/{place}/check", Administer, "check the integrity of a backup target", "", reportsProgress((*Backend).checkTarget)},
 		{"POST /v1/backup/places/{place}/prune", Administer, "remove old backups", "", reportsProgress((*Backend).pruneTarget)},
 	}), optional(func(b *Backend) bool { return b.Exporter != nil }, []Route{
-		// An export is not forwarded, because the file is written on this node.
+		// This route is not forwarded to the guest's owner, because the file is written on this
+		// node.
 		{"POST /v1/vms/{vm}/export", Administer, "export a guest to a file or a block device", "", reportsProgress((*Backend).exportGuest)},
 		{"POST /v1/import", Administer, "import a guest from a file or a running machine", "", reportsProgress((*Backend).importGuest)},
 	}), optional(func(b *Backend) bool { return b.Images != nil }, []Route{
@@ -134,7 +135,8 @@ func Routes() []Route {
 	}))
 }
 
-// optional marks routes that only a backend for which available returns true serves.
+// optional returns routes, marked so that a Backend serves them only if available returns true for
+// it.
 func optional(available func(*Backend) bool, routes []Route) []Route {
 	for i := range routes {
 		routes[i].available = available
@@ -144,7 +146,7 @@ func optional(available func(*Backend) bool, routes []Route) []Route {
 
 // Fields returns the names of the route's query parameters, and of the fields of its request body at
 // any depth.
-func (r Route) Fields() map[string]bool {
+func (r Route) Fields() (requestFieldNames map[string]bool) {
 	names := map[string]bool{}
 	for name := range strings.FieldsSeq(r.query) {
 		names[strings.TrimSuffix(name, "?")] = true

@@ -113,7 +113,7 @@ func TestQueryParametersAreDocumented(t *testing.T) {
 			_, _ = paginate(request{r, record}, reflect.Zero(route.out).Interface())
 		}
 		if slices.Contains([]Verb{Start, Stop, Kill, Reset, Pause, Unpause}, Verb(strings.TrimPrefix(route.Pattern, "POST /v1/vms/{vm}/"))) {
-			documented["force"], documented["timeout"] = true, true // accepted by all, listed where they have an effect
+			documented["force"], documented["timeout"] = true, true // every lifecycle route reads these two, but only those that use them document them
 		}
 		if !maps.Equal(read, documented) {
 			t.Errorf("%s reads %v, but documents %v", route.Pattern, slices.Sorted(maps.Keys(read)), slices.Sorted(maps.Keys(documented)))

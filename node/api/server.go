@@ -47,7 +47,7 @@ type Backend struct {
 	Alarmer      Alarmer
 	Log          *slog.Logger
 
-	// The routes of these implementations are served only if the implementation is set.
+	// The following implementations are optional. The routes of one that is nil are not served.
 	Snapshotter Snapshotter
 	Backups     BackupKeeper
 	Exporter    Exporter
@@ -55,9 +55,9 @@ type Backend struct {
 	Historian   Historian
 	Images      ImageKeeper
 
-	// Adopted is closed once the agent has adopted the guests that were already running. Requests
-	// that change state wait for it, because they would otherwise treat those guests as stopped. If
-	// Adopted is nil, no request waits.
+	// Adopted is closed once the agent has reattached to the guests that were already running when
+	// it started. Requests that change state wait for that, because they would otherwise treat
+	// those guests as stopped. If Adopted is nil, no request waits.
 	Adopted <-chan struct{}
 }
 

@@ -71,7 +71,7 @@ type SnapshotWork struct {
 // Values of SnapshotWork.Phase.
 const (
 	SnapshotTaking    = "taking"    // memory is copied locally while the guest runs
-	SnapshotStoring   = "storing"   // the capture is stored; the guest is unaffected
+	SnapshotStoring   = "storing"   // the captured state is written to the snapshot store; the guest is unaffected
 	SnapshotRestoring = "restoring" // restored disks are staged next to the current ones
 	SnapshotStarting  = "starting"
 	SnapshotVerifying = "verifying"
@@ -85,8 +85,8 @@ type SnapshotOptions struct {
 	NoMemory       bool    `json:"no_memory"`
 	Quiesce        bool    `json:"quiesce"`         // freeze the file systems through the guest agent
 	ExpiresSeconds float64 `json:"expires_seconds"` // time until automatic removal; 0 means never
-	Backup         bool    `json:"-"`               // internal: taken for a backup; see snapshot.Record
-	Passing        bool    `json:"-"`               // internal: temporary; see snapshot.Record
+	Backup         bool    `json:"-"`               // not sent by clients; the snapshot is for a backup, and is removed once the backup is done with it
+	Passing        bool    `json:"-"`               // not sent by clients; the snapshot is temporary and is never copied to the peer
 }
 
 // RestoreOptions holds the parameters for reverting a guest to a snapshot.
@@ -156,13 +156,13 @@ func (b *Backend) verifySnapshots(r request, name string, onProgress func(Snapsh
 
 // snapshotPath returns the URL path of a snapshot, relative to its guest.
 func snapshotPath(name, rest string) (string, error) {
-	if name == "" || name == "." || name == ".." { // would change the URL path
+	if name == "" || name == "." || name == ".." { // such a name would turn the URL into that of another call
 		return "", Errorf(NotFound, "no snapshot is named %q", name)
 	}
 	return "snapshots/" + url.PathEscape(name) + rest, nil
 }
 
-// Snapshots lists the snapshots of a guest, or of all guests if vm is empty.
+// Snapshots lists the snapshots of a guest, or of all guests if the guest name is empty.
 func (c *Client) Snapshots(ctx context.Context, vm string) (out []Snapshot, err error) {
 	if vm == "" {
 		return out, c.call(ctx, http.MethodGet, "/v1/snapshots", nil, &out)
@@ -212,8 +212,8 @@ func (c *Client) CloneSnapshot(ctx context.Context, vm, name string, options Clo
 	return c.streamSnapshotCall(ctx, vm, path, options, onProgress)
 }
 
-// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if name
-// is empty. It reports progress like TakeSnapshot.
+// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if the
+// snapshot name is empty. It reports progress like TakeSnapshot.
 func (c *Client) VerifySnapshots(ctx context.Context, vm, name string, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
 	return c.streamSnapshotCall(ctx, vm, "verify-snapshots", name, onProgress)
 }

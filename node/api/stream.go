@@ -42,7 +42,7 @@ func (b *Backend) events(w http.ResponseWriter, r request) {
 	encoder := json.NewEncoder(w)
 	for event, err := range b.Observer.Events(r.Context(), filter) {
 		if err != nil {
-			_ = encoder.Encode(map[string]*Error{"error": AsError(err)}) // the status code was already sent
+			_ = encoder.Encode(map[string]*Error{"error": AsError(err)}) // the error goes into the stream, because status 200 was already sent
 			return
 		}
 		if sent++; encoder.Encode(event) != nil || sent == limit || filter.Follow && flusher.Flush() != nil {

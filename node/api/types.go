@@ -16,7 +16,7 @@ type VM struct {
 	Owner      string      `json:"owner"`
 	Epoch      uint64      `json:"epoch"`
 	Node       string      `json:"node"` // node that served the request
-	Run        bool        `json:"run"`  // the desired state is running
+	Run        bool        `json:"run"`  // the guest is supposed to be running, whatever its actual state
 	Protection Protection  `json:"protection"`
 	RPOSeconds *float64    `json:"rpo_seconds"` // age of the newest checkpoint on the peer; null if there is none
 	Checkpoint *Checkpoint `json:"checkpoint"`
@@ -33,21 +33,22 @@ type VM struct {
 	Spec       any         `json:"spec,omitempty"`
 	// Booted is set if the running QEMU is known to have booted the guest rather than resumed it.
 	Booted bool `json:"booted,omitempty"`
-	// CPUModel is a short form of the spec's CPU model, including the name of its level.
+	// CPUModel is a short form of the spec's CPU model, including the name of its x86-64 feature
+	// level.
 	CPUModel string    `json:"cpu_model,omitempty"`
 	Home     string    `json:"home,omitempty"` // preferred node, chosen by the user
 	Recovery *Recovery `json:"recovery,omitempty"`
 	Warnings []string  `json:"warnings,omitempty"` // warnings about the operation just performed
 	Arriving *Arriving `json:"arriving,omitempty"` // post-copy progress; nil once all memory has arrived
 	Filling  *Filling  `json:"filling,omitempty"`  // instant restore progress; nil once the disks are complete
-	// Promote describes the manual failover to this node. It is set only if an operator must make
-	// that decision.
+	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
+	// failover is possible, so that an operator must decide.
 	Promote *Promotion `json:"promote,omitempty"`
 
 	Disks     []DiskFile `json:"disks,omitempty"`     // disk files on the owner
 	Addresses []string   `json:"addresses,omitempty"` // known addresses of the running guest, preferred address first
 
-	Kept   []Kept       `json:"kept,omitempty"`   // diverged disks of former owners
+	Kept   []Kept       `json:"kept,omitempty"`   // copies of the disks that former owners set aside after failovers
 	Backup *GuestBackup `json:"backup,omitempty"` // omitted if the guest was never backed up
 
 	// Verified is the last replica verification by the current owner.
@@ -56,7 +57,7 @@ type VM struct {
 
 // Covered returns the guest's effective protection level, which may be lower than the configured
 // level.
-func (v VM) Covered() string {
+func (v VM) Covered() (effectiveLevel string) {
 	switch {
 	case v.Replica == nil || v.Replica.State != "synced" || v.Replica.Lacks != "":
 		return "none"
@@ -73,9 +74,11 @@ type DiskFile struct {
 	Name   string `json:"name"`
 	Path   string `json:"path"`
 	Format string `json:"format"`
-	// Displaced is set if the disk was specified with path= but currently lives in another file.
+	// Displaced is set if the user gave the disk's file with the path= option, but the disk
+	// currently lives in another file.
 	Displaced bool `json:"displaced,omitempty"`
-	// Returning is set while the disk is being copied back to its path= file.
+	// Returning is set while the disk is being copied back to the file that the user gave with the
+	// path= option.
 	Returning bool `json:"returning,omitempty"`
 }
 
@@ -96,8 +99,9 @@ type Arriving struct {
 	Progress float64 `json:"progress"` // 0 to 1
 }
 
-// Recovery is the progress of starting a guest on this node, or of its failback to its home node.
-// State is one of idle, waiting, starting, running, retrying, failed and left.
+// Recovery is the progress of automatically starting a guest on this node, or of its failback to
+// its home node. State is one of idle, waiting, starting, running, retrying, failed and left.
+// "left" means that the guest's policy leaves the start to the user.
 type Recovery struct {
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`
@@ -106,11 +110,12 @@ type Recovery struct {
 // Protection describes a guest's protection settings and status.
 type Protection struct {
 	Level           string  `json:"level"`
-	Now             string  `json:"now,omitempty"` // effective level, as reported by the owner
+	Now             string  `json:"now,omitempty"` // protection level in effect right now, as reported by the guest's owner
 	IntervalSeconds float64 `json:"interval_seconds"`
 	ResyncRate      int64   `json:"resync_rate,omitempty"` // bytes per second; 0 means unlimited
-	Degraded        string  `json:"degraded,omitempty"`    // with level ft: run or hold
-	// LatencySeconds is the limit on the median output buffering delay at level ft.
+	Degraded        string  `json:"degraded,omitempty"`    // level ft while the peer is unavailable: "run" sends output unbuffered, "hold" blocks it
+	// LatencySeconds is the target for how long level ft delays the guest's network output. It
+	// limits the median delay.
 	LatencySeconds float64 `json:"latency_seconds,omitempty"`
 	// MaxSlowdown is the percentage of time that the guest may be paused to meet LatencySeconds.
 	MaxSlowdown float64 `json:"max_slowdown,omitempty"`
@@ -129,8 +134,8 @@ type Protection struct {
 // Resumes reports whether a failover resumes the guest from its memory instead of booting it.
 func (p Protection) Resumes() bool { return p.Level == "resume" || p.Level == "ft" }
 
-// Output holds recent output buffering delays: how long the guest's output waited for the peer to
-// acknowledge a checkpoint.
+// Output holds recent statistics of output buffering at level ft: how long the guest's network
+// packets waited for the peer to acknowledge a checkpoint.
 type Output struct {
 	MedianMS float64 `json:"median_ms"`
 	P99MS    float64 `json:"p99_ms"`
@@ -157,9 +162,9 @@ type Replica struct {
 	Progress       float64 `json:"progress"` // resync progress, 0 to 1
 	// RemainingSeconds is the estimated time left for the resync, omitted if unknown.
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
-	Trial            *Trial  `json:"trial,omitempty"` // compatibility check for level resume, as reported by the owner
-	// Standby is the state of the standby QEMU on the replica's node. It is empty if unknown, as
-	// when that node runs an older release.
+	Trial            *Trial  `json:"trial,omitempty"` // whether the peer's QEMU can load the guest's checkpoints, as reported by the owner
+	// Standby is the state of the QEMU process that waits on the replica's node to resume the
+	// guest. It is empty if unknown, as when that node runs an older release.
 	Standby       string        `json:"standby,omitempty"`
 	StandbyReason string        `json:"standby_reason,omitempty"` // why there is no standby
 	Resync        *Resync       `json:"resync,omitempty"`         // disk resync
@@ -169,11 +174,12 @@ type Replica struct {
 	// cannot fail over while Lacks is set.
 	Lacks string `json:"lacks,omitempty"`
 
-	Fallback *Fallback `json:"fallback,omitempty"` // omitted while the replica is in sync
+	Fallback *Fallback `json:"fallback,omitempty"` // what a manual failover would start from; omitted while the replica is in sync
 }
 
-// Fallback is the state from which a guest would start if a user promoted a replica that is not in
-// sync. Such a promotion never happens automatically.
+// Fallback describes the older guest state that an out-of-sync replica can still provide. The guest
+// would start from that state if a user forced a failover. Such a failover never happens
+// automatically.
 type Fallback struct {
 	To         string   `json:"to"`
 	Time       *Time    `json:"time,omitempty"`        // time of the fallback state
@@ -204,8 +210,9 @@ type Resync struct {
 	Reason         string `json:"reason,omitempty"`           // why a full resync is needed
 }
 
-// ActivityLog describes the log that limits the resync after the owner crashes. Such a resync
-// compares at most HotBytes, plus recently written data.
+// ActivityLog describes the log of recently written disk regions, as in DRBD, which shortens the
+// resync after the owner crashes. Such a resync compares at most HotBytes, plus recently written
+// data.
 type ActivityLog struct {
 	HotBytes   int64  `json:"hot_bytes"`
 	LimitBytes int64  `json:"limit_bytes"`
@@ -233,7 +240,8 @@ type Node struct {
 	Guests      int     `json:"guests"`
 	Alarms      []Alarm `json:"alarms"`
 	Watchdog    string  `json:"watchdog,omitempty"` // watchdog device that resets this host
-	// WatchdogLeaseSeconds is the shortest lease for which the watchdog resets the host in time.
+	// WatchdogLeaseSeconds is the shortest lease duration with which the watchdog still resets a
+	// hung host before the peer starts its guests.
 	WatchdogLeaseSeconds float64 `json:"watchdog_lease_seconds,omitempty"`
 
 	Notify []NotifyTarget `json:"notify,omitempty"` // notification targets for events and alarms
@@ -243,7 +251,7 @@ type Node struct {
 type Cluster struct {
 	Name    string   `json:"name"`
 	ID      string   `json:"id"`
-	Mode    string   `json:"mode"` // witness, fence, bias or none
+	Mode    string   `json:"mode"` // tiebreaker: witness, fence, bias (a preferred node) or none
 	Bias    string   `json:"bias,omitempty"`
 	Self    string   `json:"self"`
 	Members []Member `json:"members"`
@@ -296,7 +304,7 @@ type Member struct {
 	FileBytes       int64 `json:"file_bytes"`
 	NeededFileBytes int64 `json:"needed_file_bytes"`
 
-	State MemberState `json:"state,omitempty"` // the peer's last announced state
+	State MemberState `json:"state,omitempty"` // in service, in maintenance or shut down, as the peer last announced
 }
 
 // Witness describes the cluster's witness, which acts as the tiebreaker.
@@ -313,17 +321,19 @@ type Token struct {
 	Expires Time   `json:"expires"`
 }
 
-// Why explains a guest's placement: the current verdict and the events that led to it.
+// Why explains why a guest does or does not run on a node. It holds the lease protocol's current
+// decision (Verdict) and the events that led to it.
 type Why struct {
 	VM      string `json:"vm"`
 	Verdict string `json:"verdict"`
 	Reason  string `json:"reason"`
-	// Recovery is the owner's progress in starting the guest or failing it back.
+	// Recovery is the owner's progress in starting the guest, or in moving it back to its home
+	// node.
 	Recovery  *Recovery `json:"recovery,omitempty"`
 	Isolation string    `json:"isolation,omitempty"` // what happens to the guest when its lease expires
 	Fallback  *Fallback `json:"fallback,omitempty"`  // state that a manual promotion of the peer would start from
-	// Promote describes the manual failover to this node. It is set only if an operator must make
-	// that decision.
+	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
+	// failover is possible, so that an operator must decide.
 	Promote *Promotion `json:"promote,omitempty"`
 	History []Event    `json:"history"`
 }
@@ -348,7 +358,7 @@ type HAGuest struct {
 	Lease       *Lease   `json:"lease"`
 	Verdict     string   `json:"verdict"`
 	Reason      string   `json:"reason"`
-	LastRenewal *float64 `json:"last_renewal_seconds_ago"` // since this node last granted a renewal; null if it never has
+	LastRenewal *float64 `json:"last_renewal_seconds_ago"` // seconds since this node last acknowledged a renewal of the guest's lease; null if it never has
 }
 
 // Status is the summary that `vmctl status` prints. Protected is the overall verdict, and Summary

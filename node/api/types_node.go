@@ -3,9 +3,9 @@ package api
 // NotifyTarget is a notification target with its delivery statistics.
 type NotifyTarget struct {
 	Target    string `json:"target"`
-	Delivered int    `json:"delivered"` // since the agent started
+	Delivered int    `json:"delivered"` // notifications delivered since the agent started
 	Waiting   int    `json:"waiting"`
-	Lost      int    `json:"lost"` // rejected, or dropped from a full queue
+	Lost      int    `json:"lost"` // notifications that the target rejected or that a full queue dropped
 	Failing   *Time  `json:"failing_since,omitempty"`
 	Error     string `json:"error,omitempty"`
 }
@@ -28,7 +28,7 @@ const (
 type Shutdown struct {
 	Node    string   `json:"node"`
 	Moved   []string `json:"moved"`
-	Stopped []Stay   `json:"stopped"` // how each was stopped, and why it was not migrated
+	Stopped []Stay   `json:"stopped"` // guests that were shut down, each with how it stopped and why it was not migrated
 	Stay    []Stay   `json:"stay"`    // guests that could not be stopped
 
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on the peer
@@ -60,13 +60,13 @@ type Stay struct {
 	Reason string `json:"reason"`
 }
 
-// Unregistered is a directory with the files of a guest for which this node has no record.
+// Unregistered is a directory with the files of a guest that is missing from this node's database.
 type Unregistered struct {
 	UUID    string `json:"uuid"`
 	Name    string `json:"name"` // empty if the files record no name
 	Path    string `json:"path"`
 	Problem string `json:"problem,omitempty"` // why the guest cannot be registered as it is
-	Left    bool   `json:"left,omitempty"`    // this node deliberately left the guest to another node
+	Left    bool   `json:"left,omitempty"`    // the other node kept the guest when this node left the cluster
 }
 
 // Registration holds the parameters for registering an unregistered guest.
@@ -85,10 +85,10 @@ type Kept struct {
 	Since Time   `json:"since"`
 	// ReplicaComplete is set if the new owner had every acknowledged write at the failover.
 	ReplicaComplete bool `json:"replica_complete"`
-	// Blocks is set if only the blocks that differ from the replica are retained. An export
-	// rebuilds images from them.
+	// Blocks is set if the node retains only the blocks in which the diverged disks differ from its
+	// replica of the guest. An export rebuilds complete images from those blocks and the replica.
 	Blocks bool `json:"blocks,omitempty"`
-	// Inexact is set if the retained blocks no longer track changes to the replica. An export then
-	// has the current content of the blocks written since.
+	// Inexact is set if the node has stopped saving the replica's blocks before they are
+	// overwritten. An export then contains the newer content of the blocks overwritten since.
 	Inexact bool `json:"inexact,omitempty"`
 }

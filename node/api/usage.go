@@ -40,8 +40,7 @@ type GuestUsage struct {
 	Busy          bool        `json:"busy,omitempty"` // an operation such as a snapshot is in progress
 	Disks         []DiskUsage `json:"disks"`
 	Cards         []CardUsage `json:"cards"`
-	// MemoryUsed is the fraction of guest memory that is not available, as reported by the guest
-	// agent.
+	// MemoryUsed is the fraction of guest memory that is in use, as reported by the guest agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
 	// CheckpointAge is the age of the newest checkpoint on the peer, in seconds.
 	CheckpointAge *float64 `json:"checkpoint_age_seconds,omitempty"`

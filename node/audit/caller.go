@@ -97,8 +97,9 @@ func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 	return ctx
 }
 
-// localCaller identifies a client of the agent's socket. A caller named by the agent's own process
-// is trusted, because that client is the web console, which has authenticated the user.
+// localCaller identifies a client of the agent's socket. If the client is the agent's own process,
+// localCaller trusts the user that the request header names: that client is the web console, which
+// has authenticated the user.
 func localCaller(r *http.Request) api.Caller {
 	claim := sanitizedCaller(r)
 	cred, ok := r.Context().Value(credentialsKey{}).(*unix.Ucred)

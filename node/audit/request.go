@@ -33,7 +33,7 @@ const (
 // truncated to limit characters.
 func sanitize(s string, limit int) string {
 	const maxRedactBytes = 8 << 10
-	if len(s) > maxRedactBytes { // truncating could split a secret, which redact would then miss
+	if len(s) > maxRedactBytes { // omit such long text entirely: cutting it could split a secret, which redaction would then miss
 		return fmt.Sprintf("(%d bytes)", len(s))
 	}
 	s = strings.Map(func(r rune) rune {
@@ -59,10 +59,10 @@ type field struct {
 
 // arguments holds the flattened query parameters and body of a request.
 type arguments struct {
-	known      map[string]bool // field names that the call defines; a mistyped field may hold a secret
+	known      map[string]bool // field names that the call defines; others are not shown, since a mistyped one may hold a secret
 	fields     []field
 	forced     bool
-	incomplete bool // fields omits part of the request
+	incomplete bool // part of the request is missing from fields
 }
 
 func parseArguments(known map[string]bool, query url.Values, body []byte) *arguments {
@@ -72,12 +72,13 @@ func parseArguments(known map[string]bool, query url.Values, body []byte) *argum
 			a.fields = append(a.fields, field{name, query.Get(name), redact.IsSecretName(name)})
 		}
 	}
-	// Decode the overrides as the handlers do, so that no spelling or padding can hide them.
+	// Decode the two flags that override safety checks in the same way as the API handlers do, so
+	// that no spelling or padding can hide them from the audit trail.
 	var overrides struct {
 		Force          bool
 		ConfirmPeerOff bool `json:"confirm_peer_off"`
 	}
-	_ = json.Unmarshal(body, &overrides) // a spec may be YAML; its force flag is in the query
+	_ = json.Unmarshal(body, &overrides) // fails for a spec in YAML, whose force flag is in the query anyway
 	a.forced = known["force"] && (overrides.Force || query.Get("force") == "true") || known["confirm_peer_off"] && overrides.ConfirmPeerOff
 	a.addBody(body)
 	return a
@@ -89,7 +90,7 @@ func (a *arguments) addBody(body []byte) {
 	if json.Compact(&compact, body) == nil {
 		body = compact.Bytes()
 	}
-	var value any // re-encoded because YAML lacks some of JSON's escapes
+	var value any // JSON is re-encoded below, because the YAML parser rejects some JSON escapes
 	if len(body) <= maxYAMLBytes && json.Unmarshal(body, &value) == nil && bytes.Contains(body, []byte(`\`)) {
 		body, _ = json.Marshal(value)
 	}
@@ -127,7 +128,7 @@ func (a *arguments) add(path string, node *yaml.Node, secret bool) {
 }
 
 func (a *arguments) get(path string) string {
-	for _, f := range slices.Backward(a.fields) { // the last duplicate wins
+	for _, f := range slices.Backward(a.fields) { // search backward, because the last of duplicate fields wins
 		if f.path == path {
 			return f.value
 		}
@@ -152,7 +153,7 @@ func (a *arguments) describe(before *arguments) string {
 		empty := f.value == "" || f.value == "0" || f.value == "false" || f.value == "null"
 		switch {
 		case f.path == "force":
-		case before == nil && empty && f.path != "on": // clients also send options that were not set
+		case before == nil && empty && f.path != "on": // omit empty values, since clients also send unset options; on=false is meaningful
 		case f.secret:
 			list = append(list, f.path+"="+redact.Mask)
 		case before == nil || before.get(f.path) == "":
@@ -174,7 +175,8 @@ func (a *arguments) describe(before *arguments) string {
 // listItem matches the path of a field inside a list, and captures the path of the list.
 var listItem = regexp.MustCompile(`^(.*?)\.\d+(?:\.|$)`)
 
-// removedItems describes the list entries that a change removes. A change replaces a list entirely.
+// removedItems describes the list entries, such as disks or NICs, that are in the old spec before
+// but not in this request. A request that contains a list replaces that list entirely.
 func (a *arguments) removedItems(before *arguments) (list []string) {
 	for _, old := range before.fields {
 		m := listItem.FindStringSubmatch(old.path)

@@ -21,7 +21,7 @@ type outcomeWriter struct {
 	onAccepted   func() // called once, when the status shows that the call was accepted
 	status       int
 	line         []byte // last line written
-	lineComplete bool   // line is complete
+	lineComplete bool   // the field line holds a whole line, so the next write starts a new one
 }
 
 func (w *outcomeWriter) recordStatus(status int) {

@@ -18,8 +18,9 @@ type rate struct {
 var (
 	topicRate = rate{20, time.Minute}
 	classRate = rate{200, 30 * time.Second}
-	// failureRate limits how many calls from one source may fail. Beyond the limit, calls from that
-	// source are recorded only once they are accepted.
+	// failureRate is the allowance of failed calls for one client. A call is normally recorded
+	// before it runs. Once a client has used up the allowance, its calls are recorded only after
+	// the API has accepted them.
 	failureRate = rate{20, time.Hour}
 )
 
@@ -37,7 +38,8 @@ func (b bucket) take(r rate, now time.Time) bucket {
 	return bucket{b.fullAt.Add(r.interval)}
 }
 
-// topic is the key by which events are rate-limited and counted.
+// topic groups audit events for rate limiting. Events with the same topic share one token bucket
+// and one count of omitted events.
 type topic struct {
 	kind, source string
 	guest        string // empty unless the guest exists, because a client can invent any number of names
@@ -52,7 +54,7 @@ const (
 // throttle decides which refusal events are recorded. The zero value is ready to use.
 type throttle struct {
 	topics  map[topic]bucket
-	classes map[bool]bucket // keyed by topic.anonymous
+	classes map[bool]bucket // one overall bucket for unauthenticated clients (true) and one for all others (false)
 	omitted map[topic]int
 }
 

@@ -36,8 +36,8 @@ const (
 type Journal interface {
 	// Record appends an event. detail holds alternating keys and values.
 	Record(severity, kind, guest, message string, detail ...string)
-	// RecordExpendable is like Record, for an event that a client can trigger at will. Expendable
-	// events evict only each other from the log.
+	// RecordExpendable is like Record, for an event that a client can trigger at will. Such events
+	// have their own quota in the log, so a flood of them cannot push out other events.
 	RecordExpendable(severity, kind, guest, message string, detail ...string)
 }
 
@@ -49,10 +49,11 @@ type Trail struct {
 
 	mu       sync.Mutex
 	throttle throttle
-	failing  map[string]bucket // keyed by origin.rateLimitKey
+	failing  map[string]bucket // each client's remaining allowance of failed calls, keyed by origin.rateLimitKey
 }
 
-// Run records the number of omitted events once a minute, and a final time when ctx is done.
+// Run records how many audit events the rate limits have omitted. It does so once a minute, and a
+// final time when ctx is done.
 func (t *Trail) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		task.Sleep(ctx, time.Minute)
@@ -123,9 +124,10 @@ func (c call) detail(more ...string) []string {
 // oversized body.
 const maxBodyBytes = 1<<20 + 1
 
-// serve records a call before executing it, so that the event precedes the call's effects and a
-// call that hangs is still on record. If the source's calls keep failing, serve records the call
-// only once it is accepted; otherwise refused calls could fill the log.
+// serve audits one call and passes it to next. It records the call before executing it, so that the
+// event precedes the call's effects and a call that hangs is still on record. If the client's calls
+// keep failing, serve records the call only once it is accepted; otherwise refused calls could fill
+// the log.
 func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, who origin, next http.Handler) {
 	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // the handler will get the same error
 	r = r.Clone(api.WithCaller(r.Context(), who.Caller))
@@ -133,7 +135,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 		io.Reader
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
-	api.SetCaller(r.Context(), r.Header) // for the peer, if the call is forwarded
+	api.SetCaller(r.Context(), r.Header) // tells the peer who the caller is, in case the call is forwarded
 
 	args := parseArguments(route.Fields(), r.URL.Query(), body)
 	c := t.describe(r, who, args)
@@ -145,7 +147,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 	returned := false
 	defer func() {
 		guest, failure := writer.outcome()
-		if !returned { // the proxy panics if the peer's response is cut off
+		if !returned { // the handler panicked, as the proxy does when the peer's response is cut off
 			failure = api.Errorf(api.Unreachable, "the response was cut off; the call may or may not have taken effect")
 		}
 		if failure != nil {
@@ -153,7 +155,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 			return
 		}
 		requested()
-		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // an import takes the guest's name from its file
+		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // only the response names the guest, as for an import
 			t.recordRequest(c, []string{spec.Name})
 		}
 	}()
@@ -188,8 +190,8 @@ func (t *Trail) guestName(name string) string {
 	return sanitize(name, maxNameLen)
 }
 
-// guestsOrNode returns guests or, if there are none, the empty name under which node events are
-// recorded.
+// guestsOrNode returns guests or, if there are none, a list with one empty name. An event with an
+// empty guest name is about the node.
 func guestsOrNode(guests []string) []string {
 	if len(guests) == 0 {
 		return []string{""}
@@ -230,7 +232,8 @@ func (t *Trail) recordFailure(c call, code api.Code, reason string) {
 	}
 }
 
-// recordLimited records an expendable event, unless the topic has exceeded its rate limit.
+// recordLimited records an event that a client can trigger at will, unless events with the same key
+// have exceeded their rate limit.
 func (t *Trail) recordLimited(key topic, severity, guest, message string, detail ...string) {
 	if _, ok := t.Guest(guest); ok {
 		key.guest = guest

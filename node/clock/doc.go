@@ -1,8 +1,9 @@
 // Package clock keeps the clock of a running guest from falling behind. A resumed guest's clock is
 // behind by its downtime, and every checkpoint pause adds to the lag.
 //
-// The package must not know how the guest is protected or which node owns it. Callers report lost
-// time, and the package reads and sets the clock through an Agent.
+// The package must not know how the guest is protected or which node owns it. Callers report the
+// time that the guest lost to pauses, and the package reads and sets the clock through the QEMU
+// guest agent.
 //
 // Invariants:
 //   - The clock is only ever set forward. Pauses can only make a guest late. A guest that is ahead
@@ -11,7 +12,7 @@
 //     is ahead does not drag its guests along.
 //   - The clock is set only if the guest has lost time and is behind. Any other drift is left
 //     alone.
-//   - A paused guest is not queried. It could not answer, and this package never continues a guest.
-//   - Callers do not wait for the guest: AddLostTime and Status return immediately, and every
-//     exchange with the guest agent has a timeout.
+//   - A paused guest is not queried. It could not answer, and this package never unpauses a guest.
+//   - Callers do not wait for the guest: reporting lost time and reading the status return
+//     immediately, and every exchange with the guest agent has a timeout.
 package clock

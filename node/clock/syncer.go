@@ -9,21 +9,21 @@ import (
 )
 
 const (
-	// MaxLag is the amount of lost time that triggers an immediate correction. A smaller amount is
-	// corrected after maxCorrectionDelay.
+	// MaxLag is how much time a guest may lose to pauses before its clock is corrected immediately.
+	// A smaller amount is corrected after maxCorrectionDelay.
 	MaxLag             = 100 * time.Millisecond
 	maxCorrectionDelay = time.Minute
-	// minStep is the largest lag that is not corrected. The query alone takes this long on a busy
-	// host.
+	// minStep is the largest lag of a guest's clock that is left uncorrected. Just reading the
+	// clock takes this long on a busy host.
 	minStep = 50 * time.Millisecond
-	// tolerance is how close the clock must be after it was set. Two clocks that differ by less are
-	// considered equal.
+	// tolerance is how close a guest's clock must be to the host's for a correction to count as
+	// successful. Two clocks that differ by less are considered equal.
 	tolerance = time.Second
 
-	pollInterval  = 10 * time.Second       // while the guest agent answers
+	pollInterval  = 10 * time.Second       // time between two clock checks while the guest agent answers
 	minRetryDelay = 250 * time.Millisecond // first retry delay; doubles up to maxRetryDelay
 	maxRetryDelay = 30 * time.Second
-	tickInterval  = 250 * time.Millisecond // how soon lost time is noticed
+	tickInterval  = 250 * time.Millisecond // how often Run checks whether a correction is due
 	syncTimeout   = 2 * time.Second        // for one exchange with the guest agent
 	// reportDelay is how long corrections must fail before the failure is reported.
 	reportDelay = 30 * time.Second
@@ -38,17 +38,20 @@ type Agent interface {
 	Close() error
 }
 
-// Config holds the means to reach a guest and the callbacks of a Syncer.
+// Config holds the functions through which a Syncer reaches its guest and reports to its caller.
 type Config struct {
 	// Dial connects to the guest agent.
 	Dial func(context.Context) (Agent, error)
 	// IsRunning reports whether the guest is executing.
 	IsRunning func(context.Context) bool
-	// OnSet is called when the clock was set after a resume. OnLate is called when the clock is
-	// known or presumed to be behind and cannot be set, once until the next successful sync.
+	// OnSet is called when the guest's clock was corrected after a resume from a checkpoint.
+	//
+	// OnLate is called when the clock is known or presumed to be behind and cannot be corrected. It
+	// is not called again before a correction has succeeded.
 	OnSet  func(late time.Duration)
 	OnLate func(lost time.Duration, why error)
-	// OnOffset is called when the clock is behind this host's by more than the guest lost.
+	// OnOffset is called when the guest's clock lags the host's by more than the guest's pauses
+	// explain.
 	OnOffset func(behind time.Duration)
 	// OnPoll, if not nil, is called after each successful exchange, so that the caller can send its
 	// own queries.
@@ -74,9 +77,9 @@ type Status struct {
 type Syncer struct {
 	config Config
 	agent  Agent // nil when disconnected; Run goroutine only
-	// behind is the largest lag that a correction was attempted for since the last successful sync.
-	// It survives a failed attempt, because the guest agent may have set the clock and then stopped
-	// answering. Only the Run goroutine uses it.
+	// behind is the largest lag that the Syncer has tried to correct since the last success. It is
+	// retained after a failed attempt, because the guest agent may have set the clock and then
+	// stopped answering. Only the Run goroutine uses it.
 	behind time.Duration
 	// offset is how far the clock is behind this host's for reasons other than lost time. Either
 	// clock may be wrong, so the offset is never corrected. Only the Run goroutine uses it.
@@ -86,9 +89,9 @@ type Syncer struct {
 	requests chan accessRequest
 
 	mu            sync.Mutex
-	lost          time.Duration // since the last successful sync
+	lost          time.Duration // time that the guest has spent paused since the last successful sync
 	since         time.Time     // when lost became nonzero
-	resumePending bool          // resumed and not yet checked
+	resumePending bool          // the guest was resumed from a checkpoint, and its clock has not been checked since
 	lateReported  bool          // OnLate was called
 	status        Status
 }
@@ -98,7 +101,7 @@ func New(c Config) *Syncer {
 	return &Syncer{config: c, resumePending: c.Resumed, since: c.Now(), requests: make(chan accessRequest)}
 }
 
-// AddLostTime records that the guest was paused for d.
+// AddLostTime records that the guest was paused for the given duration.
 func (k *Syncer) AddLostTime(d time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -108,7 +111,7 @@ func (k *Syncer) AddLostTime(d time.Duration) {
 	k.lost += max(d, 0)
 }
 
-// Pending returns the lost time that the clock has not regained yet.
+// Pending returns how much of the guest's pause time has not yet been added to its clock.
 func (k *Syncer) Pending() time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -122,7 +125,8 @@ func (k *Syncer) Status() Status {
 	return k.status
 }
 
-// isDue reports whether lost time calls for a sync now.
+// isDue reports whether the clock must be checked now, because the guest was resumed or has lost
+// enough time to pauses.
 func (k *Syncer) isDue() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -153,7 +157,7 @@ func (k *Syncer) Run(ctx context.Context) {
 		case l := <-k.requests:
 			k.disconnect()
 			l.done <- l.do(l.ctx)
-			failing, retry, next = false, minRetryDelay, time.Now() // sync now: the caller may have left the guest frozen
+			failing, retry, next = false, minRetryDelay, time.Now() // sync now, because the WithAgent callback may have kept the guest paused
 		case <-ctx.Done():
 			return
 		}
@@ -214,8 +218,9 @@ func (k *Syncer) syncOnce(ctx context.Context) (err error) {
 	return nil
 }
 
-// updateOffset attributes any lag that lost time does not explain to the offset. It ignores small
-// differences, because the latency of each correction would otherwise add up to a drift.
+// updateOffset updates k.offset, the part of the measured lag late that the pause time lost does
+// not explain. It ignores small differences, because the latency of each correction would otherwise
+// add up to a drift.
 func (k *Syncer) updateOffset(late, lost time.Duration, resumePending bool) {
 	switch unexplained := late - lost; {
 	case unexplained > k.offset+tolerance:
@@ -281,7 +286,8 @@ func (k *Syncer) recordFailure(err error) {
 	}
 }
 
-// disconnect closes the connection, so that the next exchange starts with a resynchronized stream.
+// disconnect closes the connection to the guest agent. The next request reconnects, which discards
+// any partial or late reply.
 func (k *Syncer) disconnect() {
 	if k.agent != nil {
 		_ = k.agent.Close()

@@ -7,8 +7,9 @@ import (
 	"vmctl/vm"
 )
 
-// CheckSupports returns an error if the node's vmctl release does not know every field that spec
-// uses. That node would otherwise run a different machine.
+// CheckSupports returns an error if the vmctl release of the node that i describes does not know
+// every field that spec uses. That node would ignore the fields and give the guest different
+// virtual hardware.
 func (i NodeInfo) CheckSupports(spec vm.Spec) error {
 	for _, field := range spec.UsedNewFields() {
 		if !slices.Contains(i.Words, field) {

@@ -8,8 +8,9 @@ import (
 	"vmctl/vm/cloudinit"
 )
 
-// TestOlderPeerSpecFields checks that a node of the previous release gets no replica of a guest
-// with unknown spec fields, and that its truncated copy of the spec does not win after an upgrade.
+// TestOlderPeerSpecFields checks that a peer with the previous release gets no replica of a guest
+// whose spec has fields that it does not know. The peer's copy of the spec lacks those fields, and
+// must not replace the complete spec after the peer is upgraded.
 func TestOlderPeerSpecFields(t *testing.T) {
 	spec := vm.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
 	if err := (NodeInfo{}).CheckSupports(spec); err == nil {

@@ -5,14 +5,15 @@ import (
 	"time"
 )
 
-// Contact tracks when the peer last went silent. A broken connection would reveal that only much
-// later.
+// Contact tracks when messages from the peer last arrived and when they last stopped. Waiting for a
+// connection to break would reveal a dead peer only much later.
 type Contact struct {
 	mu                sync.Mutex
 	last, lastSilence time.Time
 }
 
-// silenceThreshold is longer than the interval between two heartbeats.
+// silenceThreshold is how long no message may arrive before the peer counts as silent. It is longer
+// than the interval between two heartbeats.
 const silenceThreshold = time.Second
 
 // MarkSeen records that a message from the peer arrived at now.

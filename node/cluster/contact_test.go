@@ -21,7 +21,7 @@ func TestContact(t *testing.T) {
 	want(12, time.Time{})
 	want(13, at(11.75)) // currently silent
 	c.MarkSeen(at(20))
-	want(20.5, at(11.75)) // the previous silence
+	want(20.5, at(11.75)) // the peer is back, and the start of its last silence is still reported
 	c.MarkSeen(at(20.5))
 	want(40, at(20.5))
 }

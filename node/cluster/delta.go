@@ -29,7 +29,8 @@ func needsRecord(peerVersions map[string]records.Version, id string, v records.V
 	return known && v.NewerThan(theirs) || !known && !v.Removed
 }
 
-// delta reduces the complete state k to the message for a node that holds peerVersions.
+// delta returns a copy of k, which holds all guest records, with only the records that the peer
+// needs. peerVersions lists the record versions that the peer already has.
 func (k SyncMessage) delta(peerVersions map[string]records.Version) (SyncMessage, error) {
 	all, size := k.Guests, 0
 	k.Versions, k.Guests = k.versions(), map[string]records.Guest{}
@@ -37,9 +38,9 @@ func (k SyncMessage) delta(peerVersions map[string]records.Version) (SyncMessage
 		if !needsRecord(peerVersions, id, version) {
 			continue
 		}
-		// An earlier release drops unknown fields, so it keeps needing a record that it has already
-		// stored. Such records do not count toward the limit, or they would crowd out the others in
-		// every round.
+		// A peer with an earlier release drops the fields that it does not know, so its copy of a
+		// record can look outdated forever. Such records do not count toward maxBatchBytes, or they
+		// would crowd out the others in every message.
 		if theirs, known := peerVersions[id]; known && theirs.Epoch == version.Epoch && theirs.Number == version.Number {
 			k.Guests[id] = all[id]
 			continue

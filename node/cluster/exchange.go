@@ -23,22 +23,24 @@ const PurposeRecords = "records"
 // syncInterval is how often the nodes synchronize when nothing has changed.
 const syncInterval = 15 * time.Second
 
-// minSyncGap is the pause after a sync, which batches the changes that follow. Starting or stopping
-// a guest causes several changes, and each sync costs both hosts milliseconds.
+// minSyncGap is the minimum pause between two syncs with the peer, so that one sync carries several
+// changes. Starting or stopping a guest causes several changes, and each sync costs both hosts
+// milliseconds.
 const minSyncGap = 50 * time.Millisecond
 
-// SyncMessage is what one node sends the other in a sync. Applying it is idempotent and independent
-// of order.
+// SyncMessage carries one node's guest records, settings and status to the other node. Applying
+// messages is idempotent and independent of their order.
 type SyncMessage struct {
 	Guests    map[string]records.Guest           `msgpack:"guests"`
 	Witnesses []Witness                          `msgpack:"witnesses"`
 	Node      NodeInfo                           `msgpack:"node"`  // empty if sent by an earlier release
-	State     NodeState                          `msgpack:"state"` // the sender's; empty if sent by an earlier release
-	Kept      map[string][]records.DivergedDisks `msgpack:"kept"`  // the sender's diverged disks, by guest
+	State     NodeState                          `msgpack:"state"` // the sender's maintenance and shutdown state; empty if sent by an earlier release
+	Kept      map[string][]records.DivergedDisks `msgpack:"kept"`  // disk copies that the sender set aside after failovers, by guest
 	Backups   map[string]records.Backup          `msgpack:"backups,omitempty"`
 	Settings  map[string]records.Setting         `msgpack:"settings,omitempty"`
-	// Versions has an entry for every guest record of the sender, and Guests then holds only
-	// those that the receiver lacks. An earlier release sends no Versions, and all records.
+	// Versions lists the version of every guest record that the sender has. Guests then holds only
+	// the records that the receiver lacks. An earlier release omits Versions and sends all records
+	// in Guests.
 	Versions map[string]records.Version `msgpack:"versions,omitempty"`
 	// More is set if the receiver is missing more records than fit into one message.
 	More bool `msgpack:"more,omitempty"`
@@ -54,25 +56,28 @@ type NodeInfo struct {
 	Addr        string                `msgpack:"addr,omitempty"`      // address at which the peer can reach the node
 	Room        int64                 `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
 	Short       int64                 `msgpack:"short,omitempty"`     // bytes by which reservations for incoming guests exceed free space
-	Grows       bool                  `msgpack:"grows,omitempty"`     // can grow a replica's disks
-	Ledgers     bool                  `msgpack:"ledgers,omitempty"`   // keeps a ledger for each replica
-	Moves       bool                  `msgpack:"moves,omitempty"`     // restores a guest's configured protection after a migration
-	Snapshots   bool                  `msgpack:"snapshots,omitempty"` // stores copies of the peer's snapshots
-	Holds       bool                  `msgpack:"holds,omitempty"`     // supports output buffering
-	Buckets     bool                  `msgpack:"buckets,omitempty"`   // supports a bucket's session token and CA
-	Lists       bool                  `msgpack:"lists,omitempty"`     // lists its guests for the peer without calling back
-	Words       []string              `msgpack:"words,omitempty"`     // spec fields it supports beyond those of the last release
-	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what its QEMU offers to guests
-	Alarm       string                `msgpack:"alarm"`               // an alarm that blocks moving guests to the node
+	Grows       bool                  `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
+	Ledgers     bool                  `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
+	Moves       bool                  `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
+	Snapshots   bool                  `msgpack:"snapshots,omitempty"` // the node stores copies of the peer's snapshots
+	Holds       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
+	Buckets     bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
+	Lists       bool                  `msgpack:"lists,omitempty"`     // the node answers the peer's request for a guest list without querying the peer in turn
+	Words       []string              `msgpack:"words,omitempty"`     // spec fields that the node supports and the last release does not; see vm.NewSpecFields
+	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
+	Alarm       string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
 	Running     []string              `msgpack:"running"`             // UUIDs of the guests running on the node
-	// Standbys describes the standby of each guest that the node holds a replica of, by UUID.
+	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
+	// that waits to resume the guest. The key is the guest's UUID.
 	Standbys map[string]records.Standby `msgpack:"standbys,omitempty"`
-	// Lacks holds the missing prerequisites for running those guests, by UUID.
+	// Lacks says, for each guest of which the node has a replica, what the node is missing to run
+	// the guest, such as a bridge. The key is the guest's UUID.
 	Lacks map[string]string `msgpack:"lacks,omitempty"`
-	// Leading lists the node's bridges that reach beyond guests: they have a port that is not a
-	// tap, or the host has an address on them.
+	// Leading lists the node's bridges that connect to more than guests. Such a bridge has a port
+	// that is not a tap device, or the host has an address on it.
 	Leading []string `msgpack:"leading,omitempty"`
-	// Fallbacks holds the earlier states that those replicas could roll back to, by UUID.
+	// Fallbacks holds, for each of the node's out-of-sync replicas, the older guest state from
+	// which a manual failover could start. The key is the guest's UUID.
 	Fallbacks map[string]records.Fallback `msgpack:"fallbacks,omitempty"`
 }
 
@@ -94,20 +99,20 @@ type Exchange struct {
 	mergeMu sync.Mutex
 
 	mu             sync.Mutex
-	tombstoneSince map[string]time.Time       // when both nodes were first seen to know of a removal
+	tombstoneSince map[string]time.Time       // by guest ID: when this node first saw that both nodes know of the guest's removal
 	peerInfo       NodeInfo                   // the peer's latest advertised info
 	peerVersions   map[string]records.Version // the peer's record versions at the last sync; replaced, never modified
 	peerInfoSeq    uint64                     // sequence number of peerInfo
 }
 
-// NewExchange returns an Exchange. Periodic syncing starts with Run.
+// NewExchange returns an exchange that is idle until Run starts the periodic syncs.
 func NewExchange(db *store.DB, members *Members, log *slog.Logger) *Exchange {
 	return &Exchange{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
 }
 
 // PeerInfo returns the peer's latest advertised info and its sequence number, which is 0 if none
 // has arrived yet.
-func (x *Exchange) PeerInfo() (NodeInfo, uint64) {
+func (x *Exchange) PeerInfo() (info NodeInfo, sequence uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.peerInfo, x.peerInfoSeq
@@ -127,7 +132,7 @@ func (x *Exchange) Trigger() {
 	}
 }
 
-// Run syncs periodically and after each Trigger, until ctx is done.
+// Run syncs with the peer periodically and whenever a sync is requested, until ctx is done.
 func (x *Exchange) Run(ctx context.Context) {
 	ticker := time.NewTicker(syncInterval)
 	defer ticker.Stop()
@@ -151,7 +156,7 @@ func (x *Exchange) Run(ctx context.Context) {
 
 // Sync synchronizes once with the named node and returns when each node has the other's records.
 func (x *Exchange) Sync(ctx context.Context, node string) error {
-	x.BlockMerges()() // a joining node must not send before it has dropped its settings
+	x.BlockMerges()() // wait for a join in progress, which must drop this node's old settings before any are sent
 	for range maxRounds {
 		if done, err := x.round(ctx, node); done || err != nil {
 			return err
@@ -309,12 +314,11 @@ func (x *Exchange) Merge(theirs SyncMessage) error {
 }
 
 // tombstoneTTL is how long the record of a removed guest is retained after both nodes know of the
-// removal. A sync that began before the removal may still be in progress and would bring the guest
-// back.
+// removal. Without that record, a sync that began before the removal could bring the guest back.
 const tombstoneTTL = 10 * time.Minute
 
-// pruneTombstones deletes the records of removed guests tombstoneTTL after the peer was seen to
-// have deleted them or marked them removed.
+// pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after a
+// message from the peer first showed that the peer knows of the removal.
 func (x *Exchange) pruneTombstones(ours, theirs SyncMessage) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()

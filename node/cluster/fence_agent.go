@@ -93,7 +93,7 @@ type fenceMetadata struct {
 
 func parseMetadata(data []byte) (fenceMetadata, error) {
 	var m fenceMetadata
-	// The libraries of some agents print warnings before the XML.
+	// Some fence agents use libraries that print warnings before the XML.
 	if i := bytes.Index(data, []byte("<?xml")); i > 0 {
 		data = data[i:]
 	}
@@ -177,8 +177,8 @@ var (
 	statusOffPattern = regexp.MustCompile(`(?im)^\s*status:\s*off\s*$`)
 )
 
-// power interprets the result of a status action. PowerOff requires both the exit code and the
-// output to say so. Any ambiguous result is PowerUnknown.
+// power interprets the result of a fence agent's status action. It reports the node as off only if
+// both the exit code and the output say so. Any ambiguous result is PowerUnknown.
 func (r *fenceResult) power() PowerState {
 	on, off := statusOnPattern.Match(r.stdout.buf.Bytes()), statusOffPattern.Match(r.stdout.buf.Bytes())
 	switch {

@@ -28,7 +28,7 @@ type FenceDevice struct {
 	Options     map[string]string `yaml:"options"`      // as documented in the agent's manual page
 	SecretFiles map[string]string `yaml:"secret_files"` // maps an option to the file that holds its value
 	Timeout     time.Duration     `yaml:"timeout"`      // for the whole attempt, not counting Delay
-	Delay       time.Duration     `yaml:"delay"`        // before fencing; set on one node only, longer than the other's fence operation
+	Delay       time.Duration     `yaml:"delay"`        // wait before fencing; set it on one node only, longer than the other takes to fence, so that they never kill each other
 }
 
 // Default and limits for the durations of a FenceDevice.
@@ -42,13 +42,13 @@ const (
 var (
 	agentName  = regexp.MustCompile(`^fence_[A-Za-z0-9_-]+$`)
 	optionName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_-]*$`)
-	// secretName matches options that do not belong in a config file. Options that end in _script,
-	// _file or _path only name something that holds the secret.
+	// secretName matches the names of fence agent options that hold a secret, and so do not belong
+	// in a config file. Options that end in _script, _file or _path only say where the secret is.
 	secretName = regexp.MustCompile(`(?i)(passw|secret|token|api_?key)`)
 	notSecret  = regexp.MustCompile(`(?i)_(script|file|path)$`)
 )
 
-// reservedFenceOptions maps the options that users may not set to the reason.
+// reservedFenceOptions lists the fence agent options that users may not set, each with the reason.
 var reservedFenceOptions = map[string]string{
 	"action": "vmctl sets the action itself", "option": "vmctl sets the action itself", "delay": "use `delay` in the section fence instead",
 }

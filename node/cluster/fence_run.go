@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	maxFenceOutput  = 256 << 10 // bytes retained per stream; the largest metadata is 20 KiB
+	maxFenceOutput  = 256 << 10 // bytes retained of a fence agent's stdout and of its stderr; the largest metadata output is 20 KiB
 	killGracePeriod = 500 * time.Millisecond
 )
 
@@ -30,7 +30,7 @@ type fenceResult struct {
 
 // limitedBuffer retains the first maxFenceOutput bytes written to it.
 //
-// The buffer is not embedded, because its ReadFrom method would bypass the limit.
+// It does not embed its bytes.Buffer, because the promoted ReadFrom method would bypass the limit.
 type limitedBuffer struct {
 	buf       bytes.Buffer
 	truncated bool
@@ -55,7 +55,8 @@ func runFenceAgent(ctx context.Context, path string, input []byte) (*fenceResult
 	if err := context.Cause(ctx); err != nil {
 		return &r, err
 	}
-	// Pdeathsig fires when the thread that started the agent exits.
+	// Pin this goroutine to its thread, because Pdeathsig kills the fence agent as soon as the
+	// thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {

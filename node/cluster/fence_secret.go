@@ -20,7 +20,7 @@ const maxSecretSize = 4096 // in bytes
 // readSecret reads a secret from path, which must be a regular file with a single line that only
 // its owner can access.
 func readSecret(path string) (string, error) {
-	// O_NONBLOCK keeps a FIFO from blocking a fence operation.
+	// O_NONBLOCK keeps the open, and with it the fence operation, from hanging if path is a FIFO.
 	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return "", fmt.Errorf("read a secret: %w", err)

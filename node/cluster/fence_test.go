@@ -159,7 +159,7 @@ func TestHungFenceAgentIsKilled(t *testing.T) {
 		}
 		if readAgentFile(t, d, "self") != "" || d.Timeout > time.Minute {
 			break
-		} // otherwise the agent had no time to start, which proves nothing
+		} // without a PID, the fence agent was killed before it started, which proves nothing
 	}
 	for _, file := range []string{"child", "self"} {
 		pid, err := strconv.Atoi(strings.TrimSpace(readAgentFile(t, d, file)))
@@ -175,7 +175,7 @@ func TestHungFenceAgentIsKilled(t *testing.T) {
 func TestFenceAgentChildrenAreKilled(t *testing.T) {
 	t.Parallel()
 	d := newFakeDevice(t, `sleep 1000 & echo $! >"$here/child"; case $action in off) exit 0;; status) status OFF;; esac`)
-	d.Timeout = 2 * time.Minute // one call may take half of this
+	d.Timeout = 2 * time.Minute // a single run of the fence agent may take half of the timeout
 	began := time.Now()
 	if err := d.PowerOff(t.Context(), nil); err != nil || time.Since(began) > d.Timeout/4 {
 		t.Errorf("got %v after %v", err, time.Since(began))

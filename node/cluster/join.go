@@ -21,7 +21,7 @@ import (
 const tokenTTL = time.Hour
 
 // NewToken creates and stores a token that admits one node until the returned expiry time.
-func (m *Members) NewToken() (string, time.Time, error) {
+func (m *Members) NewToken() (tokenText string, expiresAt time.Time, _ error) {
 	_, id := m.Current()
 	if id == nil {
 		return "", time.Time{}, NotInClusterError("make a token")
@@ -45,9 +45,10 @@ func (m *Members) NewToken() (string, time.Time, error) {
 type joinExtra struct {
 	Members   []Member  `msgpack:"members"`
 	Witnesses []Witness `msgpack:"witnesses"`
-	Joins     uint64    `msgpack:"joins,omitempty"` // including this join; 0 from an earlier release
-	// Mode is the cluster's tiebreaker mode, or empty from an earlier release. The lease core still
-	// learns the mode from a heartbeat. This field only tells the joining node what to wait for.
+	Joins     uint64    `msgpack:"joins,omitempty"` // the cluster's count of joins, including this one; 0 from an earlier release
+	// Mode is the cluster's tiebreaker mode, or empty from an earlier release. The joining node's
+	// lease state machine learns the mode from the peer's heartbeats, not from this field. The
+	// field only tells the join command which mode to wait for.
 	Mode ha.Mode `msgpack:"mode,omitempty"`
 }
 
@@ -147,8 +148,8 @@ func isOwnAddr(addr, own string) bool {
 	})
 }
 
-// Join joins the cluster of the node at addr and returns the cluster's tiebreaker mode, or "" if
-// that is not known yet.
+// Join joins the cluster of the node at the given address and returns the cluster's tiebreaker
+// mode, or "" if that is not known yet.
 func (m *Members) Join(ctx context.Context, addr, tokenText string) (ha.Mode, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

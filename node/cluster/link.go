@@ -7,15 +7,17 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Link gives replication access to the peer.
+// Link bundles what package replication needs from the peer: connections, record syncs,
+// reachability and advertised capabilities.
 type Link struct {
 	Members  *Members
 	Exchange *Exchange
 	Core     *lease.Driver
 }
 
-// PartnerOf returns the name of the node that shares a guest with this node.
-func (l Link) PartnerOf(guest string) string { return l.Members.PartnerOf(guest) }
+// PartnerOf returns the name of the other node that holds a guest: its replica node if this node
+// owns the guest, and its owner otherwise.
+func (l Link) PartnerOf(guest string) (nodeName string) { return l.Members.PartnerOf(guest) }
 
 // Dial opens a connection to the named node for the given purpose.
 func (l Link) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
@@ -25,7 +27,7 @@ func (l Link) Dial(ctx context.Context, node, purpose, guest string, opts wire.O
 // SyncRecords synchronizes the guest records with the named node.
 func (l Link) SyncRecords(ctx context.Context, node string) error { return l.Exchange.Sync(ctx, node) }
 
-// IsReachable reports whether the lease core has recently received a message from the peer.
+// IsReachable reports whether a lease protocol message has recently arrived from the peer.
 func (l Link) IsReachable() bool { return l.Core.IsPeerReachable() }
 
 // Info returns the peer's latest advertised info.

@@ -26,12 +26,12 @@ var namePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$`)
 // IsValidName reports whether name is a valid node or cluster name.
 func IsValidName(name string) bool { return namePattern.MatchString(name) }
 
-// Members holds this node's cluster membership. The record is replaced as a whole under the lock,
-// and is durable before it is used.
+// Members holds this node's cluster membership. The stored membership record is replaced as a whole
+// under mu, and is durable before it is used.
 type Members struct {
 	db   *store.DB
 	self string
-	addr string // advertised
+	addr string // address that this node advertises to its peer
 
 	mu         sync.Mutex
 	record     Cluster
@@ -39,8 +39,8 @@ type Members struct {
 	dialFailed bool                // the last dial of the peer got no answer
 }
 
-// NewMembers returns the membership of node self, which advertises addr. Call Load to read the
-// stored state.
+// NewMembers returns the cluster membership of this node, given its name and the address that it
+// advertises. Call Load to read the stored state.
 func NewMembers(db *store.DB, self, addr string) *Members {
 	return &Members{db: db, self: self, addr: addr}
 }
@@ -101,7 +101,7 @@ func (m *Members) Identity() *transport.Identity {
 }
 
 // Peer returns the other node and reports whether there is one.
-func (m *Members) Peer() (Member, bool) {
+func (m *Members) Peer() (peer Member, ok bool) {
 	record, id := m.Current()
 	if id == nil {
 		return Member{}, false
@@ -119,9 +119,9 @@ func (m *Members) PeerName() string {
 // PartnerOf returns the name of the node that shares a guest with this node: the guest's replica
 // node if this node owns the guest, and its owner otherwise. In a cluster of two nodes that is the
 // peer for every guest, or "" if there is no peer.
-func (m *Members) PartnerOf(guest string) string { return m.PeerName() }
+func (m *Members) PartnerOf(guest string) (nodeName string) { return m.PeerName() }
 
-func (r Cluster) PeerOf(self string) (Member, bool) {
+func (r Cluster) PeerOf(self string) (peer Member, ok bool) {
 	for _, member := range r.Members {
 		if member.Name != self {
 			return member, true
@@ -131,8 +131,11 @@ func (r Cluster) PeerOf(self string) (Member, bool) {
 }
 
 // UpdateAddr stores a member's address if its advertised address has changed. from is the remote
-// address of the current connection. A member that advertises a wildcard host does not announce a
-// change of its IP address, so from is adopted once the member stops answering at the old address.
+// address of the member's current connection.
+//
+// A member that advertises a wildcard host, such as 0.0.0.0, advertises the same address after its
+// IP address has changed. For such a member, UpdateAddr switches to the IP address of from once the
+// member stops answering at the old one.
 func (m *Members) UpdateAddr(name, advertised string, from net.Addr) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -148,8 +151,8 @@ func (m *Members) UpdateAddr(name, advertised string, from net.Addr) error {
 	member := &record.Members[i]
 	known := member.Told != ""
 	member.Told = advertised
-	// A member that advertises a wildcard host for the first time keeps the address at which it was
-	// found.
+	// If the member advertises a wildcard host and this is its first advertisement, the stored
+	// address stays: it is the one at which this node has reached the member.
 	if addr := advertised; from == nil || !hasWildcardHost(advertised) {
 		member.Addr = addr
 	} else if known {
@@ -158,7 +161,7 @@ func (m *Members) UpdateAddr(name, advertised string, from net.Addr) error {
 	return m.save(record)
 }
 
-// CheckMember returns an error if node is not currently a member of the cluster.
+// CheckMember returns an error if the named node is not currently a member of the cluster.
 func (m *Members) CheckMember(node string) error {
 	record, _ := m.Current()
 	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == node }) {
@@ -204,7 +207,7 @@ func (m *Members) CreateCluster(name string) error {
 }
 
 // Witness returns the witness with the given ID and reports whether it exists.
-func (r Cluster) Witness(id ha.NodeID) (Witness, bool) {
+func (r Cluster) Witness(id ha.NodeID) (witness Witness, ok bool) {
 	for _, w := range r.Witnesses {
 		if w.ID == string(id) {
 			return w, true
@@ -213,8 +216,8 @@ func (r Cluster) Witness(id ha.NodeID) (Witness, bool) {
 	return Witness{}, false
 }
 
-// ReplaceWitnessIDs replaces the witness IDs in a message of the lease core with the witnesses'
-// names. The IDs are derived from keys and mean nothing to users.
+// ReplaceWitnessIDs replaces the witness IDs in a text from the lease state machine with the
+// witnesses' names. The IDs are derived from keys and mean nothing to users.
 func (m *Members) ReplaceWitnessIDs(text string) string {
 	record, _ := m.Current()
 	for _, w := range record.Witnesses {
@@ -263,8 +266,9 @@ func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, erro
 	return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 }
 
-// Leave durably deletes the cluster record and the records of the peer's guests, in one
-// transaction.
+// Leave takes this node out of its cluster, in one durable transaction. It deletes the membership
+// record and the records of the peer's guests, and stores the given single-node configuration for
+// the lease protocol.
 func (m *Members) Leave(standalone ha.Cluster, peerGuests []string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

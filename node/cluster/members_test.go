@@ -69,7 +69,7 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer listener.Close() // it never answers, so a dial that is not refused ends as unreachable
+	defer listener.Close() // the listener never answers, so a dial that is wrongly attempted fails as unreachable
 	m := NewMembers(db, "a", "127.0.0.1:7440")
 	check := func(when, peer string) {
 		t.Helper()

@@ -21,7 +21,7 @@ const PurposeNetwork = "network"
 const (
 	kindFrame           wire.Kind = 16
 	networkPollInterval           = time.Second / 2
-	networkTimeout                = 3 * time.Second // after which a connection is closed
+	networkTimeout                = 3 * time.Second // silence after which a connection is closed
 )
 
 // Networks connects the private guest networks of the two nodes.
@@ -31,7 +31,7 @@ type Networks struct {
 	Dial  func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
 	Log   *slog.Logger
 
-	trunks sync.Map // network name to *os.File
+	trunks sync.Map // maps a network's name to its trunk, the *os.File through which frames pass to and from the peer
 }
 
 // Run keeps every network that a guest uses connected to the peer, until ctx is done.
@@ -74,8 +74,9 @@ func (n *Networks) join(ctx context.Context, name string) {
 	}
 }
 
-// send forwards frames for as long as the peer answers. It opens a new trunk each time, so that no
-// stale frames are queued.
+// send forwards the Ethernet frames of one private network to the peer, for as long as the peer
+// answers. Each call opens a new trunk, this node's port on that network, so that no stale frames
+// are queued in it.
 func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error {
 	defer conn.Close()
 	trunk, err := network.OpenTrunk(name)
@@ -99,7 +100,7 @@ func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error
 	}
 }
 
-// Serve receives the peer's frames and sends keepalives in return.
+// Serve receives a private network's Ethernet frames from the peer, and sends keepalives in return.
 func (n *Networks) Serve(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, networkTimeout)
 	defer task.Start(ctx, func(ctx context.Context) {

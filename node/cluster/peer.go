@@ -13,7 +13,8 @@ import (
 	"vmctl/store"
 )
 
-// NodeState is the administrative state that a node sends its peer with every sync.
+// NodeState says whether a node is in maintenance or was shut down. Each node sends it to its peer
+// with every sync.
 type NodeState struct {
 	Node        string `msgpack:"node"`
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
@@ -47,8 +48,9 @@ func (s NodeState) remedy() string {
 	}
 }
 
-// Peer tracks the peer's state, to distinguish a planned absence from a failure. It makes no
-// decisions about guests. Leases do that.
+// Peer tracks whether the peer is in maintenance, shut down or unreachable, so that its alarms
+// distinguish a planned absence from a failure. It makes no decisions about guests; the lease
+// protocol does.
 type Peer struct {
 	db      *store.DB
 	alarms  *events.Alarms
@@ -59,18 +61,20 @@ type Peer struct {
 
 	mu             sync.Mutex
 	state          NodeState
-	lost           bool   // the lease core receives nothing from the peer
-	lostText       string // the lease core's description of the loss
-	plannedAbsence bool   // lost, and the peer had announced it
+	lost           bool   // no lease protocol messages arrive from the peer
+	lostText       string // text of the lease state machine's alarm about the unreachable peer
+	plannedAbsence bool   // the peer is unreachable, and had announced maintenance or a shutdown
 	diverged       map[string][]records.DivergedDisks
 }
 
-// NewPeer returns a Peer without any state. Call Load to read the stored state.
+// NewPeer returns a monitor that knows nothing about the peer yet. Call Load to read the stored
+// state.
 func NewPeer(db *store.DB, journal *events.Journal, alarms *events.Alarms, log *slog.Logger) *Peer {
 	return &Peer{db: db, alarms: alarms, journal: journal, log: log}
 }
 
-// SetDivergedDisks stores the diverged disks that the peer reports, by guest.
+// SetDivergedDisks stores the peer's list of diverged disks: the copies of guests' disks that the
+// peer set aside after failovers.
 func (p *Peer) SetDivergedDisks(diverged map[string][]records.DivergedDisks) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -137,7 +141,7 @@ func (p *Peer) SetState(state NodeState) {
 	p.updateAlarms()
 }
 
-// SetLost records whether the lease core has lost contact with the peer.
+// SetLost records whether lease protocol messages from the peer have stopped arriving.
 func (p *Peer) SetLost(lost bool, text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -148,8 +152,8 @@ func (p *Peer) SetLost(lost bool, text string) {
 // updateAlarms raises and clears all alarms about the peer. The caller must hold p.mu.
 func (p *Peer) updateAlarms() {
 	state := p.state.describe()
-	// A returning node may advertise that it is back before its heartbeats arrive. Its absence
-	// counts as planned until they do.
+	// A returning peer may advertise that it is back in service before its heartbeats arrive. Its
+	// absence still counts as planned until they do.
 	planned := p.lost && (state != "" || p.plannedAbsence)
 	if planned != p.plannedAbsence {
 		p.plannedAbsence = planned
@@ -179,8 +183,9 @@ func (p *Peer) DescribeState() string {
 	return p.state.describe()
 }
 
-// CheckAcceptsGuests returns an error if guests may not be moved to the peer. A running peer still
-// takes over if this node fails, because no other node could.
+// CheckAcceptsGuests returns an error if guests may not be migrated to the peer, because it is in
+// maintenance or shut down. This does not affect failover: a running peer still takes over if this
+// node fails, because no other node could.
 func (p *Peer) CheckAcceptsGuests() error {
 	p.mu.Lock()
 	state := p.state
@@ -191,7 +196,8 @@ func (p *Peer) CheckAcceptsGuests() error {
 	return fmt.Errorf("the peer does not accept guests: %s (%s)", state.describe(), state.remedy())
 }
 
-// MemberState returns the service state that the peer last announced.
+// MemberState returns whether the peer is in service, in maintenance or shut down, as it last
+// announced.
 func (p *Peer) MemberState() model.MemberState {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -8,11 +8,12 @@ import (
 )
 
 // Cluster is the stored record of the cluster's members and their addresses. The active tiebreaker
-// mode and witness are stored by the lease core in records.ClusterConfig.
+// mode and witness are not part of it; the lease state machine stores those in
+// records.ClusterConfig.
 type Cluster struct {
 	Identity  transport.Credentials `msgpack:"identity"`
 	Members   []Member              `msgpack:"members"`
-	Witnesses []Witness             `msgpack:"witnesses"` // all that may still be contacted, newest last
+	Witnesses []Witness             `msgpack:"witnesses"` // every witness that may still be contacted, newest last
 	// Joins counts the nodes admitted by either member. It distinguishes a replacement node from
 	// the lost node of the same name.
 	Joins uint64 `msgpack:"joins,omitempty"`
@@ -45,7 +46,8 @@ type NodeRecord struct {
 	Maintenance bool   `msgpack:"maintenance"`
 	Down        bool   `msgpack:"down"`    // shut down deliberately; cleared at the next start
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
-	// HostBoot is the boot ID of the host at which guests were last autostarted.
+	// HostBoot is the kernel's boot ID of the last host boot for which the agent has started the
+	// autostart guests.
 	HostBoot string `msgpack:"host_boot,omitempty"`
 }
 

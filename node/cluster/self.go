@@ -20,15 +20,15 @@ type Self struct {
 	record NodeRecord
 }
 
-// ReadNodeName returns the node name stored in the database at path, or "" if it cannot be read.
-// The database must not be open.
+// ReadNodeName returns the node name stored in a database file, or "" if it cannot be read. The
+// database must not be open.
 func ReadNodeName(path string) (name string) {
 	if _, err := os.Stat(path); err != nil {
 		return ""
 	}
 	db, err := store.Open(path, store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
-		return "" // the regular open reports the error
+		return "" // the agent reports the error when it opens the database itself
 	}
 	defer db.Close()
 	_ = db.View(func(tx *store.Tx) error {
@@ -39,8 +39,8 @@ func ReadNodeName(path string) (name string) {
 	return name
 }
 
-// RecordAgentStart durably increments the boot counter, by which the lease protocol tells agent
-// incarnations apart. It also clears the Down flag.
+// RecordAgentStart durably increments this node's count of agent starts, by which the lease
+// protocol tells the messages of successive agent processes apart. It also clears NodeRecord.Down.
 func RecordAgentStart(db *store.DB, name string) (*Self, error) {
 	s := &Self{db: db}
 	err := db.Update(func(tx *store.Tx) error {
@@ -96,7 +96,7 @@ func renameNode(tx *store.Tx, old, name string) error {
 	if err != nil {
 		return err
 	}
-	shared.Value.Nodes = [2]ha.NodeID{ha.NodeID(name)} // the record exists because the node has left a cluster
+	shared.Value.Nodes = [2]ha.NodeID{ha.NodeID(name)} // a node without a cluster has this lease configuration only if it once left one
 	_, err = records.ClusterConfig.Put(tx, store.SingletonKey, shared.Value)
 	return err
 }

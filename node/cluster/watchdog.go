@@ -16,30 +16,34 @@ import (
 )
 
 const (
-	// feederRetryInterval is the delay before the next attempt to reach or start the feeder.
+	// feederRetryInterval is the delay before the next attempt to reach or start the feeder, the
+	// separate process that feeds the watchdog device.
 	feederRetryInterval = 500 * time.Millisecond
-	// feederPollInterval is how often the feeder's state is polled.
+	// feederPollInterval is how often the state of the process that feeds the watchdog device is
+	// polled.
 	feederPollInterval = time.Second
-	// MinWatchdogLease is the lease that a device with a 1 s timeout needs. With shorter leases no
-	// device is armed.
+	// MinWatchdogLease is the shortest lease duration with which a watchdog that has a 1 s timeout
+	// resets a hung host before the failover. With shorter leases no watchdog is armed.
 	MinWatchdogLease = 1500 * time.Millisecond
-	// feederStartTimeout is how long a new feeder may take to answer.
+	// feederStartTimeout is how long the process that feeds the watchdog device may take to answer
+	// after its start.
 	feederStartTimeout = 5 * time.Second
 )
 
-// Watchdog is the agent's side of the host watchdog. A separate feeder process feeds the device.
-// Watchdog starts the feeder, registers guards with it and polls its state.
+// Watchdog is the agent's side of the host's hardware watchdog. A separate process, the feeder,
+// feeds the device and monitors the guards, the processes that supervise each QEMU. Watchdog starts
+// the feeder, registers the guards with it and polls its state.
 type Watchdog struct {
 	config  WatchdogConfig
 	session guard.SessionLauncher
 
 	mu       sync.Mutex
-	guards   map[string]string // launch ID to guard configuration file
-	minLease time.Duration     // minimum lease reported by the feeder; 0 if none yet
+	guards   map[string]string // maps the ID of a guard's launch to the guard's configuration file
+	minLease time.Duration     // shortest safe lease duration that the feeder has reported; 0 if none yet
 	kick     chan struct{}     // capacity 1
 }
 
-// WatchdogConfig selects the watchdog device and configures its feeder.
+// WatchdogConfig selects the watchdog device and configures the feeder, the process that feeds it.
 type WatchdogConfig struct {
 	Device  string // empty disables the watchdog
 	Socket  string // the feeder's control socket
@@ -55,8 +59,9 @@ func NewWatchdog(config WatchdogConfig) *Watchdog {
 	return &Watchdog{config: config, guards: map[string]string{}, kick: make(chan struct{}, 1)}
 }
 
-// WatchGuard registers a guard until the returned function is called. A feeder that already
-// monitors the guard continues to do so until the guest has exited.
+// WatchGuard asks the watchdog process to monitor a guest's guard, the supervisor of its QEMU.
+// Calling unwatch withdraws the request, but a watchdog process that already monitors the guard
+// continues to do so until the guest has exited.
 func (a *Watchdog) WatchGuard(l guard.Launch) (unwatch func()) {
 	a.mu.Lock()
 	a.guards[l.ID] = l.ConfigPath
@@ -72,9 +77,9 @@ func (a *Watchdog) WatchGuard(l guard.Launch) (unwatch func()) {
 	}
 }
 
-// Device returns the watchdog device that may reset this host, or "" if there is none. This is the
-// configured device, or else the device of a feeder inherited from an agent with a different
-// configuration.
+// Device returns the watchdog device that may reset this host, or "" if there is none. That is the
+// configured device. If none is configured, it is the device that the watchdog process of a
+// previous agent still uses.
 func (a *Watchdog) Device(ctx context.Context) string {
 	if a.config.Device != "" {
 		return a.config.Device
@@ -82,8 +87,8 @@ func (a *Watchdog) Device(ctx context.Context) string {
 	return a.inherited(ctx).Device
 }
 
-// inherited returns the state of a feeder that a previous agent left running for its guests, or the
-// zero State.
+// inherited returns the state of the watchdog process that a previous agent left running for its
+// guests, or the zero State if there is none.
 func (a *Watchdog) inherited(ctx context.Context) watchdog.State {
 	client, err := watchdog.Dial(ctx, a.config.Socket)
 	if err != nil {
@@ -96,10 +101,11 @@ func (a *Watchdog) inherited(ctx context.Context) watchdog.State {
 	return watchdog.State{}
 }
 
-// ShortestLease returns the lease that the device needs to reset the host in time,
-// or 0 without a device. It may rise when the device is armed for the first time.
+// ShortestLease returns the shortest lease duration with which the watchdog still resets a hung
+// host before the peer starts its guests. It returns 0 without a watchdog. The value may rise when
+// the device is armed for the first time.
 func (a *Watchdog) ShortestLease() time.Duration {
-	if a.config.Device == "" { // an inherited feeder would not learn of a shorter lease, and would reset a healthy host
+	if a.config.Device == "" { // a previous agent's watchdog process would not learn of a shorter lease, and would reset a healthy host
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
 	}
 	declared := watchdog.ShortestLease(watchdog.Inspect(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
@@ -118,7 +124,8 @@ func (a *Watchdog) watchedGuards() map[string]string {
 	return maps.Clone(a.guards)
 }
 
-// Run keeps a feeder running until ctx is done. The feeder outlives this agent.
+// Run keeps the process that feeds the watchdog device running until ctx is done. That process
+// outlives this agent.
 func (a *Watchdog) Run(ctx context.Context) {
 	if a.config.Device == "" {
 		return
@@ -145,7 +152,8 @@ func (a *Watchdog) Run(ctx context.Context) {
 	}
 }
 
-// connect connects to the feeder, and starts one if none is running.
+// connect connects to the process that feeds the watchdog device, and starts it if it is not
+// running.
 func (a *Watchdog) connect(ctx context.Context) (*watchdog.Client, error) {
 	if client, err := watchdog.Dial(ctx, a.config.Socket); err == nil {
 		return client, nil
@@ -171,7 +179,8 @@ func (a *Watchdog) connect(ctx context.Context) (*watchdog.Client, error) {
 	}
 }
 
-// superviseFeeder registers each guard with the feeder once, and polls the feeder's state.
+// superviseFeeder registers each guest's guard with the process that feeds the watchdog device. It
+// then polls that process's state and updates the watchdog alarm.
 func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client) error {
 	ticker := time.NewTicker(feederPollInterval)
 	defer ticker.Stop()
@@ -211,7 +220,8 @@ func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client)
 	return nil
 }
 
-// LeaseAdvice tells the user how to get leases of that length.
+// LeaseAdvice returns advice for an alarm text: the command that sets the given lease duration, or
+// to use another watchdog device if no lease can be that long.
 func LeaseAdvice(lease time.Duration) string {
 	if lease > ha.MaxLease {
 		return "No lease lasts that long: use another device"
@@ -221,7 +231,7 @@ func LeaseAdvice(lease time.Duration) string {
 
 // alarmText describes what is wrong with the watchdog, or returns "" if it works.
 func (a *Watchdog) alarmText(s watchdog.State, refused string) string {
-	_, missing := os.Stat(a.config.Device) // opening the device would arm it
+	_, missing := os.Stat(a.config.Device) // only stat the device, because opening it would arm it
 	switch {
 	case missing != nil && !s.Armed:
 		return fmt.Sprintf("there is no watchdog %s (%v). Load its driver (see `vmctl doctor`). Guests run without it", a.config.Device, missing)
@@ -234,7 +244,7 @@ func (a *Watchdog) alarmText(s watchdog.State, refused string) string {
 	case a.config.Lease() < a.ShortestLease():
 		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: its shortest timeout needs leases of at least %v, and they last %v. %s",
 			a.config.Device, a.ShortestLease(), a.config.Lease(), LeaseAdvice(a.ShortestLease()))
-	case s.LateSeconds > 0: // the feeder belongs to an earlier release
+	case s.LateSeconds > 0: // only the watchdog process of an earlier release reports this
 		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe failover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
 			a.config.Device, s.TimeoutSeconds, s.LateSeconds)
 	}

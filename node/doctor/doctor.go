@@ -165,8 +165,9 @@ func checkMACFilter(err error) Finding {
 	return Finding{Good, "MAC filter", "can be loaded", ""}
 }
 
-// checkBridgeFirewall reports the bridges that the host's firewall definitely blocks or, from the
-// sysctls in dir, whether the firewall sees bridged traffic at all.
+// checkBridgeFirewall reports the bridges whose traffic the host's firewall definitely blocks. If
+// it finds none, it reports whether the firewall sees bridged traffic at all, according to the
+// sysctl files in dir.
 func checkBridgeFirewall(dir string, blockedBridges func() ([]string, error)) Finding {
 	if blocked, err := blockedBridges(); err == nil && len(blocked) > 0 {
 		return Finding{Bad, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "), "guests on the bridge are unreachable; " + network.FirewallAdvice(blocked[0])}
@@ -180,7 +181,8 @@ func checkBridgeFirewall(dir string, blockedBridges func() ([]string, error)) Fi
 	return Finding{Good, "bridges", "the firewall does not filter bridged traffic", ""}
 }
 
-// maxHarmlessSTPDelay is how long a booting guest can be without a network before it matters.
+// maxHarmlessSTPDelay is the longest delay by the Spanning Tree Protocol that is not reported. A
+// booting guest can be without a network for this long.
 const maxHarmlessSTPDelay = 5 * time.Second
 
 // checkSpanningTree reports a bridge among the interfaces in dir that delays new ports for too

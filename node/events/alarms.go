@@ -63,13 +63,13 @@ func (a *Alarms) Load() error {
 // raises it again. It exceeds the time needed to detect an unreachable peer or witness.
 const inheritedAlarmTimeout = 30 * time.Second
 
-// inheritedPollInterval is how often the lease state is polled to see whether an inherited alarm is
-// resolved.
+// inheritedPollInterval is how often the lease state is polled to see whether an alarm that a
+// previous agent left active is resolved.
 const inheritedPollInterval = 250 * time.Millisecond
 
-// ExpireInherited clears the alarms of a previous agent that this agent does not raise again, since
-// their cause has disappeared. An alarm is cleared as soon as the lease state contradicts it, and
-// otherwise after inheritedAlarmTimeout. name returns the name of a guest.
+// ExpireInherited clears the alarms that a previous agent left active and that this agent does not
+// raise again, since their cause has disappeared. An alarm is cleared as soon as the lease state
+// shows that it is resolved, and otherwise after inheritedAlarmTimeout.
 func (a *Alarms) ExpireInherited(ctx context.Context, leaseStatus func(context.Context) (ha.Status, error), name func(ha.GuestID) string) {
 	ticker := time.NewTicker(inheritedPollInterval)
 	defer ticker.Stop()
@@ -96,8 +96,9 @@ func (a *Alarms) hasInherited() bool {
 	return len(a.inherited) > 0
 }
 
-// clearResolved clears the inherited alarms that the lease state shows to be resolved. The lease
-// state machine itself clears only the alarms that it has raised.
+// clearResolved clears the alarms of a previous agent that the lease state shows to be resolved.
+// The lease state machine does not do that, because it clears only the alarms that it has raised
+// itself.
 func (a *Alarms) clearResolved(status ha.Status, name func(ha.GuestID) string) {
 	var resolved [][2]string
 	add := func(kind ha.AlarmKind, guest string, isResolved bool) {
@@ -129,7 +130,7 @@ func (a *Alarms) clearResolved(status ha.Status, name func(ha.GuestID) string) {
 func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if on { // skipped when clearing, which pollers do for every guest each second
+	if on { // skip this costly cleanup when clearing, which pollers do for every guest each second
 		text = redact.Text(replaceUUIDs(guest, text))
 	}
 	key := [2]string{kind, guest}
@@ -140,7 +141,7 @@ func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string)
 	case raised:
 		active.Text = text
 		a.raised[key] = active
-		delete(a.inherited, key) // no new event: the targets were or will be notified of the original
+		delete(a.inherited, key) // no new event, because the event that first raised the alarm reaches the targets
 	case on:
 		alarm := model.Alarm{Kind: kind, VM: guest, Text: text, Since: model.Time{Time: time.Now()}}
 		a.raised[key] = alarm
@@ -209,15 +210,15 @@ func (a *Alarms) List() []model.Alarm {
 // node.
 var migrationBlockingKinds = []ha.AlarmKind{ha.AlarmPeerLost, ha.AlarmWitnessLost, ha.AlarmModePending, ha.AlarmStorage, ha.AlarmClock}
 
-// Guest alarms that do not affect migration: all kinds with the backup prefix, and the memory
-// alarm.
+// These guest alarms do not prevent automatic migration: all whose kind starts with
+// backupAlarmPrefix, and guestMemoryAlarm.
 const (
 	backupAlarmPrefix = "backup-"
 	guestMemoryAlarm  = "guest-memory"
 )
 
-// MigrationBlockers returns the text of one node alarm that prevents automatic migration, and of
-// one such alarm per guest.
+// MigrationBlockers returns the texts of the active alarms that prevent automatic migration: one
+// for the node, or "" if there is none, and one for each affected guest.
 func (a *Alarms) MigrationBlockers() (node string, guests map[string]string) {
 	guests = map[string]string{}
 	for _, alarm := range a.List() {

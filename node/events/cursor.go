@@ -11,8 +11,9 @@ import (
 	"vmctl/store"
 )
 
-// cursorFlushInterval is how often the notification cursors are stored if no other write stores
-// them. If the agent is killed, its successor repeats the deliveries made since the last write.
+// cursorFlushInterval is how often the cursors, which record how far each notification target has
+// received the event log, are stored if no other write stores them. If the agent is killed, the
+// next agent repeats the deliveries made since the last write.
 const cursorFlushInterval = 30 * time.Second
 
 var cursorTable = store.NewTable[cursorRecord]("heard")
@@ -35,7 +36,7 @@ func (r eventRecord) notification(node string) Event {
 }
 
 // Resume makes notifier deliver the events that a previous agent left undelivered. From then on,
-// the journal persists the notifier's cursors.
+// the journal persists how far each of the notifier's targets has received the log.
 func (j *Journal) Resume(notifier *Notifier, alarms *Alarms) error {
 	var stored cursorRecord
 	err := j.db.View(func(tx *store.Tx) error {
@@ -58,7 +59,7 @@ func (j *Journal) Resume(notifier *Notifier, alarms *Alarms) error {
 	}
 	j.position, j.storedCursors = last, stored.Targets
 	for i := range j.storedCursors {
-		j.storedCursors[i].Ended = -1 // matches no count of this run, so the cursors get stored
+		j.storedCursors[i].Ended = -1 // no real delivery count equals -1, so changedCursors sees a change and the cursors get stored
 	}
 	removed := notifier.Resume(stored.Targets, last, alarms.notifications(), j.eventsSince)
 	j.cursors = notifier.Cursors
@@ -69,7 +70,8 @@ func (j *Journal) Resume(notifier *Notifier, alarms *Alarms) error {
 	return nil
 }
 
-// lastPosition returns the position of the newest stored event that has a position.
+// lastPosition returns the highest Event.Position in the stored log. Events that earlier releases
+// stored have no position.
 func (j *Journal) lastPosition() (position uint64, err error) {
 	err = j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
@@ -105,8 +107,9 @@ func (j *Journal) eventsSince(position uint64) (list []Event) {
 	return list
 }
 
-// changedCursors returns the current cursors if they need to be stored, and nil otherwise. The
-// stored cursor of a target that received nothing may lag by up to maxCursorLag events.
+// changedCursors returns each notification target's current delivery position if the positions need
+// to be stored, and nil otherwise. If a target has received nothing, its stored position may lag by
+// up to maxCursorLag events.
 func (j *Journal) changedCursors() []Cursor {
 	if j.cursors == nil {
 		return nil
@@ -124,8 +127,8 @@ func (j *Journal) changedCursors() []Cursor {
 	return cursors
 }
 
-// maxCursorLag is how many events may be filtered out for a target before its cursor is stored
-// again.
+// maxCursorLag is how many events a notification target may skip, for example because of their
+// severity, before its delivery position is stored again.
 const maxCursorLag = 1000
 
 // notifications returns the active alarms as notifier events, oldest first.

@@ -37,7 +37,7 @@ func openDB(t *testing.T, path string) *store.DB {
 	return db
 }
 
-// newSilentRun returns a run on db that has no notifier.
+// newSilentRun returns the journal and alarms of an agent on db that sends no notifications.
 func newSilentRun(t *testing.T, db *store.DB) *agentRun {
 	t.Helper()
 	r := &agentRun{db: db, journal: NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})}
@@ -89,7 +89,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		ran := make(chan struct{})
 		go func() { defer close(ran); n.notifier.Run(ctx) }()
 		end := func() { cancel(); <-ran }
-		return n, func() { // like a crash, stores nothing
+		return n, func() { // stops the agent as a crash would, without storing anything
 			end()
 			if err := n.db.Close(); err != nil {
 				t.Fatal(err)

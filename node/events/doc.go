@@ -28,11 +28,11 @@
 //
 // # Restarts
 //
-// The journal numbers its events (Event.Position). For each target, the notifier tracks a Cursor:
+// The journal numbers its events (Event.Position). For each target, the notifier tracks a cursor:
 // the position up to which every event was delivered, was below the target's severity, or was
 // rejected or dropped and reported as such by a later delivery. The journal stores the cursors
 // along with its other writes, or in a separate transaction at most twice a minute. After a
-// restart, Resume replays the events that follow each cursor.
+// restart, the notifier replays the events that follow each cursor.
 //
 //   - A stored cursor may lag behind the deliveries, but is never ahead of them. A target may
 //     receive the deliveries of the last 30 seconds before a crash twice, with the same IDs, but
@@ -51,7 +51,7 @@
 //
 // # Delivery format
 //
-// A delivery is one JSON object (Delivery). The state "on" or "off" marks an alarm being raised or
+// A delivery is one JSON object. The state "on" or "off" marks an alarm being raised or
 // cleared. A delivery may arrive twice if its response was lost; its ID stays the same.
 //
 // Webhooks receive a POST request and accept it with a 2xx status. Redirects are not followed,

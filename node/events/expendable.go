@@ -7,15 +7,16 @@ import (
 	"vmctl/store"
 )
 
-// maxExpendableEvents is how many expendable events the log retains, in addition to maxEvents
-// others.
+// maxExpendableEvents is the log's quota for expendable events, those that a client or guest can
+// trigger at will. The log retains this many in addition to maxEvents other events.
 const maxExpendableEvents = 2000
 
-// expendableLog holds the sequence numbers of the expendable events in eventLog.
+// expendableLog holds the sequence numbers of the events in eventLog that were recorded with
+// RecordExpendable.
 var expendableLog = store.NewLog[uint64]("expendable-events")
 
-// RecordExpendable is like Record, for an event that a client or guest can trigger at will.
-// Expendable events evict only each other from the log.
+// RecordExpendable is like Record, for an event that a client or guest can trigger at will. Such
+// events have their own quota in the log, so a flood of them cannot push out other events.
 func (j *Journal) RecordExpendable(severity, kind, guest, message string, detail ...string) {
 	j.add(entry{Event: newRecord(severity, kind, guest, message, detail), expendable: true})
 }
@@ -31,8 +32,8 @@ func newRecord(severity, kind, guest, message string, detail []string) eventReco
 	return event
 }
 
-// markExpendable marks the event seq as expendable, and removes the oldest expendable event if
-// there are too many.
+// markExpendable counts the event with sequence number seq toward maxExpendableEvents, and removes
+// the oldest such event if that quota is exceeded.
 func markExpendable(tx *store.Tx, seq uint64) error {
 	count, err := expendableLog.Append(tx, seq)
 	if err != nil || count <= maxExpendableEvents {
@@ -48,7 +49,8 @@ func markExpendable(tx *store.Tx, seq uint64) error {
 	return err
 }
 
-// trimLog removes the oldest events. Expendable events do not count toward maxEvents.
+// trimLog removes the oldest events beyond maxEvents. Events from RecordExpendable have their own
+// quota and are not counted.
 func trimLog(tx *store.Tx) error {
 	newest, _ := expendableLog.Last(tx) // Seq is 0 if there is none
 	_, err := eventLog.Trim(tx, maxEvents+int(min(newest.Seq, maxExpendableEvents)))

@@ -39,8 +39,8 @@ type eventRecord struct {
 	Message  string            `msgpack:"message"`
 	Detail   map[string]string `msgpack:"detail"`
 
-	// These fields let a later agent deliver the event; see Event. Position is 0 in records of
-	// releases that predate the field.
+	// The following fields let a later agent send notifications for the event; they correspond to
+	// the fields of Event. Position is 0 in records that earlier releases stored.
 	Position uint64     `msgpack:"position,omitempty"`
 	ID       string     `msgpack:"id,omitempty"`
 	State    AlarmState `msgpack:"state,omitempty"`
@@ -52,7 +52,7 @@ type entry struct {
 	Event eventRecord
 	alarm alarmRecord
 
-	expendable bool // see RecordExpendable
+	expendable bool // the event counts toward maxExpendableEvents instead of maxEvents
 }
 
 // Journal is the event log. Recording never waits for the disk: Run stores the recorded events in
@@ -64,12 +64,12 @@ type Journal struct {
 	log     *slog.Logger
 	notify  func(Event)
 	runID   string          // makes event IDs unique across agent runs
-	cursors func() []Cursor // returns the targets' cursors; nil if there are no targets
+	cursors func() []Cursor // returns each notification target's delivery position; nil if there are no targets
 
 	flushing      sync.Mutex // held while a batch is stored, to keep batches in order
 	storedCursors []Cursor   // cursors as last stored
 
-	scanning chan struct{} // capacity 1: see scan
+	scanning chan struct{} // semaphore that lets one reader at a time traverse the whole log; see scan
 
 	Mu        sync.Mutex
 	Pending   []entry
@@ -86,7 +86,8 @@ func NewJournal(db *store.DB, node string, log *slog.Logger, notify func(Event))
 		throttled: map[string]throttleState{}, scanning: make(chan struct{}, 1), wake: make(chan struct{}, 1), stored: make(chan struct{})}
 }
 
-// Record adds an event to the log. detail holds alternating keys and values.
+// Record adds an event to the log. The trailing arguments are details, as alternating keys and
+// values.
 func (j *Journal) Record(severity, kind, guest, message string, detail ...string) {
 	j.add(entry{Event: newRecord(severity, kind, guest, message, detail)})
 }
@@ -108,7 +109,8 @@ func (j *Journal) add(e entry) {
 	}
 }
 
-// guestUUIDPattern matches a UUID that is not part of a file path. Paths must stay intact.
+// guestUUIDPattern matches a UUID that is not part of a file path, so that replaceUUIDs leaves
+// paths intact.
 var guestUUIDPattern = regexp.MustCompile(`(^|[^/\w-])[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}($|[^/\w.-])`)
 
 // replaceUUIDs replaces the UUIDs in text with the guest's name. Errors from lower layers know a
@@ -123,8 +125,9 @@ func replaceUUIDs(guest, text string) string {
 // OneLine joins the lines of a multi-line error message with semicolons.
 func OneLine(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
 
-// throttleInterval is the minimum time between two throttled events of the same kind and guest. It
-// keeps events that outsiders can trigger from evicting the real history.
+// throttleInterval is the minimum time between two events of the same kind and guest in
+// RecordThrottled. It keeps events that remote clients can trigger from pushing the real history
+// out of the log.
 const throttleInterval = 10 * time.Second
 
 // throttleState holds the time at which a throttled event was last recorded, and the number of
@@ -134,9 +137,9 @@ type throttleState struct {
 	skipped int
 }
 
-// RecordThrottled records an event that an outsider or the guest itself can trigger at will.
-// Occurrences within throttleInterval of the last recorded one only go to the agent's log, and are
-// counted in the next recorded event. guest is empty for a node event.
+// RecordThrottled records an event that a remote client or the guest itself can trigger at will, at
+// most once per throttleInterval. The skipped occurrences go only to the agent's text log, and the
+// next recorded event reports their number. guest is empty for a node event.
 func (j *Journal) RecordThrottled(severity, kind, guest, message string) {
 	key, now := kind+"/"+guest, time.Now()
 	j.Mu.Lock()
@@ -175,17 +178,18 @@ func (j *Journal) Run(ctx context.Context) {
 	}
 }
 
-// Flush stores all events recorded so far, together with the notification cursors. It writes
-// nothing if no event is pending.
+// Flush stores all events recorded so far, together with each notification target's delivery
+// position. It writes nothing if no event is pending.
 func (j *Journal) Flush() { j.storePending(false) }
 
-// FlushCursors is like Flush, but stores changed cursors even if no event is pending.
+// FlushCursors is like Flush, but stores the notification targets' changed delivery positions even
+// if no event is pending.
 func (j *Journal) FlushCursors() { j.storePending(true) }
 
 func (j *Journal) storePending(cursorsAlone bool) {
 	j.flushing.Lock()
 	defer j.flushing.Unlock()
-	cursors := j.changedCursors() // read before taking the batch, so that no cursor is ahead of the stored events
+	cursors := j.changedCursors() // read first, so that no stored delivery position is ahead of the stored events
 	j.Mu.Lock()
 	batch := j.Pending
 	j.Pending = nil
@@ -266,7 +270,7 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 			}
 		}
 		if !filter.Follow {
-			yield(model.Event{}, ctx.Err()) // the list is incomplete
+			yield(model.Event{}, ctx.Err()) // tells the caller that the list is incomplete
 		}
 	}
 }

@@ -35,19 +35,19 @@ type Notifier struct {
 	lastPosition uint64 // newest journal position seen
 	repeats      repeatFilter
 	targets      []*target
-	wake         chan struct{} // capacity 1; signals a new suppression window
+	wake         chan struct{} // capacity 1; signals that repeats of another event are now being suppressed
 }
 
 type target struct {
 	sender
-	minRank int           // rank of the minimum severity
+	minRank int           // severityRank of the least severe event that the target receives
 	wake    chan struct{} // capacity 1
 	kind    string        // webhook, mail, exec or syslog
 	key     string        // identifies the target across restarts
 
 	// The following fields are guarded by Notifier.mu.
 	queue         queue
-	startPosition uint64    // events up to this position are not sent
+	startPosition uint64    // events up to this journal position were handled before this agent started
 	completed     int       // deliveries that were accepted or rejected
 	delivered     int       // deliveries that were accepted
 	failingSince  time.Time // zero while the target works
@@ -121,7 +121,7 @@ func (n *Notifier) enqueue(e Event, repeated int) {
 	}
 }
 
-// delivery builds the Delivery for e, and generates an ID if e has none. The caller must hold n.mu.
+// delivery builds the payload for e, and generates an ID if e has none. The caller must hold n.mu.
 func (n *Notifier) delivery(e Event, repeated int) Delivery {
 	if e.ID == "" {
 		n.idCounter++
@@ -161,14 +161,15 @@ func (n *Notifier) Run(ctx context.Context) {
 	}
 }
 
-// summarize queues the last suppressed event of a window, with the repeat count. The caller must
-// hold n.mu.
+// summarize queues one notification for a period in which repeats of an event were suppressed: the
+// last repeat, with the number of the others. The caller must hold n.mu.
 func (n *Notifier) summarize(t suppression) {
-	// The count excludes the event that is sent.
+	// The repeat count excludes t.last, because that event is itself sent.
 	n.enqueue(t.last, t.repeated-1)
 }
 
-// wait blocks until a suppression window may have expired. It returns false if ctx is done.
+// wait blocks until the suppression of some event's repeats may have ended; see repeatWindow. It
+// returns false if ctx is done.
 func (n *Notifier) wait(ctx context.Context) bool {
 	n.mu.Lock()
 	next := n.repeats.nextExpiry()

@@ -46,7 +46,8 @@ func (f *fakeSender) send(ctx context.Context, d Delivery) error {
 	return nil
 }
 
-// summary returns the accepted deliveries in the form vm/kindstate*repeated-dropped.
+// summary returns the accepted deliveries as one line. Each is written as guest, "/", kind, alarm
+// state, "*" and the repeat count, "-" and the drop count. Empty parts are omitted.
 func (f *fakeSender) summary() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -132,7 +133,7 @@ func TestRepeats(t *testing.T) {
 		if got := f.summary(); got != "loston lostoff*1 loston lostoff lostoff*1" {
 			t.Errorf("after the alarm's window: %s", got)
 		}
-		if n.windows() != 1 { // the window that the summary opened
+		if n.windows() != 1 { // sending the summary of the repeats started one new suppression period
 			t.Errorf("%d windows", n.windows())
 		}
 		time.Sleep(2 * repeatWindow)
@@ -202,8 +203,9 @@ func TestRefused(t *testing.T) {
 	})
 }
 
-// TestOverflow checks that a target with a long outage loses only plain events, learns how many it
-// lost, and receives both transitions of an alarm.
+// TestOverflow checks what a target receives after an outage that overflows its queue. The target
+// must learn how many events it lost, and must still receive both the raising and the clearing of
+// an alarm.
 func TestOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := true

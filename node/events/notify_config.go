@@ -19,7 +19,7 @@ type NotifyTarget struct {
 	SecretFile string `yaml:"secret_file"` // holds the webhook's signing key; empty means unsigned
 	CAFile     string `yaml:"ca_file"`     // PEM certificates trusted instead of the system's CAs
 
-	Mail   string `yaml:"mail"`   // recipients; SecretFile and CAFile then apply to Server
+	Mail   string `yaml:"mail"`   // recipient addresses; with Mail, SecretFile and CAFile apply to the SMTP server
 	From   string `yaml:"from"`   // defaults to the first recipient
 	Server string `yaml:"server"` // defaults to localhost
 	User   string `yaml:"user"`
@@ -28,8 +28,8 @@ type NotifyTarget struct {
 
 	Syslog bool `yaml:"syslog"`
 
-	// Least is the minimum severity of the plain events that are delivered: info (the default),
-	// warning or alarm. Raised and cleared alarms are always delivered.
+	// Least is the minimum severity of the events that are delivered: info (the default), warning
+	// or alarm. Events that raise or clear an alarm are always delivered.
 	Least string `yaml:"least"`
 
 	Timeout time.Duration `yaml:"timeout"` // per delivery; 0 means defaultTimeout
@@ -77,7 +77,7 @@ func (t NotifyTarget) check() error {
 	if t.Webhook+t.Mail == "" && (t.SecretFile != "" || t.CAFile != "") {
 		return errors.New("use secret_file and ca_file only with a webhook or mail")
 	}
-	if t.SecretFile != "" && !filepath.IsAbs(t.SecretFile) { // not quoted in the error: it may be the secret itself
+	if t.SecretFile != "" && !filepath.IsAbs(t.SecretFile) { // the error omits the value, because a user may have entered the secret itself
 		return errors.New("secret_file is not an absolute path: name the file that has the secret")
 	}
 	for _, path := range []string{t.CAFile, t.Exec} {

@@ -52,8 +52,8 @@ type Event struct {
 	Position uint64
 }
 
-// Delivery is the payload that a target receives: an event, with counts of the events that were
-// suppressed or dropped before it.
+// Delivery is the JSON payload that a notification target receives: an event, with counts of the
+// events that were suppressed or dropped before it.
 type Delivery struct {
 	Version  int        `json:"version"` // always 1; fields may be added, never renamed
 	ID       string     `json:"id"`
@@ -68,7 +68,7 @@ type Delivery struct {
 	Dropped  int        `json:"dropped,omitempty"`  // deliveries lost before this one
 
 	position    uint64 // the event's position in the journal
-	preexisting bool   // an alarm that was already active at the target's cursor
+	preexisting bool   // announces an alarm that was raised before the first event that this target receives
 }
 
 const (

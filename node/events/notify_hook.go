@@ -99,8 +99,8 @@ func hookEnv(d Delivery) []string {
 	}
 }
 
-// cappedOutput retains the first maxHookOutput bytes that a program writes. The buffer is not
-// embedded, because its ReadFrom method would bypass the limit.
+// cappedOutput retains the first maxHookOutput bytes that a program writes. It does not embed its
+// bytes.Buffer, because the promoted ReadFrom method would bypass the limit.
 type cappedOutput struct{ buf bytes.Buffer }
 
 func (o *cappedOutput) Write(b []byte) (int, error) {

@@ -87,7 +87,7 @@ func (m *mailer) send(ctx context.Context, d Delivery) error {
 }
 
 func (m *mailer) handshake(conn net.Conn) (*smtp.Client, error) {
-	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == "" // a local server's certificate is for another name
+	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == "" // skip STARTTLS on loopback, where the certificate would not match the host name
 	if m.server.Scheme == "smtps" {
 		conn = tls.Client(conn, m.tls)
 	}
@@ -166,7 +166,7 @@ func (m *mailer) submit(c *smtp.Client, d Delivery) error {
 	if err = cmp.Or(err, body.Close()); err != nil && !isPermanentSMTPError(err) {
 		return err
 	}
-	_ = c.Quit() // the server has already answered the message
+	_ = c.Quit() // the server has already accepted or rejected the message
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", errRefused, errors.Join(append(refused, err)...))

@@ -1,7 +1,8 @@
 package events
 
-// maxQueued is the capacity of a target's queue. Alarm transitions that the target needs for a
-// consistent view are retained beyond that capacity, at most two per alarm.
+// maxQueued is the capacity of a notification target's queue. The queue may exceed it to retain the
+// events that raise or clear an alarm, at most two per alarm, so that the target learns each
+// alarm's true state.
 const maxQueued = 512
 
 // queue holds the pending deliveries of one target, oldest first. It is not safe for concurrent
@@ -9,11 +10,11 @@ const maxQueued = 512
 type queue struct {
 	items   []Delivery
 	busy    bool // items[0] is being delivered
-	dropped int  // losses not yet reported to the target
-	lost    int  // total losses
+	dropped int  // lost deliveries that the target has not been told about yet
+	lost    int  // all deliveries that were rejected or dropped
 
-	firstLost          uint64 // lowest position among the unreported losses; 0 if none
-	firstLostSinceTake uint64 // lowest position lost since the last take; 0 if none
+	firstLost          uint64 // journal position of the oldest loss that the target has not been told about; 0 if none
+	firstLostSinceTake uint64 // journal position of the oldest loss since the last call of take; 0 if none
 }
 
 func (q *queue) add(d Delivery) {
@@ -22,8 +23,8 @@ func (q *queue) add(d Delivery) {
 	}
 }
 
-// dropOne drops the oldest plain event or, failing that, redundant alarm transitions. It reports
-// whether anything was dropped.
+// dropOne drops the oldest event that neither raises nor clears an alarm. If there is none, it
+// drops alarm events that the target can do without. It reports whether anything was dropped.
 func (q *queue) dropOne() bool {
 	first := 0
 	if q.busy {
@@ -43,8 +44,8 @@ func (q *queue) dropOne() bool {
 		if !ok {
 			continue
 		}
-		// A repeated state adds no information, and an alarm that was raised and then cleared
-		// leaves the target's view unchanged.
+		// An event that repeats an alarm's state can go. So can a pair that raises and then clears
+		// an alarm, because the target ends up with the same state without it.
 		if q.items[i].State == q.items[later].State {
 			q.drop(later)
 			return true
@@ -78,8 +79,9 @@ func minPosition(a, b uint64) uint64 {
 	return min(a, b)
 }
 
-// completedPosition returns the position up to which no delivery is pending and no loss is
-// unreported. last is the newest position in the journal.
+// completedPosition returns the journal position up to which the target is done: no earlier
+// delivery is pending, and the target was told about every earlier loss. last is the newest
+// position in the journal.
 func (q *queue) completedPosition(last uint64) uint64 {
 	if q.firstLost > 0 {
 		last = min(last, q.firstLost-1)

@@ -17,9 +17,9 @@ type repeatFilter struct {
 
 type suppression struct {
 	state    AlarmState
-	until    time.Time // end of the suppression window
-	repeated int       // events suppressed in this window
-	first    uint64    // position of the first suppressed event
+	until    time.Time // repeats of the event are suppressed until this time
+	repeated int       // number of repeats suppressed so far
+	first    uint64    // journal position of the first suppressed repeat
 	last     Event
 }
 
@@ -43,7 +43,8 @@ func (r *repeatFilter) admit(e Event, now time.Time) (repeated int, ok bool) {
 	return repeated, true
 }
 
-// flush closes all windows and returns those with suppressed events.
+// flush ends the suppression of all events, and returns the entries that have suppressed at least
+// one repeat.
 func (r *repeatFilter) flush() (list []suppression) {
 	for _, t := range r.seen {
 		if t.repeated > 0 {
@@ -55,8 +56,8 @@ func (r *repeatFilter) flush() (list []suppression) {
 	return list
 }
 
-// expire returns the expired windows that have suppressed events, and restarts them. It deletes the
-// other expired windows.
+// expire handles the events whose repeatWindow has passed. If repeats of an event were suppressed,
+// expire returns its entry and starts a new repeatWindow. Otherwise it forgets the event.
 func (r *repeatFilter) expire(now time.Time) (list []suppression) {
 	for key, t := range r.seen {
 		switch {
@@ -76,8 +77,8 @@ func sortByLastEvent(list []suppression) {
 	slices.SortFunc(list, func(a, b suppression) int { return a.last.Time.Compare(b.last.Time) })
 }
 
-// nextExpiry returns the time at which the first window expires, or the zero time if there is no
-// window.
+// nextExpiry returns the earliest time at which the repeatWindow of an event ends, or the zero time
+// if no event is being suppressed.
 func (r *repeatFilter) nextExpiry() (next time.Time) {
 	for _, t := range r.seen {
 		if next.IsZero() || t.until.Before(next) {
@@ -87,8 +88,8 @@ func (r *repeatFilter) nextExpiry() (next time.Time) {
 	return next
 }
 
-// oldestSuppressed returns the lowest position of any event that is waiting for its window to
-// expire, or 0 if there is none.
+// oldestSuppressed returns the lowest journal position among the suppressed repeats that have not
+// been reported yet, or 0 if there is none.
 func (r *repeatFilter) oldestSuppressed() (position uint64) {
 	for _, t := range r.seen {
 		if t.repeated > 0 {

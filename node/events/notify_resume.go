@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Cursor is a notification target's delivery position in the journal.
+// Cursor records how far a notification target has received the event log, so that the next agent
+// can continue from there.
 type Cursor struct {
 	// Key, Kind and Name identify the target. None of them contains a secret.
 	Key  string `msgpack:"key"`
@@ -17,15 +18,17 @@ type Cursor struct {
 	Position uint64 `msgpack:"position"`
 	// New is set if the target has not yet received the alarms that were active at Position.
 	New bool `msgpack:"new,omitempty"`
-	// Ended counts the deliveries that were accepted or rejected in this run. As long as Ended is
-	// unchanged, not storing the cursor causes no duplicate deliveries.
+	// Ended counts the deliveries that the target has accepted or rejected since this agent
+	// started. While the count is unchanged, the cursor need not be stored: a restart would repeat
+	// no delivery.
 	Ended int `msgpack:"-"`
 }
 
-// RemovedTarget describes a target that is no longer configured.
+// RemovedTarget describes a notification target that was removed from the configuration before it
+// had received all events.
 type RemovedTarget struct {
 	Name  string
-	Count int // events after its cursor, including those below its severity
+	Count int // events that the target never received, including those below its minimum severity
 }
 
 // identity returns the kind of target i and the key that identifies the target across restarts.
@@ -53,8 +56,8 @@ func (c NotifyConfig) identity(i int) (kind, key string) {
 	return kind, fmt.Sprintf("%s-%s-%d", kind, hex.EncodeToString(sum[:12]), duplicates)
 }
 
-// Cursors returns the cursor of each target, in configuration order. Every event up to a cursor's
-// Position was passed to Notify before this call.
+// Cursors returns how far each target has received the event log, in configuration order. Every
+// event up to a returned Position was passed to Notify before this call.
 func (n *Notifier) Cursors() []Cursor {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -72,10 +75,12 @@ func (n *Notifier) Cursors() []Cursor {
 	return list
 }
 
-// Resume continues where a previous run stopped, and returns the removed targets that missed
-// events. cursors holds that run's stored cursors, last is the newest position in the journal, and
-// activeAlarms lists the active alarms. since returns the events after a position, oldest first.
-// Resume must be called once, before the first Notify.
+// Resume queues the events that the previous agent left undelivered, and returns the targets that
+// missed events but are no longer configured. It must be called once, before the first Notify.
+//
+// cursors holds the delivery positions that the previous agent stored, and newestPosition is the
+// position of the journal's newest event. eventsAfter returns the events after a position, oldest
+// first.
 func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, since func(position uint64) []Event) []RemovedTarget {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -97,7 +102,7 @@ func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, s
 	}
 	now := time.Now()
 	for _, e := range events {
-		at := e.Time // clamped below, so that a wrong clock cannot extend a window
+		at := e.Time // limited to now below, so that a future timestamp cannot prolong the suppression of repeats
 		if at.After(now) {
 			at = now
 		}
@@ -115,9 +120,10 @@ func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, s
 	return removed
 }
 
-// assignCursors gives each target its own stored cursor, or that of the removed target it replaces.
-// It returns the targets that still need the active alarms, and the cursors that no target claimed.
-// The caller must hold n.mu.
+// assignCursors sets each target's start position from the stored cursors. A target without a
+// cursor of its own takes that of a removed target that it replaces. assignCursors returns the
+// targets that must still be sent the active alarms, and the cursors that are left over. The caller
+// must hold n.mu.
 func (n *Notifier) assignCursors(cursors []Cursor) (needsAlarms map[*target]bool, unclaimed []Cursor) {
 	byKey, needsAlarms := map[string]Cursor{}, map[*target]bool{}
 	for _, h := range cursors {
@@ -152,9 +158,10 @@ func (n *Notifier) assignCursors(cursors []Cursor) (needsAlarms map[*target]bool
 	return needsAlarms, unclaimed
 }
 
-// initTarget counts the events that t missed because they have left the journal. If t is new or
-// missed events, initTarget also queues the active alarms that replay does not raise. replay holds
-// the events that will be replayed to t. The caller must hold n.mu.
+// initTarget prepares t to receive replay, its undelivered events. It counts as lost the
+// undelivered events that have been trimmed from the journal. If there are any, or if needsAlarms
+// is set, it also queues the active alarms that no event in replay raises. The caller must hold
+// n.mu.
 func (n *Notifier) initTarget(t *target, needsAlarms bool, activeAlarms, replay []Event) {
 	if expected := n.lastPosition - t.startPosition; expected > uint64(len(replay)) {
 		t.queue.recordLoss(int(expected)-len(replay), t.startPosition+1)
@@ -174,7 +181,7 @@ func (n *Notifier) initTarget(t *target, needsAlarms bool, activeAlarms, replay 
 			continue
 		}
 		d := n.delivery(e.sanitized(), 0)
-		d.position, d.preexisting = t.startPosition+1, true // holds the cursor back until the alarm is delivered
+		d.position, d.preexisting = t.startPosition+1, true // keeps the target's cursor from advancing until the alarm is delivered
 		t.queue.add(d)
 	}
 }

@@ -23,7 +23,7 @@ type fakeJournal struct {
 	stop      func()
 }
 
-// open starts a notifier run with the given targets, indexed by their keys.
+// open starts a notifier, as a new agent would. targets maps each target's key to its sender.
 func (b *fakeJournal) open(t *testing.T, targets map[string]sender) (gone []RemovedTarget) {
 	t.Helper()
 	var senders []sender
@@ -90,9 +90,9 @@ func switchableSender() (f *fakeSender, setReachable func(bool)) {
 	}
 }
 
-// TestResume checks that a target receives its undelivered events from the next run, in order,
-// before new events and with the same IDs. No target receives an event again that its stored cursor
-// covers.
+// TestResume checks that a restarted notifier sends a target its undelivered events in order,
+// before new events and with the same IDs. No event up to the target's stored delivery position is
+// sent again.
 func TestResume(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b fakeJournal
@@ -127,8 +127,8 @@ func TestResume(t *testing.T) {
 	})
 }
 
-// TestResumeAtAnyMoment kills runs and stores cursors at random times, and checks that no event is
-// lost and no alarm transition arrives out of order.
+// TestResumeAtAnyMoment kills the notifier and stores its delivery positions at random times. It
+// checks that no event is lost, and that alarms are raised and cleared in the right order.
 func TestResumeAtAnyMoment(t *testing.T) {
 	for seed := range uint64(40) {
 		synctest.Test(t, func(t *testing.T) {
@@ -141,7 +141,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 					return errors.New("away")
 				case answers.IntN(12) == 0 && d.State == Plain:
 					refused[d.ID] = true
-					newest[d.Kind] = max(newest[d.Kind], d.position) // includes the repeats that it summarizes
+					newest[d.Kind] = max(newest[d.Kind], d.position) // a delivery also covers the earlier repeats that were suppressed
 					return errRefused
 				}
 				return nil
@@ -150,7 +150,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 			for range 8 {
 				b.open(t, map[string]sender{"exec-a": f})
 				for range random.IntN(12) {
-					kind, state := fmt.Sprint(random.IntN(4)), Plain // some repeat within their window
+					kind, state := fmt.Sprint(random.IntN(4)), Plain // few kinds, so that some events are suppressed as repeats
 					if random.IntN(2) == 0 {
 						kind = "alarm"
 						if state = AlarmOn; len(b.alarms) > 0 {
@@ -234,7 +234,8 @@ func TestResumeOtherTargets(t *testing.T) {
 		b.cursors = b.current.Cursors()
 		b.stop()
 
-		// A new target that is unreachable for two runs still receives the active alarms first.
+		// A new target that stays unreachable across two agent starts still receives the active
+		// alarms first.
 		b.open(t, map[string]sender{"webhook-right": corrected, "syslog-new": fresh})
 		b.write("other", AlarmOn)
 		b.alarms = []Event{b.events[4]}

@@ -11,7 +11,7 @@ type TargetStatus struct {
 	Target    string // target name, without secrets
 	Delivered int
 	Waiting   int
-	Lost      int       // rejected, or dropped from a full queue
+	Lost      int       // notifications that the target rejected or that a full queue dropped
 	Failing   time.Time // start of the current outage; zero while the target works
 	Reason    error     // error of the last failed delivery
 }
@@ -69,14 +69,14 @@ func (n *Notifier) Test(ctx context.Context, e Event) []TestResult {
 	return results
 }
 
-// tester is implemented by a sender that can report failures that send hides because they must not
-// be retried.
+// tester is implemented by a sender whose send method hides some failures to prevent a retry. Its
+// test method reports those failures too.
 type tester interface {
 	test(ctx context.Context, d Delivery) error
 }
 
-// Drain flushes the suppressed repeats and waits until every queue is empty or ctx is done. It does
-// not wait for targets that are failing.
+// Drain queues the repeats that are being suppressed, and waits until every target's queue is empty
+// or ctx is done. It does not wait for targets that are failing.
 func (n *Notifier) Drain(ctx context.Context) {
 	n.mu.Lock()
 	for _, t := range n.repeats.flush() {

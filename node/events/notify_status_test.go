@@ -85,8 +85,8 @@ func TestDrain(t *testing.T) {
 	})
 }
 
-// TestTestNotification checks that Notifier.Test reaches real servers and programs, and reports the
-// outcome for each.
+// TestTestNotification checks that a test notification reaches real servers and programs, and that
+// the outcome is reported for each.
 func TestTestNotification(t *testing.T) {
 	requests := make(chan string, 4)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -21,7 +21,7 @@ type Encoder struct {
 
 // Frame returns the frame kind and body for a message. The caller must send this frame next, or
 // else close the connection.
-func (e *Encoder) Frame(m ha.Message) (wire.Kind, any, error) {
+func (e *Encoder) Frame(m ha.Message) (_ wire.Kind, frameBody any, _ error) {
 	kind, err := kindOf(m)
 	if err != nil {
 		return kind, m, err
@@ -44,8 +44,9 @@ func (e *Encoder) Frame(m ha.Message) (wire.Kind, any, error) {
 	return kind, m, err
 }
 
-// repeats reports whether m equals the previous message, and remembers m. One hash is enough,
-// because a connection carries heartbeats in one direction and acknowledgements in the other.
+// repeats reports whether m equals the previous message, and stores the hash of m for the next
+// call. Storing one hash is enough, because each direction of a connection repeats only one kind of
+// message: heartbeats or acknowledgements.
 func (e *Encoder) repeats(kind wire.Kind, m any) (bool, error) {
 	body, err := wire.Encode(m)
 	if err != nil {
@@ -61,11 +62,12 @@ func (e *Encoder) repeats(kind wire.Kind, m any) (bool, error) {
 // use.
 type Decoder struct {
 	from   ha.NodeID
-	packed string     // the last heartbeat, packed
-	last   ha.Message // the last acknowledgement or unpackable heartbeat; its slices are read-only
+	packed string     // the last heartbeat, serialized by pack
+	last   ha.Message // the last acknowledgement, or a heartbeat too large for pack; its slices are read-only
 }
 
-// NewDecoder returns a Decoder for a connection whose remote end is authenticated as from.
+// NewDecoder returns a Decoder for a connection whose remote end has authenticated as the given
+// node.
 func NewDecoder(from ha.NodeID) Decoder { return Decoder{from: from} }
 
 // Message decodes a frame and checks that its sender is the authenticated node. The message shares
@@ -87,8 +89,9 @@ func (d *Decoder) Message(kind wire.Kind, body []byte) (ha.Message, error) {
 	return message, nil
 }
 
-// remember stores a heartbeat in compact form. The returned message shares its strings with the
-// stored copy, so that retaining its records does not duplicate them.
+// remember stores a heartbeat in compact form, so that repeatLast can reproduce it. It returns an
+// equal message that shares its strings with the stored copy, so a caller that retains the
+// message's lease records uses no extra memory for them.
 func (d *Decoder) remember(m ha.Heartbeat) ha.Message {
 	if d.packed = pack(&m); d.packed != "" {
 		d.last = nil

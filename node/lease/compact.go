@@ -6,10 +6,10 @@ import (
 	"vmctl/ha"
 )
 
-// compact reduces the memory use of a decoded heartbeat that is too long to pack. The Decoder
-// retains the heartbeat, and the lease core retains its records. Decoding allocates a separate
-// string for every name, although nearly all are the same three, and leaves spare capacity in
-// slices.
+// compact reduces the memory use of a decoded heartbeat that exceeds maxPacked. It makes equal
+// names share one string and trims the spare capacity of slices. Decoding allocates a string for
+// every name, although nearly all are the same three. The saving matters because the Decoder
+// retains the heartbeat and the lease state machine retains its records.
 func compact(m *ha.Heartbeat) {
 	var names []ha.NodeID
 	intern := func(id *ha.NodeID) {

@@ -9,8 +9,8 @@ import (
 	"vmctl/ha"
 )
 
-// TestRetainedHeartbeatIsCompact checks that in a heartbeat that is too long to pack, equal names
-// share one string and slices have no spare capacity.
+// TestRetainedHeartbeatIsCompact decodes a heartbeat that exceeds maxPacked. It checks that equal
+// names share one string and that slices have no spare capacity.
 func TestRetainedHeartbeatIsCompact(t *testing.T) {
 	sent := everyMessage[0].(ha.Heartbeat)
 	sent.Cluster.Nodes, sent.Cluster.Witness = [2]ha.NodeID{"host-a", "host-b"}, "witness-1"

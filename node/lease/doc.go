@@ -1,9 +1,10 @@
-// Package lease runs the lease protocol of package ha on a node. Driver steps the lease core and
-// executes its actions. Links carries the protocol's messages between the nodes and to the witness,
-// on dedicated connections.
+// Package lease runs the lease protocol of package ha on a node. Driver feeds events to the lease
+// core, which is the protocol's state machine (ha.Core), and executes the actions that the core
+// returns. The protocol's messages travel between the nodes and to the witness on dedicated
+// connections, called links.
 //
-// The transport knows how messages are framed and who may send them, but must not interpret them:
-// ha makes the decisions, and this package delivers or drops the messages.
+// The links know how messages are framed and who may send them, but must not interpret them: ha
+// makes the decisions, and this package delivers or drops the messages.
 //
 // Invariants:
 //   - A message is delivered only if its sender matches the connection's certificate.

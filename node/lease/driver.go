@@ -15,16 +15,17 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Driver owns the lease core. One goroutine steps the core and executes its actions in order. No
-// callback may wait for the network or a guest. The Driver waits only for the database, because a
-// vote must be durable before it is cast.
+// Driver runs the lease core, the state machine of the lease protocol (ha.Core). One goroutine
+// feeds events to the core and executes the resulting actions in order. None of the Driver's
+// callbacks may wait for the network or a guest. The Driver waits only for the database, because a
+// vote must be durable before it is sent.
 type Driver struct {
 	// These fields must be set before Run.
 	Guests          Guests
 	Send            func(to ha.NodeID, m ha.Message)
 	Fence           func(ha.Fence)
 	OnClusterChange func(ha.Cluster)
-	OnNotice        func(ha.Action) // receives all other actions, such as alarms and notes
+	OnNotice        func(ha.Action) // receives the core's informational actions, such as alarms and the reasons for decisions
 
 	core      *ha.Core
 	db        *store.DB
@@ -40,7 +41,8 @@ type Driver struct {
 	waiting map[uint64]chan ha.Reply
 }
 
-// Guests receives the lease core's actions for the guests on this node. Its methods must not block.
+// Guests executes the lease state machine's decisions about the guests on this node. Its methods
+// must not block.
 type Guests interface {
 	SetOwner(ha.Record)
 	Renew(ha.Renew)
@@ -50,7 +52,7 @@ type Guests interface {
 	Settled(ha.Settled)
 }
 
-// NewDriver returns a Driver without a core. Call Load to create the core.
+// NewDriver returns a Driver that has no state machine yet. Call Load to create it.
 func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 	return &Driver{
 		db: db, log: log,
@@ -62,8 +64,8 @@ func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 	}
 }
 
-// Load creates the lease core from the stored state and returns the stored lease records. Once Run
-// has started, Load may only be called from within Inspect.
+// Load creates the lease state machine from the stored state and returns the stored lease records.
+// Once Run has started, Load may only be called on the state machine's goroutine.
 func (d *Driver) Load(self string, boot uint64) ([]ha.Record, error) {
 	setup := ha.Setup{Self: ha.NodeID(self), Boot: boot, Timing: ha.DefaultTiming(), Start: ha.Time(guard.Now())}
 	err := d.db.View(func(tx *store.Tx) error {
@@ -98,11 +100,12 @@ func (d *Driver) updateLeaseTime(c ha.Cluster) {
 	d.leaseTime.Store(int64(c.Lease))
 }
 
-// Fatal returns a channel that receives an error if it is uncertain whether a decision reached the
-// disk. The agent must then exit, because only a restart can find out.
+// Fatal returns a channel that receives an error if a database write of the lease protocol may or
+// may not have reached the disk. The agent must then exit, because only reopening the database
+// shows what was stored.
 func (d *Driver) Fatal() <-chan error { return d.fatal }
 
-// Run steps the core until ctx is done.
+// Run feeds events and clock ticks to the lease state machine until ctx is done.
 func (d *Driver) Run(ctx context.Context) {
 	defer close(d.done)
 	ticker := time.NewTicker(d.tick)
@@ -121,8 +124,8 @@ func (d *Driver) Run(ctx context.Context) {
 	}
 }
 
-// Deliver queues a received message for the core. If the queue is full the message is dropped,
-// which the protocol tolerates like any packet loss.
+// Deliver queues a received message for the lease state machine. If the queue is full the message
+// is dropped, which the protocol tolerates like any packet loss.
 func (d *Driver) Deliver(m ha.Message) {
 	select {
 	case d.events <- ha.Received{Message: m}:
@@ -130,8 +133,8 @@ func (d *Driver) Deliver(m ha.Message) {
 	}
 }
 
-// Submit queues a local event for the core. Local events must not be lost, so Submit blocks while
-// the queue is full.
+// Submit queues a local event for the lease state machine. Local events must not be lost, so Submit
+// blocks while the queue is full.
 func (d *Driver) Submit(event ha.Event) {
 	select {
 	case d.events <- event:
@@ -139,7 +142,8 @@ func (d *Driver) Submit(event ha.Event) {
 	}
 }
 
-// Inspect runs query in the core's goroutine.
+// Inspect calls query on the goroutine that owns the lease state machine, and waits for it to
+// return.
 func (d *Driver) Inspect(ctx context.Context, query func(*ha.Core)) error {
 	ran := make(chan struct{})
 	select {
@@ -153,7 +157,8 @@ func (d *Driver) Inspect(ctx context.Context, query func(*ha.Core)) error {
 	}
 }
 
-// Request sends a request to the core and waits for the reply.
+// Request sends a request to the lease state machine and waits for the reply. The callback builds
+// the request event, given the ID that the reply will carry.
 func (d *Driver) Request(ctx context.Context, newEvent func(id uint64) ha.Event) error {
 	reply := d.newReplyChan()
 	err := d.Inspect(ctx, func(*ha.Core) {
@@ -181,7 +186,8 @@ func (d *Driver) Request(ctx context.Context, newEvent func(id uint64) ha.Event)
 
 func (d *Driver) newReplyChan() chan ha.Reply { return make(chan ha.Reply, 1) }
 
-// replyError converts a refusal by the core to an API error. It returns nil for success.
+// replyError converts a refusal by the lease state machine to an API error. It returns nil for
+// success.
 func replyError(r ha.Reply) error {
 	codes := map[ha.Code]model.Code{
 		ha.CodeNotFound: model.NotFound, ha.CodeConflict: model.Conflict, ha.CodeNotOwner: model.Conflict, ha.CodeUnsafe: model.Unsafe,
@@ -197,8 +203,9 @@ func replyError(r ha.Reply) error {
 	return &model.Error{Code: code, Message: r.Text}
 }
 
-// step feeds one event to the core and executes the resulting actions. If a durable action fails,
-// the remaining actions are dropped and the failure is fed back to the core.
+// step feeds one event to the lease state machine and executes the resulting actions. If an action
+// that writes to the database fails, step drops the remaining actions and reports the failure to
+// the state machine.
 func (d *Driver) step(event ha.Event) {
 	for event != nil {
 		actions := d.core.Step(ha.Time(guard.Now()), event)
@@ -207,7 +214,8 @@ func (d *Driver) step(event ha.Event) {
 		if err != nil {
 			d.log.Error("cannot store a decision", "error", err)
 			if errors.Is(err, store.ErrUncertain) {
-				// Only a restart can find out what the disk holds.
+				// The write may or may not have reached the disk, and only a restart of the agent
+				// can find out.
 				select {
 				case d.fatal <- err:
 				default:
@@ -222,8 +230,8 @@ func (d *Driver) step(event ha.Event) {
 	}
 }
 
-// persist stores the durable actions, which always come first, in one transaction. It returns the
-// remaining actions.
+// persist executes the actions that write to the database, in one transaction, and returns the
+// other actions. The database actions are always at the start of the list.
 func (d *Driver) persist(actions []ha.Action) ([]ha.Action, error) {
 	n := 0
 	for n < len(actions) && isDurable(actions[n]) {
@@ -280,8 +288,8 @@ func storeDecision(tx *store.Tx, action ha.Action) error {
 	return fmt.Errorf("no way to store %T", action)
 }
 
-// storeEpochEnd records, when the owner changes, the previous owner's last epoch and whether its
-// replica was in sync.
+// storeEpochEnd checks whether next gives a guest a new owner. If so, it records the previous
+// owner's last epoch and whether the replica was in sync at that time.
 func storeEpochEnd(tx *store.Tx, next ha.Record) error {
 	before, err := records.Leases.Get(tx, string(next.Guest))
 	if errors.Is(err, store.ErrNotFound) || err == nil && before.Value.Owner == next.Owner {

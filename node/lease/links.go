@@ -17,14 +17,16 @@ import (
 const Purpose = "lease"
 
 const (
-	// peerTimeout closes a silent lease connection. It spans five heartbeats, and leaves time to
-	// reconnect before the lease expires.
+	// peerTimeout is how long a lease connection to the peer may be silent before it is closed. It
+	// spans five heartbeats, and leaves time to reconnect before the lease expires.
 	peerTimeout = time.Second
-	// witnessTimeout is the equivalent for the link to a witness, which an idle node contacts every
-	// third of a lease. A heartbeat that is two ticks late must not close the link, and a new link
-	// must still be up before the lease expires.
+	// witnessTimeout is how long a lease connection to a witness may be silent before it is closed.
+	// An idle node contacts the witness every third of a lease. The timeout must tolerate a
+	// heartbeat that is two clock ticks late, and must leave time to reconnect before the lease
+	// expires.
 	witnessTimeout = 1300 * time.Millisecond
-	// minLinkTimeout spans three heartbeats at the shortest lease duration.
+	// minLinkTimeout is the lower limit for a connection's timeout. It spans three heartbeats at
+	// the shortest lease duration.
 	minLinkTimeout = 300 * time.Millisecond
 	minRedialDelay = 100 * time.Millisecond
 	// maxRedialDelay caps the backoff while a target is unreachable. The backoff keeps a thousand
@@ -32,16 +34,17 @@ const (
 	maxRedialDelay  = 400 * time.Millisecond
 	linkIdleTimeout = 30 * time.Second
 	sendQueueSize   = 32
-	// maxMessageAge is how long a message may wait for its link. An older message would be
-	// misleading and is dropped.
+	// maxMessageAge is how long a message may wait to be sent. An older message is dropped, because
+	// the receiver would take it for current.
 	maxMessageAge = 500 * time.Millisecond
 )
 
 // errLeaseTimeChanged closes a connection whose timeouts were set for a different lease duration.
 var errLeaseTimeChanged = errors.New("the lease duration has changed")
 
-// Links carries the lease protocol's messages. Sending never blocks: a message is dropped if its
-// queue is full or its link is down, which the protocol tolerates.
+// Links holds the connections that carry the lease protocol's messages to and from the other
+// voters: the peer and the witness. Sending never blocks: a message is dropped if its queue is full
+// or its connection is down, which the protocol tolerates.
 type Links struct {
 	dial    func(ctx context.Context, to ha.NodeID) (*wire.Conn, error)
 	deliver func(ha.Message)
@@ -61,9 +64,10 @@ type Links struct {
 	incoming map[ha.NodeID]*sendQueue
 }
 
-// NewLinks returns a Links. dial connects to a target. deliver receives every message, and status
-// is called when an outgoing link comes up or goes down. Neither may block. A witness only answers,
-// and passes nil for dial and status. The links close when ctx is done; use Wait to wait for that.
+// NewLinks returns a set of lease connections, none of which is open yet. dial connects to the peer
+// or a witness. deliver receives every incoming message, and status is called when an outgoing
+// connection comes up or goes down. deliver and status must not block. A witness never dials, so it
+// passes nil for dial and status. The connections close in the background when ctx is done.
 func NewLinks(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),
 	deliver func(ha.Message), status func(ha.NodeID, bool), log *slog.Logger) *Links {
 	return &Links{
@@ -97,8 +101,9 @@ func newSendQueue() *sendQueue {
 	return &sendQueue{queue: make(chan queuedMessage, sendQueueSize), used: time.Now()}
 }
 
-// Send queues a message for its target. A request opens a link if there is none. A reply uses the
-// target's incoming connection and is dropped if there is none.
+// Send queues a message for the given node or witness. A request goes over an outgoing connection,
+// which Send opens if necessary. A reply goes over the connection that the recipient opened, and is
+// dropped if there is none.
 func (l *Links) Send(to ha.NodeID, message ha.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -17,7 +17,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// endpoint is one node's Links, with a record of the messages and status changes delivered.
+// endpoint is one node's side of the lease connections. It records the messages and connection
+// status changes that it receives.
 type endpoint struct {
 	*Links
 	mu   sync.Mutex

@@ -8,13 +8,13 @@ import (
 	"vmctl/ha"
 )
 
-// maxPacked is the maximum size of a packed heartbeat. Any substring pins the whole packed string
-// in memory, and the lease core retains a record's strings until the record changes. The limit
-// bounds that waste.
+// maxPacked is the maximum size of a heartbeat that pack serializes into one string. The strings of
+// an unpacked lease record point into that string, and keep all of it in memory until the lease
+// state machine replaces the record. The limit bounds that waste.
 const maxPacked = 1 << 10
 
-// wellKnownNames are encoded by index in a packed heartbeat. The sender's name has the index before
-// them.
+// wellKnownNames lists the common strings that pack writes as an index instead of in full. The
+// sender's name is treated the same way, with the index just before this list's first.
 var wellKnownNames = [...]string{
 	"", string(ha.LevelNone), string(ha.LevelRestart), string(ha.LevelResume), string(ha.LevelFT),
 	string(ha.ModeWitness), string(ha.ModeFence), string(ha.ModeBias), string(ha.FenceVote),

@@ -62,8 +62,9 @@ func TestPackedHeartbeatIsExact(t *testing.T) {
 	}
 }
 
-// TestRetainedHeartbeatIsPacked checks that the retained heartbeat is small and that its records
-// share its memory. A witness for a thousand clusters retains the last heartbeat of every node.
+// TestRetainedHeartbeatIsPacked checks that a Decoder stores the last heartbeat in little memory,
+// and that the decoded lease records share that memory. A witness for a thousand clusters retains
+// the last heartbeat of every node.
 func TestRetainedHeartbeatIsPacked(t *testing.T) {
 	sent := ha.Heartbeat{From: "shop-host-a", Boot: 7, Seq: 1 << 20, To: 9, Cluster: ha.Cluster{
 		Gen: 1, By: "shop-host-a", Nodes: [2]ha.NodeID{"shop-host-a", "shop-host-b"}, Mode: ha.ModeWitness, Witness: "witness-0123456789ab",

@@ -18,8 +18,8 @@ type Source interface {
 	Usage(ctx context.Context) (api.NodeUsage, error)
 }
 
-// Timeouts of the two phases of a scrape. They are separate so that hung guests, which use up the
-// first, leave time for the status.
+// A scrape first reads the resource usage and then the status. Each step has its own timeout, so
+// that hung guests, which use up the first, leave time for the second.
 const (
 	usageTimeout  = 3 * time.Second
 	statusTimeout = 5 * time.Second
@@ -37,7 +37,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	out := emitter{to, map[string]*prometheus.Desc{}}
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout)
 	defer cancel()
-	usage, usageErr := c.source.Usage(ctx) // first, so that Status need not query a QEMU that has just answered
+	usage, usageErr := c.source.Usage(ctx) // before Status, which then need not query the QEMUs that have just answered
 	ctx, cancel = context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	status, err := c.source.Status(ctx)

@@ -171,8 +171,8 @@ func appendSample(tx *store.Tx, r record) error {
 
 func slotOf(r record) int64 { return r.Time / int64(coarseInterval/time.Second) }
 
-// maxEntries limits a response to about 10 MB. With many guests, the response has fewer and coarser
-// points.
+// maxEntries limits the number of host and guest entries in a history response, to about 10 MB.
+// With many guests, the response has fewer and coarser points.
 const maxEntries = 50_000
 
 // History implements api.Historian.

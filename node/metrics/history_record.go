@@ -14,8 +14,8 @@ type record struct {
 	Entries []entry `msgpack:"e"`
 }
 
-// entry is the resource usage of one host or guest. The order of Figures must never change. Entries
-// from older agents may have fewer figures.
+// entry is the stored resource usage of one host or guest. Each value in Figures is identified by
+// its index, so their order must never change. Entries from older agents may have fewer values.
 type entry struct {
 	Name    string  `msgpack:"n"`
 	Host    string  `msgpack:"h,omitempty"` // the guest's node; empty for a host
@@ -25,8 +25,8 @@ type entry struct {
 // unknownFigure marks a value that was not measured.
 const unknownFigure = -1
 
-// Scale factors for ratios, and for CPUs and seconds. Values are stored as integers, which encode
-// compactly.
+// Values are stored as integers, which encode compactly. Ratios are first multiplied by ratioScale,
+// and CPU counts and seconds by milliScale.
 const (
 	ratioScale = 10_000
 	milliScale = 1000

@@ -8,8 +8,8 @@ import (
 	"vmctl/node/throttle"
 )
 
-// limit applies the limits in docs/reference/limits.md to the server, and returns the listener to
-// serve.
+// limit applies the connection and request limits that docs/reference/limits.md documents to the
+// metrics server. It returns the listener that the server must use.
 func limit(server *http.Server, listener net.Listener) net.Listener {
 	next := server.Handler
 	lane := throttle.NewLane(throttle.Limits{

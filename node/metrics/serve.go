@@ -22,7 +22,7 @@ import (
 type Server struct {
 	Addr   string // such as 127.0.0.1:9743, or the absolute path of a socket
 	Source Source
-	Alarm  func(on bool, text string) // raised while the address cannot be bound
+	Alarm  func(on bool, text string) // raises or clears the alarm that the address cannot be bound
 	Log    *slog.Logger
 }
 

@@ -13,16 +13,16 @@ import (
 type Thresholds struct {
 	HostCPU        *float64          `yaml:"host-cpu"`        // percent of all CPUs
 	GuestMemory    *float64          `yaml:"guest-memory"`    // percent of the guest's memory
-	DiskFull       *time.Duration    `yaml:"disk-full"`       // forecast time until the guests' storage is full; 0 disables
-	CheckpointAge  *time.Duration    `yaml:"checkpoint-age"`  // 0 disables
+	DiskFull       *time.Duration    `yaml:"disk-full"`       // alarm if the guests' storage is forecast to be full within this time; 0 disables
+	CheckpointAge  *time.Duration    `yaml:"checkpoint-age"`  // age of a guest's newest checkpoint on the peer; 0 disables
 	GuestCPU       *float64          `yaml:"guest-cpu"`       // percent of the guest's vCPUs
 	MemoryPressure *float64          `yaml:"memory-pressure"` // percent of time stalled on memory
-	DiskLatency    *time.Duration    `yaml:"disk-latency"`    // per guest request; 0 disables
+	DiskLatency    *time.Duration    `yaml:"disk-latency"`    // mean latency of a guest's disk requests; 0 disables
 	NetworkErrors  *float64          `yaml:"network-errors"`  // per minute; 0 disables
 	Temperature    *float64          `yaml:"temperature"`     // degrees Celsius; 0 disables
 	BalanceCPU     *float64          `yaml:"balance-cpu"`     // percent of host CPU above which guests should migrate
 	BalanceMemory  *float64          `yaml:"balance-memory"`
-	BalanceAfter   *time.Duration    `yaml:"balance-after"` // window over which that load is averaged
+	BalanceAfter   *time.Duration    `yaml:"balance-after"` // period over which the host's CPU load is averaged for BalanceCPU
 	Guests         []GuestThresholds `yaml:"guests"`
 }
 
@@ -40,7 +40,7 @@ const (
 	defaultHostCPU        = 90
 	defaultGuestMemory    = 95
 	defaultDiskFull       = 3 * 24 * time.Hour
-	defaultGuestCPU       = 100 // disabled: a busy guest is normal
+	defaultGuestCPU       = 100 // percent; never exceeded, because a busy guest is normal
 	defaultMemoryPressure = 10
 	defaultDiskLatency    = time.Second / 2
 	defaultNetworkErrors  = 10
@@ -48,7 +48,7 @@ const (
 	defaultBalanceCPU     = 80
 	defaultBalanceMemory  = 90
 	defaultBalanceAfter   = 10 * time.Minute
-	defaultAgeIntervals   = 5 // checkpoint age, in checkpoint intervals
+	defaultAgeIntervals   = 5 // a checkpoint older than this many checkpoint intervals raises the alarm
 )
 
 // minAgeThreshold is the smallest allowed time threshold, so that a single skipped checkpoint
@@ -77,8 +77,8 @@ func (t Thresholds) Check() error {
 	if after := firstSetOr(defaultBalanceAfter, t.BalanceAfter); after < time.Second || after > time.Hour {
 		return fmt.Errorf("thresholds: balance-after %v: use 1s to 1h", after)
 	}
-	// A bare number is parsed as seconds, so reject values that were probably meant in another
-	// unit.
+	// A duration without a unit is parsed as seconds, so reject values that are so small that the
+	// user probably meant another unit.
 	if full := firstSetOr(0, t.DiskFull); full > 0 && full < 10*time.Minute {
 		return fmt.Errorf("thresholds: disk-full %v: it is the time until the disk is full; use 10m or more, such as 3d", full)
 	}

@@ -45,21 +45,22 @@ func (g diskHistory) at(then time.Time) (float64, bool) {
 	return g[i].used, true
 }
 
-// growthWindows are the periods over which the growth rate is measured. Each is extrapolated to at
-// most forecastHorizon times its length.
+// growthWindows are the periods over which a file system's growth rate is measured. The rate of
+// each period is extrapolated at most forecastHorizon such periods into the future.
 var growthWindows = []time.Duration{time.Hour, 6 * time.Hour, 24 * time.Hour, week}
 
 const forecastHorizon = 2
 
-// forecast is the time left until the file system is full, if it keeps growing as it did during
-// window.
+// forecast is the time left until a file system is full, if its usage keeps growing as it did
+// during the most recent period of length window.
 type forecast struct {
 	left, window time.Duration
 	steady       bool // steady growth was found; otherwise the other fields are zero
 }
 
-// forecast returns the earliest time to full among the windows. A window counts only if usage grew
-// in each of its quarters, so that a new guest or a one-off copy is not taken for a trend.
+// forecast returns the shortest time until the file system is full, among the growth rates of all
+// growthWindows. A period counts only if usage grew in each of its quarters, so that a new guest or
+// a one-off copy is not taken for a trend.
 func (g diskHistory) forecast(now time.Time) (f forecast) {
 	for _, span := range growthWindows {
 		var used [5]float64

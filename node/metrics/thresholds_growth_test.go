@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A time to full of centuries, which would overflow a Duration, yields no forecast.
+// A disk that would take centuries to fill, which would overflow a Duration, yields no forecast.
 func TestFullInCenturies(t *testing.T) {
 	var g diskHistory
 	for i, now := 0, time.Now(); i < 12; i, now = i+1, now.Add(diskSampleInterval) {

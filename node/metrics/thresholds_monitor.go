@@ -24,9 +24,9 @@ const (
 	// debounceMinutes is the number of consecutive minutes that a value must be above or below its
 	// threshold to change an alarm.
 	debounceMinutes = 10
-	// diskCalmMinutes is how long a disk must stop growing before its alarm clears, so that a disk
-	// that grows only by day stays in alarm at night. Freeing diskFreedFraction of the space clears
-	// the alarm sooner.
+	// diskCalmMinutes is how long a file system's usage must stop growing before the alarm that it
+	// is filling up clears. The alarm thus stays active at night if usage grows only by day.
+	// Freeing diskFreedFraction of the space clears the alarm sooner.
 	diskCalmMinutes   = 24 * 60
 	diskFreedFraction = 0.01
 )
@@ -46,16 +46,16 @@ type ThresholdMonitor struct {
 	peakUsed     float64 // peak usage during the current disk alarm
 }
 
-// alarmState records whether an alarm is active, and for how many minutes its value has indicated
-// otherwise.
+// alarmState records whether an alarm is active, and for how many consecutive minutes the measured
+// value has called for the opposite state.
 type alarmState struct {
 	on      bool
 	minutes int
 	text    string
 }
 
-// Init adopts the alarms that a previous agent left active, and loads the disk usage history. It
-// must be called before Step.
+// Init takes over the alarms that a previous agent left active, and loads the disk usage history.
+// It must be called before the first load sample is processed.
 func (w *ThresholdMonitor) Init(active []api.Alarm, past []api.LoadPoint) {
 	w.alarms = map[[2]string]*alarmState{}
 	for _, a := range active {
@@ -73,7 +73,7 @@ func (w *ThresholdMonitor) Init(active []api.Alarm, past []api.LoadPoint) {
 	}
 }
 
-// Step processes the load of the last minute.
+// Step compares the load of the last minute with the thresholds, and raises or clears alarms.
 func (w *ThresholdMonitor) Step(now time.Time, load api.Load) {
 	t, observed := w.Thresholds, map[[2]string]bool{}
 	observe := func(kind, guest string, value, raiseAt, clearAt float64, text string) {
@@ -116,11 +116,11 @@ func (w *ThresholdMonitor) Step(now time.Time, load api.Load) {
 		}
 	}
 	if w.alarms[[2]string{AlarmHostMemory, ""}] != nil && !w.isActive(AlarmDiskSlow) {
-		worst = 0 // slow disks are a symptom of memory pressure
+		worst = 0 // raise no disk latency alarm, because memory pressure explains the slow disks
 	}
 	observe(AlarmDiskSlow, "", worst, 1, 0.5, slow)
 	for key := range w.alarms {
-		if !observed[key] { // the guest migrated or stopped, or its agent does not respond
+		if !observed[key] { // the guest migrated or stopped, or its guest agent does not respond
 			w.update(key[0], key[1], 0, 1, 1, debounceMinutes, "")
 		}
 	}
@@ -138,7 +138,7 @@ func (w *ThresholdMonitor) stepDisk(now time.Time, used float64) {
 	}
 	threshold := firstSetOr(defaultDiskFull, w.Thresholds.DiskFull)
 	low := w.IsSpaceLow()
-	urgency := 0.0 // threshold divided by time left; above 1 raises the alarm
+	urgency := 0.0 // the disk-full threshold divided by the forecast time until full; above 1 raises the alarm
 	if w.diskForecast.steady && !low {
 		urgency = float64(threshold) / float64(max(w.diskForecast.left, 1))
 	}

@@ -85,15 +85,15 @@ func TestGuestMemory(t *testing.T) {
 	}
 }
 
-// Steady growth over days or hours raises the alarm in advance. A one-off copy does not, nor does a
-// disk that already has the low-space alarm.
+// Steady growth of disk usage over days or hours raises the alarm before the disk is full. A
+// one-off copy raises no alarm, nor does a disk that already has the low-space alarm.
 func TestDiskFilling(t *testing.T) {
 	const day = 24 * 60
 	grown := func(perDay, from float64) func(int) api.Load {
 		return func(i int) api.Load { return host(0, from+perDay*float64(i)/day) }
 	}
 	w := newTestMonitor(Thresholds{})
-	w.advance(12*day, grown(0.05, 0.3)) // reaches 85 %, 3 days before full, after 11 days
+	w.advance(12*day, grown(0.05, 0.3)) // after 11 days the disk is 85 % used, and 3 days from full
 	if len(w.transitions) != 1 || w.transitions[0] != "15850 disk-filling true" {
 		t.Errorf("%q: %s", w.transitions, w.text)
 	}

@@ -8,13 +8,14 @@ import (
 	"time"
 )
 
-// Errors with which a Gate refuses a request.
+// Errors with which a request is refused when its queue is full or its wait times out.
 var (
 	ErrClientLimit = errors.New("this client has too many requests in progress")
 	ErrOverloaded  = errors.New("the agent has too many requests in progress")
 )
 
-// Limit is a maximum for one client and for all clients together.
+// Limit is a maximum number of simultaneous requests or connections, for one client and for all
+// clients together.
 type Limit struct{ PerClient, Total int }
 
 // Gate is a semaphore with a bounded queue that serves clients round-robin.
@@ -31,7 +32,7 @@ type Gate struct {
 type client struct {
 	active int
 	queue  []chan struct{}
-	turn   uint64 // the lowest is served next
+	turn   uint64 // position in the round-robin order; the client with the lowest is served next
 }
 
 // Enter waits for a slot for the named client. The caller must call leave to free the slot; leave
@@ -60,7 +61,7 @@ func (g *Gate) Enter(ctx context.Context, name string) (leave func(), err error)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.withdraw(name, c, admitted) {
-		return leave, nil // admitted concurrently with the timeout or cancel
+		return leave, nil // the slot was granted just as the wait timed out or was cancelled
 	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()

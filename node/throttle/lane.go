@@ -15,35 +15,37 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Limits configure a Lane.
+// Limits holds the limits for one class of HTTP requests.
 type Limits struct {
-	Active, Queued Limit         // requests in progress and waiting
-	Timeout        time.Duration // applies separately to the waits for a slot and for a worker
+	Active, Queued Limit         // maximum numbers of requests in progress and of waiting requests
+	Timeout        time.Duration // maximum wait for an Active slot, and again for one of the Workers
 
-	// A request occupies one of the Workers until the first byte of its response, but for at most
-	// Hold, because it may be waiting for QEMU or the peer. The worker then idles for Rest times
-	// the CPU time used, so a lane consumes at most Workers/(1+Rest) CPUs.
+	// These fields limit CPU use. A request needs one of the Workers to run. It occupies the worker
+	// until the first byte of its response, but for at most MaxWorkerTime, because it may be
+	// waiting for QEMU or the peer. The worker then idles for IdleFactor times the CPU time used,
+	// so the requests consume at most Workers/(1+IdleFactor) CPUs.
 	Workers, Rest int
 	Hold          time.Duration
 
 	Body      int           // maximum request body size in bytes
 	Bandwidth int           // bytes per second for all responses; 0 is unlimited
-	Stall     time.Duration // a slower write aborts the request; 0 disables this
-	Anonymous bool          // clients are not authenticated, so their connections stay evictable
+	Stall     time.Duration // a write of the response that takes longer aborts the request; 0 disables this
+	Anonymous bool          // clients are not authenticated, so new connections may evict theirs even during a request
 }
 
 const (
-	smallBody     = 4 << 10  // read before the request takes a slot
-	largeBody     = 64 << 10 // only a few larger requests may run at once
+	smallBody     = 4 << 10  // a body up to this size is read before the request is admitted
+	largeBody     = 64 << 10 // only a few requests with a larger body may run at once
 	bodyTimeout   = 30 * time.Second
-	paceChunkSize = 32 << 10 // response bytes paced at a time
-	flushCost     = 1 << 10  // a flush costs about as much as copying this many bytes
+	paceChunkSize = 32 << 10 // the bandwidth limit is applied to pieces of a response of this size
+	flushCost     = 1 << 10  // bytes that a flush counts against the bandwidth limit; it costs about as much as copying them
 )
 
 // ErrBody is wrapped by errors for a request body that is too large or incomplete.
 var ErrBody = errors.New("read the request")
 
-// Lane is the admission control for one class of HTTP requests.
+// Lane is the admission queue for one class of HTTP requests. It limits their concurrency, CPU
+// time, body size and response bandwidth.
 type Lane struct {
 	limits                Limits
 	slots, workers, large Gate
@@ -51,7 +53,7 @@ type Lane struct {
 	cpuTime               func() time.Duration
 }
 
-// NewLane returns an idle lane with the given limits.
+// NewLane returns an empty admission queue with the given limits.
 func NewLane(limits Limits) *Lane {
 	l := &Lane{
 		limits: limits, cpuTime: processCPUTime, bandwidth: rate.NewLimiter(rate.Inf, 0),
@@ -72,9 +74,10 @@ func processCPUTime() time.Duration {
 }
 
 // Serve passes a client's request to next once it is admitted. If Serve returns an error, next was
-// not called and nothing was written; Status gives the HTTP status to send.
+// not called and nothing was written, so the caller must send the refusal.
 func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, client string, next http.Handler) error {
-	// A client that withholds a small body occupies only its connection, which can be evicted.
+	// Read a small body before admission. A client that then withholds the body occupies only its
+	// connection, which can be evicted, and not a request slot.
 	early := l.limits.Body <= smallBody || r.ContentLength >= 0 && r.ContentLength <= smallBody
 	if early {
 		if _, err := l.readBody(w, r); err != nil {
@@ -141,7 +144,8 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 	return len(body), nil
 }
 
-// acquireWorker waits for a worker. done frees the worker after its idle period, and is idempotent.
+// acquireWorker waits for one of the lane's workers, the tokens that limit CPU use. Calling done
+// returns the worker, after an idle period in proportion to the CPU time used. done is idempotent.
 func (l *Lane) acquireWorker(ctx context.Context, client string) (done func(), err error) {
 	leave, err := l.workers.Enter(ctx, client)
 	if err != nil {
@@ -208,8 +212,8 @@ func (p *pacedWriter) pace(cost int, write func() error) error {
 		}
 	}
 	if stall := p.lane.limits.Stall; stall > 0 {
-		// Clear the deadline afterwards, because HTTP/2 resets a stream at its deadline even when
-		// idle.
+		// Set a deadline only for this write and clear it afterwards, because HTTP/2 resets a
+		// stream at its deadline even when the stream is idle.
 		control := http.NewResponseController(p.ResponseWriter)
 		_ = control.SetWriteDeadline(time.Now().Add(stall))
 		defer func() { _ = control.SetWriteDeadline(time.Time{}) }()

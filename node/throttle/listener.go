@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// Guard applies the table's limits to an HTTP server, whose Handler must already be set, and
-// returns the listener to serve. The server's own ConnContext still receives the connections of the
-// original listener.
+// Guard applies the connection limits to an HTTP server, whose Handler must already be set. It
+// returns a wrapped listener, which the server must use. The server's own ConnContext hook still
+// receives the unwrapped connections.
 func (t *ConnTable) Guard(server *http.Server, listener net.Listener) net.Listener {
 	next, annotate := server.Handler, server.ConnContext
 	server.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
@@ -50,7 +50,8 @@ func entryOf(ctx context.Context) *Entry {
 	return e
 }
 
-// SourceOf returns the Source of a request to a guarded server, and "" for other requests.
+// SourceOf returns the key by which the client of a request is limited: its IPv4 address, IPv6 /64
+// or local process. It returns "" if the request's server has no connection limits.
 func SourceOf(ctx context.Context) string {
 	if e := entryOf(ctx); e != nil {
 		return e.name
@@ -58,7 +59,8 @@ func SourceOf(ctx context.Context) string {
 	return ""
 }
 
-// Pin protects the connection of a request from eviction until unpin is called.
+// Pin keeps the connection of a request from being closed to make room for new connections, until
+// unpin is called.
 func Pin(ctx context.Context) (unpin func()) {
 	e := entryOf(ctx)
 	if e == nil {
@@ -91,9 +93,10 @@ type conn struct {
 	endHandshake atomic.Pointer[func()] // releases the handshake slot taken by beginHandshake
 }
 
-// beginHandshake waits for the handshake slot, which the connection holds until the server writes
-// its reply. Handshakes are serialized because Go runs goroutines in the order they became ready,
-// so hundreds of parallel handshakes would all run before a lease renewal.
+// beginHandshake waits until no other TLS handshake is being computed. The connection then has its
+// turn until the server writes its reply. Handshakes are serialized because Go runs goroutines in
+// the order they became ready, so hundreds of parallel handshakes would all run before a lease
+// renewal.
 func (c *conn) beginHandshake(signing *Gate) error {
 	if err := c.entry.WaitHandshake(); err != nil {
 		return err
@@ -114,8 +117,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// Read rate-limits a source's inbound bytes, which bounds the work spent on data that never becomes
-// a request.
+// Read limits the rate at which bytes are read from one client, which bounds the work spent on data
+// that never becomes a request.
 func (c *conn) Read(p []byte) (int, error) {
 	limit := c.entry.table.Inbound
 	if limit == 0 {

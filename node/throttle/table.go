@@ -10,15 +10,16 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// ConnTable limits connections per source. When a limit is reached, a new connection evicts the
-// least recently used one of its own source, or else of the source with the most connections.
-// Refusing new connections instead would let idle ones lock everybody out.
+// ConnTable limits the number of connections, in total and per source. A source is one client: an
+// IP address or a local process. When a limit is reached, a new connection evicts (closes) the
+// least recently used connection of its own source, or else of the source with the most
+// connections. Refusing new connections instead would let idle ones lock everybody out.
 type ConnTable struct {
 	Limit Limit
-	// Handshakes is the number of TLS handshakes per second allowed for one source. The total for
-	// all sources is twice that.
+	// Handshakes limits the rate of TLS handshakes of one client. The limit for all clients
+	// together is twice that.
 	Handshakes int
-	Inbound    int // bytes per second read from one source; 0 is unlimited
+	Inbound    int // limits how fast one client's data is read; 0 is unlimited
 
 	mu         sync.Mutex
 	sources    map[string]*source
@@ -50,7 +51,8 @@ type Entry struct {
 
 func (e *Entry) weight() int { return max(1, e.requests) }
 
-// Source identifies the origin of a connection: an IPv4 address, an IPv6 /64, or a local process.
+// Source returns the key by which the client of a connection is limited: its IPv4 address, IPv6 /64
+// or local process.
 func Source(conn net.Conn) string {
 	if local, ok := conn.(*net.UnixConn); ok {
 		return ProcessSource(peerPID(local))
@@ -65,7 +67,8 @@ func Source(conn net.Conn) string {
 	return addr.IP.Mask(net.CIDRMask(64, 128)).String() + "/64"
 }
 
-// ProcessSource returns the Source of a local process's connections to a unix socket.
+// ProcessSource returns the key by which a local process is limited when it connects to a unix
+// socket.
 func ProcessSource(pid int) string { return fmt.Sprint("process ", pid) }
 
 // peerPID returns the client's PID, or 0 if it is unknown, as for a process in another PID
@@ -88,8 +91,8 @@ func perSecond(n, burst int) *rate.Limiter {
 	return rate.NewLimiter(rate.Limit(n), max(1, burst))
 }
 
-// Add registers a connection. If only evicting pinned connections could make room, Add closes the
-// new one and returns nil.
+// Add starts counting a connection, and closes others to make room if necessary. If all the others
+// are protected from eviction, it closes the new connection instead and returns nil.
 func (t *ConnTable) Add(conn net.Conn) *Entry {
 	e := &Entry{table: t, name: Source(conn), conn: conn}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
@@ -110,8 +113,8 @@ func (t *ConnTable) Add(conn net.Conn) *Entry {
 	return e
 }
 
-// grow adds weight to an entry, evicts other entries as needed, and reports whether the limits are
-// met.
+// grow makes e count as weight more connections, and closes other connections as needed. It reports
+// whether the limits are met afterwards.
 func (t *ConnTable) grow(e *Entry, weight int) bool {
 	t.uses++
 	e.used = t.uses
@@ -127,7 +130,7 @@ func (t *ConnTable) grow(e *Entry, weight int) bool {
 	return true
 }
 
-// victim returns the entry to evict in favour of e, or nil.
+// victim returns the connection to close in order to make room for e, or nil if there is none.
 func (t *ConnTable) victim(e *Entry) (victim *Entry) {
 	for _, s := range t.sources {
 		if s != e.source && (e.source.weight > t.Limit.PerClient || s.weight < e.source.weight) {
@@ -162,7 +165,7 @@ func (t *ConnTable) remove(e *Entry) {
 	}
 }
 
-// Remove takes the connection out of the table without closing it. It is idempotent.
+// Remove stops counting the connection, without closing it. It is idempotent.
 func (e *Entry) Remove() {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()

@@ -110,13 +110,13 @@ func TestLaneLimitsCPUTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var served atomic.Int64
 		flood(t, testLane(0), func(http.ResponseWriter, *http.Request) { <-time.After(10 * time.Millisecond); served.Add(1) })
-		if n := served.Load(); n < 500 || n > 502 { // half a CPU
+		if n := served.Load(); n < 500 || n > 502 { // the limits allow half a CPU
 			t.Errorf("%d requests of 10 ms in 10 s", n)
 		}
 	})
 }
 
-// Requests that wait for a hung QEMU do not block the lane.
+// Requests that wait for a hung QEMU do not keep other requests from being admitted.
 func TestWaitingRequestsFreeTheirWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lane := testLane(0)
@@ -159,7 +159,8 @@ func TestLaneBoundsBodies(t *testing.T) {
 	}
 }
 
-// A paced response that is cut short by an agent shutdown does not look complete to the client.
+// A bandwidth-limited response that is cut short by an agent shutdown does not look complete to the
+// client.
 func TestTruncatedResponseIsAnError(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
 		lane := testLane(1)

@@ -16,8 +16,8 @@ import (
 // ErrNoCluster means that this node is not a member of a cluster.
 var ErrNoCluster = errors.New("this node is not in a cluster; run `vmctl cluster init` or `vmctl cluster join`")
 
-// NodeGate is the Gate of a node. It admits members of the node's cluster, and admits
-// unauthenticated clients only to join.
+// NodeGate decides which connections a node accepts. It admits members of the node's cluster, and
+// admits unauthenticated clients only to join.
 type NodeGate struct {
 	Identity    func() *Identity        // returns nil outside a cluster
 	CheckMember func(node string) error // returns nil for a current member
@@ -32,7 +32,7 @@ func (g NodeGate) Certificate() (*tls.Certificate, error) {
 	return &id.keyPair, nil
 }
 
-// Admit implements Gate.
+// Admit returns an error unless the client is a member of this node's cluster or asks to join it.
 func (g NodeGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	if hello.Purpose == PurposeJoin {
 		return nil // the handler checks the join secret
@@ -50,8 +50,8 @@ func (g NodeGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	return g.CheckMember(hello.Node)
 }
 
-// WitnessGate is the Gate of a witness. It admits nodes of enrolled clusters, and admits
-// unauthenticated clients only to enrol.
+// WitnessGate decides which connections a witness accepts. It admits nodes of enrolled clusters,
+// and admits unauthenticated clients only to enrol.
 type WitnessGate struct {
 	KeyPair  tls.Certificate
 	LookupCA func(cluster string) (caDER []byte, err error)
@@ -60,7 +60,7 @@ type WitnessGate struct {
 // Certificate returns the witness's certificate, which clusters pin.
 func (g WitnessGate) Certificate() (*tls.Certificate, error) { return &g.KeyPair, nil }
 
-// Admit implements Gate.
+// Admit returns an error unless the client is a node of an enrolled cluster or asks to enrol one.
 func (g WitnessGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	if hello.Purpose == PurposeEnrol {
 		return nil
@@ -76,8 +76,8 @@ func (g WitnessGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	return verifyMember(authority, chain, hello.Node)
 }
 
-// WitnessID derives a witness's voter ID from its certificate fingerprint. A witness with a new
-// state directory therefore has a new ID.
+// WitnessID derives a witness's ID in the lease protocol from its certificate fingerprint. A
+// witness with a new state directory has a new certificate, and therefore a new ID.
 func WitnessID(fingerprint []byte) string {
 	return "witness-" + hex.EncodeToString(fingerprint[:6])
 }

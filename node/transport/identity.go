@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// The validity period of certificates is wide enough for any plausible wall clock.
+// Certificates are valid for so long that they are accepted whatever a host's clock plausibly
+// shows.
 var (
 	validFrom  = time.Date(1970, 1, 2, 0, 0, 0, 0, time.UTC)
 	validUntil = time.Date(2199, 12, 31, 0, 0, 0, 0, time.UTC)
@@ -163,7 +164,8 @@ func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node s
 	return nil
 }
 
-// verifySignedBy checks that authority signed cert, for whichever node. The wall clock is ignored.
+// verifySignedBy checks that authority signed cert. It checks neither the node name in cert nor the
+// current time.
 func verifySignedBy(authority, cert *x509.Certificate) error {
 	roots := x509.NewCertPool()
 	roots.AddCert(authority)

@@ -28,17 +28,17 @@ type JoinRequest struct {
 	PublicKey []byte `msgpack:"public_key"`
 }
 
-// JoinReply admits a node to the cluster. Sealed holds the node's credentials except for its name
-// and private key. Extra is msgpack data that only the caller interprets, such as the members and
-// the quorum mode.
+// JoinReply admits a node to the cluster. Sealed holds the joining node's certificate and the
+// cluster's CA; the node adds its own name and private key. Extra is msgpack data that this package
+// does not interpret, such as the members and the quorum mode.
 type JoinReply struct {
 	Sealed Credentials `msgpack:"sealed"`
 	Extra  []byte      `msgpack:"extra"`
 }
 
-// Join asks the node at addr to admit this node to its cluster. It returns the new identity and
-// JoinReply.Extra.
-func Join(ctx context.Context, addr string, token Token, node, ownAddr string) (*Identity, []byte, error) {
+// Join asks the cluster member at the given address to admit this node. It returns this node's new
+// identity and JoinReply.Extra.
+func Join(ctx context.Context, addr string, token Token, node, ownAddr string) (_ *Identity, clusterState []byte, _ error) {
 	key, err := NewKey()
 	if err != nil {
 		return nil, nil, err
@@ -107,8 +107,8 @@ func (id *Identity) Enrol(ctx context.Context, addr string, token Token) (EnrolR
 }
 
 // callPinned makes one request on a new connection to a server that is known only by the
-// fingerprint in a token. No lease depends on the request, so it uses the server's full
-// handshakeTimeout, which allows for slow links such as those of ships.
+// certificate fingerprint in a token. No lease renewal waits for the request, so it uses the long
+// handshakeTimeout instead of dialTimeout. That allows for slow links, such as those of ships.
 func callPinned(ctx context.Context, addr string, cert *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
 	raw, err := dialTLS(ctx, addr, cert, verifyPinned(fingerprint), handshakeTimeout)
 	if err != nil {

@@ -25,7 +25,7 @@ const (
 	handshakeTimeout        = 5 * time.Second
 	maxHandshakes           = 256
 	maxPerHost              = 64
-	handshakeRate           = 300      // per second and address
+	handshakeRate           = 300      // TLS handshakes per second from one address
 	maxUnauthenticatedFrame = 16 << 10 // bytes
 )
 
@@ -38,12 +38,13 @@ type Gate interface {
 	// Certificate returns the server's certificate, or an error if it has none yet.
 	Certificate() (*tls.Certificate, error)
 	// Admit returns an error to reject a connection. chain is the client's certificate chain, or
-	// empty if it sent none. TLS has only proved that the client holds the key; Admit must verify
-	// the chain.
+	// empty if it sent none. TLS has only proved that the client holds the key, so this method must
+	// verify the chain.
 	Admit(hello wire.Hello, chain []*x509.Certificate) error
 }
 
-// Server accepts connections and dispatches each to the handler for its purpose.
+// Server accepts TLS connections. Each client names the purpose of its connection, such as leases
+// or replication, and the Server passes the connection to the handler for that purpose.
 type Server struct {
 	Self      string // name announced to clients
 	Gate      Gate
@@ -119,7 +120,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.En
 	tlsConn := tls.Server(raw, &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		Certificates:           []tls.Certificate{*cert},
-		ClientAuth:             tls.RequestClientCert, // Admit verifies it, without a clock
+		ClientAuth:             tls.RequestClientCert, // the certificate is verified after the handshake, regardless of the current time
 		SessionTicketsDisabled: true,
 		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.WaitHandshake() },
 	})

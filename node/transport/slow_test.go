@@ -49,8 +49,9 @@ func startSlowProxy(t *testing.T, addr string, delay time.Duration) string {
 	return listener.Addr().String()
 }
 
-// TestJoinOverSlowLink checks that a join tolerates a link that is too slow for Dial, whose timeout
-// must fit within a lease.
+// TestJoinOverSlowLink checks that a join succeeds over a link that is too slow for ordinary
+// connections between nodes. Those have a short timeout, because they must be up before a lease
+// expires.
 func TestJoinOverSlowLink(t *testing.T) {
 	t.Parallel()
 	a := startNode(t, newTestIdentity(t, "a"), "b")

@@ -31,7 +31,7 @@ var ErrToken = errors.New("token not accepted")
 type Token struct {
 	Kind        TokenKind `msgpack:"k"`
 	Secret      []byte    `msgpack:"s"`
-	Fingerprint []byte    `msgpack:"f"` // of the cluster's CA or of the witness
+	Fingerprint []byte    `msgpack:"f"` // fingerprint of the cluster's CA certificate, or of the witness's certificate
 }
 
 const tokenPrefix = "vmctl-"

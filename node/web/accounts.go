@@ -28,7 +28,8 @@ var accountNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
 
 var roleNames = map[api.Role]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
 
-// RoleName returns the name that users know a role by. JSON keeps the API's values.
+// RoleName returns the name of a role as users see and type it, such as "viewer". The JSON API uses
+// the values of api.Role instead.
 func RoleName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
 
 type account struct {
@@ -57,8 +58,8 @@ type Authenticator struct {
 	attempts loginAttempts
 }
 
-// NewAuthenticator returns an Authenticator that stores its accounts in db. share notifies the peer
-// of a change, and record logs an event.
+// NewAuthenticator returns an Authenticator that stores its accounts in db. It calls the first
+// callback to notify the peer of a changed account, and the second to log an event.
 func NewAuthenticator(db *store.DB, share func(), record func(kind, text string)) *Authenticator {
 	return &Authenticator{
 		accounts: records.Settings[account]{DB: db, Kind: "account", Share: share},
@@ -76,7 +77,7 @@ func (k *Authenticator) hashPassword(password, salt string) (string, error) {
 	return hex.EncodeToString(key), err
 }
 
-// Accounts implements api.Gatekeeper.
+// Accounts lists the users and API tokens. It implements api.Gatekeeper.
 func (k *Authenticator) Accounts() ([]api.Account, error) {
 	all, err := k.accounts.All()
 	list := []api.Account{}
@@ -90,7 +91,8 @@ func (k *Authenticator) Accounts() ([]api.Account, error) {
 	return list, err
 }
 
-// SetAccount implements api.Gatekeeper.
+// SetAccount creates a user or API token, or replaces the one with the same name. It implements
+// api.Gatekeeper.
 func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	all, err := k.accounts.All()
 	previous, exists := all[a.Name]
@@ -133,7 +135,7 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	return a, nil
 }
 
-// RemoveAccount implements api.Gatekeeper.
+// RemoveAccount removes a user or API token. It implements api.Gatekeeper.
 func (k *Authenticator) RemoveAccount(name string) error {
 	all, err := k.accounts.All()
 	if _, exists := all[name]; err == nil && !exists {

@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// Auditor records the requests that the console rejects. The agent itself records the calls that
-// reach its socket.
+// Auditor records the requests that the web console rejects. The calls that the console forwards to
+// the agent's socket are audited there.
 type Auditor interface {
 	// Denied records a refused call. user is empty if the client is not authenticated.
 	Denied(r *http.Request, user, reason string)
@@ -47,8 +47,8 @@ func (s *Server) sameOrigin(next http.Handler) http.Handler {
 	return protection.Handler(next)
 }
 
-// withCaller returns the request with a context that attributes calls to the agent to the
-// principal.
+// withCaller returns r with who in its context, so that the agent's audit trail names that user or
+// token as the caller.
 func withCaller(who Principal, r *http.Request) *http.Request {
 	return r.WithContext(api.WithCaller(r.Context(), api.Caller{User: who.Name, Address: r.RemoteAddr}))
 }

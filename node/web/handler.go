@@ -32,7 +32,7 @@ func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", serveStatic)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
-		document, _ := api.OpenAPI() // a test proves that it cannot fail
+		document, _ := api.OpenAPI() // cannot fail; a test of package api generates the same document
 		writeJSON(w, http.StatusOK, json.RawMessage(document))
 	})
 	mux.HandleFunc("POST /session", s.logIn)
@@ -61,7 +61,7 @@ func (s *Server) handler() http.Handler {
 		for name, value := range map[string]string{
 			"Content-Security-Policy": contentSecurityPolicy, "X-Content-Type-Options": "nosniff", "Referrer-Policy": "same-origin", "Cache-Control": "no-store",
 			"Cross-Origin-Resource-Policy": "same-origin", "Cross-Origin-Opener-Policy": "same-origin",
-			"X-Accel-Buffering": "no", // or nginx would buffer streams
+			"X-Accel-Buffering": "no", // without this header, an nginx proxy would buffer streamed responses
 		} {
 			w.Header().Set(name, value)
 		}
@@ -86,7 +86,8 @@ func writeError(w http.ResponseWriter, status int, err *api.Error) {
 }
 
 // sessionCookie returns the session cookie. Its name includes the port, because browsers share
-// cookies across ports and tunnels can reach many hosts under one name.
+// cookies across ports. Several nodes that are reached through tunnels on localhost would otherwise
+// overwrite each other's cookie.
 func sessionCookie(r *http.Request, secret string, seconds int) *http.Cookie {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return &http.Cookie{Name: "__Host-vmctl" + port, Value: secret, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode}

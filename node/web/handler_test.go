@@ -59,7 +59,7 @@ func TestAttemptsAreLimited(t *testing.T) {
 	if after := header.Get("Retry-After"); after != "300" {
 		t.Errorf("Retry-After: %q", after)
 	}
-	s.session() // root is not locked out
+	s.session() // a login link still works during the lockout
 }
 
 func TestOtherOriginsAreRefused(t *testing.T) {

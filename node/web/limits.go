@@ -16,8 +16,8 @@ const (
 	refusalDelay = 500 * time.Millisecond
 )
 
-// roleLanes returns the lanes for one role. Each role has its own, so viewers can never delay an
-// administrator.
+// roleLanes returns the admission queues for the requests of one role. Each role has its own
+// queues, so viewers can never delay an administrator.
 func roleLanes() api.Lanes {
 	base := throttle.Limits{
 		Queued: throttle.Limit{PerClient: 64, Total: 256}, Timeout: queueTimeout,
@@ -26,19 +26,22 @@ func roleLanes() api.Lanes {
 	reads, streams, changes := base, base, base
 	reads.Active, reads.Workers, reads.Hold = throttle.Limit{PerClient: 8, Total: 16}, 2, time.Second
 	streams.Active = throttle.Limit{PerClient: 32, Total: 128}
-	// No stall timeout: ending a change because its client stopped reading would abort the work.
+	// Calls that change state have no write timeout, because the operation would be aborted if its
+	// client stopped reading the progress.
 	changes.Active, changes.Body, changes.Stall = throttle.Limit{PerClient: 16, Total: 32}, api.MaxBody, 0
 	return api.Lanes{Reads: throttle.NewLane(reads), Streams: throttle.NewLane(streams), Changes: throttle.NewLane(changes)}
 }
 
-// anonymousLanes returns the lanes for unauthenticated clients, which are identified by address.
+// anonymousLanes returns the admission queues for unauthenticated clients, which are identified by
+// address.
 func anonymousLanes() (requests, logins *throttle.Lane) {
 	limits := throttle.Limits{
 		Active: throttle.Limit{PerClient: 16, Total: 64}, Queued: throttle.Limit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
 		Workers: 1, Rest: 3, Hold: time.Second, Body: api.MaxOtherBody, Bandwidth: 8 << 20, Stall: 10 * time.Second, Anonymous: true,
 	}
 	requests = throttle.NewLane(limits)
-	// A login holds the worker while its password is hashed.
+	// A login occupies its CPU slot (worker) for longer than other requests, until its password is
+	// hashed.
 	limits.Active.PerClient, limits.Rest, limits.Hold, limits.Timeout = 2, 1, 5*time.Second, 20*time.Second
 	return requests, throttle.NewLane(limits)
 }
@@ -59,7 +62,7 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 			if r.Context().Err() == nil { // a client that disconnected was not refused
 				s.denied(r, user, err.Error())
 			}
-			<-time.After(refusalDelay) // even after a cancel, so that the request still counts
+			<-time.After(refusalDelay) // wait even if the client has cancelled, so that the request still counts toward its connection limit
 			setDeadline(w, time.Now().Add(queueTimeout))
 			api.Refuse(w, err)
 		}
@@ -67,9 +70,10 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	server.HTTP2 = &http.HTTP2Config{
 		MaxConcurrentStreams: 100, MaxReadFrameSize: 16 << 10, MaxReceiveBufferPerStream: 64 << 10, MaxReceiveBufferPerConnection: 256 << 10,
 	}
-	// The per-address limit exceeds the admitted, unevictable requests of the two lower roles, so
-	// an administrator behind the same proxy can still connect. An HTTP client opens up to two
-	// connections per waiting request, and evicting those makes it open more.
+	// The per-address limit is higher than the number of requests that the two non-administrator
+	// roles can have in progress, whose connections cannot be evicted. An administrator behind the
+	// same proxy can therefore still connect. The limit is also generous because an HTTP client
+	// opens up to two connections per waiting request, and opens more if those are evicted.
 	table := &throttle.ConnTable{Limit: throttle.Limit{PerClient: 1024, Total: 2048}, Handshakes: 100, Inbound: 512 << 10}
 	return table.Guard(server, listener)
 }

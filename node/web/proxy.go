@@ -22,7 +22,7 @@ import (
 // proxyToAgent forwards a call to the agent's socket, and redacts the response unless the caller is
 // an administrator.
 func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Principal) {
-	// Buffer the body, because the server closes it as soon as the response begins.
+	// Buffer the request body, because net/http closes it as soon as the response begins.
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
 	if err != nil {
 		writeError(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
@@ -40,7 +40,8 @@ func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Princi
 			api.SetCaller(p.In.Context(), p.Out.Header)
 		},
 		ModifyResponse: func(response *http.Response) error {
-			// Events contain no specs and are too numerous to decode again.
+			// Redact secrets in guest specs for non-administrators. Skip the event list, which
+			// contains no specs and is too long to decode again.
 			if !who.Role.May(api.Administer) && r.Pattern != "GET /v1/events" && strings.HasSuffix(response.Header.Get("Content-Type"), "json") {
 				values := json.NewDecoder(response.Body)
 				response.Body, response.ContentLength = &redactingReader{Closer: response.Body, values: values}, -1
@@ -68,7 +69,7 @@ func (d *redactingReader) Read(p []byte) (int, error) {
 		if err := d.values.Decode(&raw); err != nil {
 			return 0, err
 		}
-		if !bytes.Contains(raw, []byte(`"spec"`)) { // skip decoding, which takes ten times the size of a long list
+		if !bytes.Contains(raw, []byte(`"spec"`)) { // nothing to redact; decoding a long list would take ten times its size in memory
 			d.next = *bytes.NewBuffer(append(raw, '\n'))
 			return d.next.Read(p)
 		}

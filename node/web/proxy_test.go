@@ -36,7 +36,8 @@ func TestProxyKeepsPathAndStripsHeaders(t *testing.T) {
 	header := s.token(api.Operate)
 	header.Set("Cookie", "a=b")
 	header.Set("Vmctl-Forwarded-By", "b")
-	// If the proxy unescaped the slash, this would become a different call.
+	// If the proxy unescaped the %2F, the agent would see a different path and run a different
+	// call.
 	const path = "/v1/vms/x%2Fdisks/stop?timeout=3"
 	if got, _ := s.want(http.StatusOK, "POST "+path, "{}", header); got != path+"{}" {
 		t.Errorf("the agent has got %s", got)

@@ -88,7 +88,7 @@ func (s *Server) serve(options api.ConsoleOptions) error {
 	return nil
 }
 
-// Enable implements api.Gatekeeper.
+// Enable starts serving the web console and returns a new login link. It implements api.Gatekeeper.
 func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api.ConsoleLink, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,7 +115,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 		}
 		if err != nil {
 			if s.stopServing(); enabled {
-				_ = s.serve(previous) // Run reports a failure
+				_ = s.serve(previous) // go back to the previous settings; if that fails too, Run raises an alarm
 			}
 			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Choose another address with --listen.")
 		}
@@ -130,7 +130,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 	}, nil
 }
 
-// Disable implements api.Gatekeeper.
+// Disable stops serving the web console and ends all sessions. It implements api.Gatekeeper.
 func (s *Server) Disable(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -40,9 +40,9 @@ type Principal struct {
 // even when the disk is full.
 type session struct {
 	Principal
-	passwordHash string // password hash at login, so a change ends the session; empty for root's link
+	passwordHash string // the user's password hash at login, so that a new password ends the session; empty if a login link was used
 	expires      time.Time
-	link         bool // valid for one login and nothing else
+	link         bool // this is an unused login link, which allows one login and no API call
 }
 
 func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
@@ -88,7 +88,7 @@ func (k *Authenticator) EndAllSessions() {
 
 // Authenticate returns the principal of a token or session secret, and reports whether the secret
 // is valid.
-func (k *Authenticator) Authenticate(secret string) (Principal, bool) {
+func (k *Authenticator) Authenticate(secret string) (caller Principal, valid bool) {
 	sum := hashSecret(secret)
 	k.mu.Lock()
 	s := k.sessions[sum]
@@ -103,14 +103,14 @@ func (k *Authenticator) Authenticate(secret string) (Principal, bool) {
 	return s.Principal, !s.link && time.Now().Before(s.expires) && (s.passwordHash == "" || a.Hash == s.passwordHash && a.isValid())
 }
 
-// LogIn starts a session and returns its secret. secret is either the named user's password or a
-// login link, which needs no name.
-func (k *Authenticator) LogIn(ctx context.Context, from netip.Addr, name, secret string) (string, error) {
+// LogIn starts a session and returns the session's secret. The client presents either a user's name
+// and password, or the secret of a login link, which needs no name.
+func (k *Authenticator) LogIn(ctx context.Context, from netip.Addr, name, secret string) (sessionSecret string, _ error) {
 	k.mu.Lock()
 	s := k.sessions[hashSecret(secret)]
 	linked := s.link && time.Now().Before(s.expires)
 	tried := 0
-	if linked { // links cannot be guessed, so they bypass the lockout and root always gets in
+	if linked { // login links cannot be guessed, so they bypass the lockout and the host's root user always gets in
 		delete(k.sessions, hashSecret(secret))
 	} else {
 		tried = k.attempts.count(from, 1)

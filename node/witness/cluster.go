@@ -20,9 +20,10 @@ type cluster struct {
 	writer *writer
 	log    *slog.Logger
 
-	// coreLock guards core and usage, and is held until a step's votes are stored. It is a channel
-	// so that a dropped link stops waiting; otherwise reconnecting nodes would pile up goroutines
-	// behind a stalled disk.
+	// coreLock guards core and usage. It is held while a message is processed, until the resulting
+	// votes are stored. It is a channel rather than a mutex, so that a goroutine can stop waiting
+	// when its connection is dropped. Otherwise reconnecting nodes would pile up goroutines behind
+	// a stalled disk.
 	coreLock chan struct{}
 	core     *ha.Witness
 	usage    coreUsage
@@ -31,8 +32,8 @@ type cluster struct {
 	links map[ha.NodeID]*link
 }
 
-// openCluster loads a cluster so that it can be served. A cluster that enrols again keeps its core,
-// so earlier promises remain in force.
+// openCluster loads a cluster so that it can be served. A cluster that enrols again keeps its
+// running state machine, so the leases and votes that the witness has granted remain in force.
 func (w *Witness) openCluster(id, name string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -92,8 +93,8 @@ func (c *cluster) key(guest ha.GuestID) string {
 	return c.id + "/" + strings.ReplaceAll(string(guest), "/", "_")
 }
 
-// handle steps the core with a node's message and returns the replies. A witness only ever replies
-// to the sender.
+// handle feeds a node's message to the cluster's state machine and returns the replies. A witness
+// only ever replies to the sender.
 func (c *cluster) handle(ctx context.Context, m ha.Message) ([]ha.Message, error) {
 	select {
 	case c.coreLock <- struct{}{}:
@@ -109,8 +110,9 @@ func (c *cluster) handle(ctx context.Context, m ha.Message) ([]ha.Message, error
 	return c.step(ha.Received{Message: m}), nil
 }
 
-// step feeds one event to the core and returns the messages to send. It stores the votes first. If
-// that fails, the core is rolled back and the step's other actions are discarded.
+// step feeds one event to the cluster's state machine and returns the messages to send. It stores
+// the resulting votes first. If that fails, the state machine is rolled back and its other actions
+// are discarded.
 func (c *cluster) step(event ha.Event) (replies []ha.Message) {
 	actions := c.core.Step(ha.Time(guard.Now()), event)
 	durable := countDurable(actions)
@@ -144,7 +146,7 @@ func countDurable(actions []ha.Action) int {
 	return len(actions)
 }
 
-// addLink registers a link. A node's new link replaces its previous one.
+// addLink registers a node's lease connection, which replaces that node's previous one.
 func (c *cluster) addLink(l *link) error {
 	if err := checkIDLengths(string(l.node)); err != nil {
 		return err

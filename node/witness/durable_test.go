@@ -91,8 +91,8 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 	}
 }
 
-// TestRestartedWitnessWaits checks that a restarted witness grants no claim for one lease window,
-// because leases acknowledged before the restart may still be valid.
+// TestRestartedWitnessWaits checks that a restarted witness votes for no failover until a lease
+// could have expired, because leases that it acknowledged before the restart may still be valid.
 func TestRestartedWitnessWaits(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)
@@ -144,8 +144,9 @@ func (j *logBuffer) count(word string) int {
 	return strings.Count(j.text.String(), word)
 }
 
-// TestFullDisk checks that a vote that cannot be stored is not cast, while plain renewals of other
-// clusters continue. The failure is logged once, and the witness recovers when space is freed.
+// TestFullDisk checks that the witness sends no vote that it cannot store, while lease renewals
+// that need no write continue for other clusters. The failure is logged once, and the witness
+// recovers when space is freed.
 func TestFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("needs root, to mount a small file system")

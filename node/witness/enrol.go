@@ -66,8 +66,9 @@ func (w *Witness) enrol(request transport.EnrolRequest) error {
 	return nil
 }
 
-// checkRequest rejects a malformed enrolment request. The cluster ID is part of the lease keys, so
-// only a canonical UUID is accepted: any other form could reach into another cluster's keys.
+// checkRequest rejects a malformed enrolment request. The cluster ID is the prefix of the database
+// keys of the cluster's leases. Only a canonical UUID is accepted, because any other form could
+// match the keys of another cluster.
 func checkRequest(request transport.EnrolRequest) error {
 	if id, err := uuid.Parse(request.Cluster); err != nil || id.String() != request.Cluster {
 		return refuse(api.Usage, "the request has no cluster id")

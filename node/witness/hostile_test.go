@@ -131,7 +131,8 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 		}
 		healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
 	}
-	// Check the limits on claims and nodes directly, since a slow sender would pass the rate limit.
+	// Test the limits on failover requests (claims) and node names directly, without a connection.
+	// The message rate limit does not make them redundant, since a slow sender passes it.
 	usage := coreUsage{}
 	for i := range 2 * maxGuests {
 		if err := usage.addClaim("a", ha.GuestID(fmt.Sprint(i))); (err != nil) != (i >= maxGuests) {

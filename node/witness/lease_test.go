@@ -152,7 +152,7 @@ func TestImpostorsAreRefused(t *testing.T) {
 	owner.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
 
 	posing := *evil
-	posing.Cluster = shop.Cluster // but keeps its own certificate
+	posing.Cluster = shop.Cluster // claims the other cluster's ID, but keeps its own certificate
 	for name, id := range map[string]*transport.Identity{"another cluster": evil, "another authority": &posing} {
 		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
 		if err == nil {
@@ -177,7 +177,8 @@ func TestImpostorsAreRefused(t *testing.T) {
 	if _, _, err := liar.conn.Receive(); err == nil {
 		t.Error("a lie was answered")
 	}
-	// A claim is refused while the owner's lease is valid, and the owner keeps renewing.
+	// A request to take over the guest is refused while the owner's lease is valid, and the owner
+	// keeps renewing.
 	standby := dial(t, joinNode(t, shop, "b"), addr, dir)
 	if reply := standby.claim(t, ha.Claim{ID: 1, To: 1, Guest: "g", Prior: 1, Epoch: 2}); reply.OK {
 		t.Errorf("a claim under a lease: %+v", reply)

@@ -14,21 +14,22 @@ import (
 const (
 	maxLinks       = 4       // concurrent lease connections
 	maxNodes       = 64      // distinct node names seen since startup
-	maxGuests      = 1024    // stored records, and claimed guests
+	maxGuests      = 1024    // stored lease records; separately, guests for which a node has requested a failover
 	maxIDLength    = 128     // bytes in a guest or node ID
 	maxFrame       = 1 << 20 // bytes in one message
 	maxMessageRate = 200     // messages per second and connection
 	maxBuffered    = 4 << 20 // bytes of incomplete messages across all clusters
 
 	// linkTimeout is how long a connection may deliver no message before it is dropped. It also
-	// catches a node that stops reading, because a link is not read while its reply is unsent.
+	// catches a node that stops reading, because the witness reads no further message until it has
+	// sent the reply to the last one.
 	linkTimeout = 5 * time.Second
 )
 
 var errLimit = errors.New("the witness's per-cluster limit is exceeded")
 
-// checkLimits rejects a message that would grow the cluster's core beyond its limits. It checks
-// sizes only.
+// checkLimits rejects a message that would make the cluster's state machine exceed its limits on
+// nodes, guests or ID lengths. It does not validate the message otherwise.
 func (c *cluster) checkLimits(m ha.Message) error {
 	if err := c.usage.addNode(m.Sender()); err != nil {
 		return err
@@ -64,8 +65,9 @@ func checkIDLengths(list ...string) error {
 	return nil
 }
 
-// coreUsage counts the nodes and claims that a core remembers indefinitely. The map is allocated on
-// demand, because most clusters have two nodes and never claim a guest.
+// coreUsage counts what a cluster's state machine remembers indefinitely: node names, and claims,
+// which are a node's requests to take over a guest. The map of claims is allocated on demand,
+// because most clusters have two nodes and never fail over.
 type coreUsage struct {
 	nodes  []ha.NodeID
 	claims map[claimant]struct{}
@@ -104,7 +106,8 @@ func (k *coreUsage) addClaim(node ha.NodeID, guest ha.GuestID) error {
 	return nil
 }
 
-// checkRenewals rejects a heartbeat that would add too many guests to the core.
+// checkRenewals rejects a heartbeat whose lease renewals would give the cluster's state machine
+// more than maxGuests guests.
 func (k *coreUsage) checkRenewals(core *ha.Witness, renewals []ha.Record) error {
 	if n := core.GuestCount(); n+len(renewals) > maxGuests {
 		for i := range renewals {
@@ -142,8 +145,9 @@ type bufferBudget struct {
 	total int
 }
 
-// charge records that a link now buffers size bytes. If the budget is exceeded, it drops the link
-// that buffers most rather than the one that added the last few bytes.
+// charge records that connection l now buffers size bytes of an incomplete message. If all
+// connections together exceed maxBuffered, charge drops the one that buffers most, which need not
+// be l.
 func (b *bufferBudget) charge(l *link, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -16,12 +16,12 @@ import (
 // readSize is the size of an idle link's read buffer. It fits a typical heartbeat.
 const readSize = 512
 
-// link is a node's lease connection. One goroutine reads a message, steps the cluster's core and
-// writes the reply, so a node that does not read its replies stalls only its own link. Other
-// goroutines may use only node and drop.
+// link is a node's lease connection. One goroutine reads a message, feeds it to the cluster's state
+// machine and writes the reply, so a node that does not read its replies stalls only its own link.
+// Other goroutines may use only the fields node and drop.
 //
-// A link parses frames itself, because wire.Conn keeps the buffer of its largest frame and cannot
-// charge an incomplete frame to the bufferBudget.
+// A link parses frames itself instead of using wire.Conn. That type retains the buffer of its
+// largest frame, and cannot count an incomplete frame toward maxBuffered.
 type link struct {
 	node ha.NodeID
 	drop context.CancelCauseFunc // closes the connection
@@ -54,7 +54,7 @@ func (w *Witness) serveLink(ctx context.Context, conn *wire.Conn, hello wire.Hel
 	defer c.removeLink(l)
 	defer w.budget.charge(l, 0)
 	drop(l.run(ctx, c))
-	reason := context.Cause(ctx) // an earlier drop takes precedence over the I/O error that it caused
+	reason := context.Cause(ctx) // if the link was dropped on purpose, report why, not the I/O error that followed
 	level := slog.LevelDebug
 	if errors.Is(reason, errLimit) || errors.Is(reason, wire.ErrMalformed) {
 		level = slog.LevelWarn
@@ -101,7 +101,8 @@ func (l *link) receive() (ha.Message, error) {
 		if err := l.rate.count(now); err != nil {
 			return nil, err
 		}
-		// All links decode at the same time, so a frame must not expand before checkLimits sees it.
+		// Limit the number of elements before decoding. A small frame can decode to a huge value,
+		// checkLimits runs only afterwards, and all links decode concurrently.
 		if err := wire.CheckElements(body, 2*maxGuests); err != nil {
 			return nil, err
 		}
@@ -122,7 +123,7 @@ func (l *link) readMore() error {
 	l.unread = buf[:have+n]
 	l.budget.charge(l, len(l.unread))
 	if n > 0 {
-		return nil // TLS returns the error again on the next read
+		return nil // use the data now; TLS returns the error again on the next read
 	}
 	return err
 }

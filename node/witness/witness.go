@@ -83,7 +83,7 @@ type Witness struct {
 	clusters map[string]*cluster
 }
 
-// Run runs a witness until ctx is done. It calls ready with the listening address.
+// Run runs a witness until ctx is done. Once it listens, it calls the callback with its address.
 func Run(ctx context.Context, config Config, ready func(addr string)) (err error) {
 	if err := config.check(); err != nil {
 		return err
@@ -128,8 +128,8 @@ func newWitness(config Config, db *store.DB) (*Witness, error) {
 	return w, nil
 }
 
-// serve accepts connections until ctx is done or the store fails permanently. The writer stops
-// last, because a link may be waiting for it.
+// serve accepts connections until ctx is done or the store fails permanently. The goroutine that
+// writes votes to the database stops last, because a connection may be waiting for it.
 func (w *Witness) serve(ctx context.Context, listener net.Listener) error {
 	defer listener.Close()
 	keyPair, err := transport.ParseWitnessKeyPair(w.self.Cert, w.self.Key)

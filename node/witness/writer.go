@@ -29,16 +29,16 @@ func newWriter(db *store.DB, log *slog.Logger) *writer {
 }
 
 // persist returns nil once the actions are durable. It cannot be cancelled, because the cluster's
-// core must learn the outcome.
+// state machine must learn whether they were stored.
 func (w *writer) persist(c *cluster, actions []ha.Action) error {
 	done := make(chan error, 1)
 	w.writes <- write{cluster: c, actions: actions, done: done}
 	return <-done
 }
 
-// run serves persist until the writes channel is closed, and returns the first fatal store error.
-// After such an error only a restart can tell what is on the disk, so run calls stopWitness before
-// the waiting clusters continue.
+// run executes the writes that persist queues until the channel is closed, and returns the first
+// fatal database error. After such an error, only a restart can tell what is on the disk. run
+// therefore calls stopWitness before it answers the waiting writes.
 func (w *writer) run(stopWitness func()) (fatal error) {
 	for first := range w.writes {
 		batch := w.collect(first)
@@ -54,8 +54,9 @@ func (w *writer) run(stopWitness func()) (fatal error) {
 	return fatal
 }
 
-// collect returns first and all other writes that are waiting. The channel cannot be closed
-// meanwhile, because the sender of first is still running.
+// collect returns the write first together with all other writes that are waiting in the channel.
+// The channel cannot be closed meanwhile, because the goroutine that sent first is still waiting
+// for its result.
 func (w *writer) collect(first write) []write {
 	batch := []write{first}
 	for {

@@ -1,2 +1,2 @@
-// Package leasetest provides a running lease core for tests.
+// Package leasetest provides a running lease state machine for tests.
 package leasetest

@@ -11,8 +11,8 @@ import (
 	"vmctl/store"
 )
 
-// New runs the lease core of node self until the test ends. The core's guest actions and outgoing
-// messages are discarded.
+// New runs the lease state machine of the named node until the test ends. Its decisions about
+// guests and its outgoing messages are discarded.
 func New(t *testing.T, db *store.DB, self string, cluster ha.Cluster) *lease.Driver {
 	t.Helper()
 	err := db.Update(func(tx *store.Tx) error {
