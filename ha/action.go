@@ -7,12 +7,12 @@ package ha
 type Action interface{ action() }
 
 // Persist stores a guest's record durably.
-type Persist struct{ Record Record }
+type Persist struct{ Record GuestRecord }
 
 // PersistCluster stores the cluster configuration durably. The caller should connect to the
 // configured witness, but keep the connection to a former witness for as long as Send actions
 // address it.
-type PersistCluster struct{ Cluster Cluster }
+type PersistCluster struct{ Cluster ClusterConfig }
 
 // Erase deletes a guest's stored record, if there is one.
 type Erase struct{ Guest GuestID }
@@ -46,7 +46,7 @@ type TakeOver struct {
 	Epoch    uint64
 	Deadline Time
 	Run      bool
-	Level    Level
+	Level    ProtectionLevel
 }
 
 // Yield reports that this node has lost the guest to the node Owner, at the given epoch. The caller
@@ -94,24 +94,24 @@ type Fence struct {
 // Reply answers the request event with the same ID, such as Promote. Code is OK on success.
 type Reply struct {
 	ID   uint64
-	Code Code
+	Code ReplyCode
 	Text string
 }
 
-// Code classifies why a request was refused.
-type Code string
+// ReplyCode classifies why a request was refused.
+type ReplyCode string
 
 // Reply codes.
 const (
-	OK              Code = ""
-	CodeNotFound    Code = "not-found"
-	CodeConflict    Code = "conflict"    // the request is not possible in the current state
-	CodeNotOwner    Code = "not-owner"   // only the guest's owner can handle the request
-	CodeUnsafe      Code = "unsafe"      // the request could cause split brain
-	CodeOutdated    Code = "outdated"    // the request would lose acknowledged writes
-	CodeUnreachable Code = "unreachable" // a required voter did not answer
-	CodeStorage     Code = "storage"     // the record could not be stored
-	CodeInvalid     Code = "invalid"
+	OK              ReplyCode = ""
+	CodeNotFound    ReplyCode = "not-found"
+	CodeConflict    ReplyCode = "conflict"    // the request is not possible in the current state
+	CodeNotOwner    ReplyCode = "not-owner"   // only the guest's owner can handle the request
+	CodeUnsafe      ReplyCode = "unsafe"      // the request could cause split brain
+	CodeOutdated    ReplyCode = "outdated"    // the request would lose acknowledged writes
+	CodeUnreachable ReplyCode = "unreachable" // a required voter did not answer
+	CodeStorage     ReplyCode = "storage"     // the record could not be stored
+	CodeInvalid     ReplyCode = "invalid"
 )
 
 // Alarm is emitted once when a condition begins (On is true) and once when it ends.
@@ -126,7 +126,7 @@ type Alarm struct {
 // A Note is emitted whenever the guest's Verdict changes.
 type Note struct {
 	Guest   GuestID
-	Verdict Verdict
+	Verdict LeaseVerdict
 	Reason  string
 }
 

@@ -29,13 +29,13 @@ type alarmKey struct {
 }
 
 // setAlarm raises or clears an alarm. It emits an action only when the alarm's state changes.
-func (c *Core) setAlarm(kind AlarmKind, guest GuestID, on bool, text string) {
+func (c *LeaseCore) setAlarm(kind AlarmKind, guest GuestID, on bool, text string) {
 	c.setAlarmLazy(kind, guest, on, func() string { return text })
 }
 
 // setAlarmLazy is like setAlarm for a text that is expensive to build. The text is built only when
 // the alarm is raised.
-func (c *Core) setAlarmLazy(kind AlarmKind, guest GuestID, on bool, buildText func() string) {
+func (c *LeaseCore) setAlarmLazy(kind AlarmKind, guest GuestID, on bool, buildText func() string) {
 	key := alarmKey{kind, guest}
 	i := sort.Search(len(c.alarms), func(i int) bool {
 		k := c.alarms[i]
@@ -58,7 +58,7 @@ func (c *Core) setAlarmLazy(kind AlarmKind, guest GuestID, on bool, buildText fu
 }
 
 // updateAlarms raises and clears the alarms that follow from the current state.
-func (c *Core) updateAlarms() {
+func (c *LeaseCore) updateAlarms() {
 	peer, witness := c.peer(), c.cluster.witness()
 	c.updateContactAlarm(AlarmPeerLost, peer)
 	c.updateContactAlarm(AlarmWitnessLost, witness)
@@ -88,7 +88,7 @@ func (c *Core) updateAlarms() {
 // node can tell, runs nowhere. If this node has only just lost the guest to the peer, it assumes
 // that the guest runs there. After a network partition, this node may learn of the new owner before
 // it can reach the peer.
-func (c *Core) updateNotTakenOverAlarm(g *guest) {
+func (c *LeaseCore) updateNotTakenOverAlarm(g *guest) {
 	r := &g.rec
 	unreachableFor := c.now - max(c.contact(r.Owner).lastSeen, c.configuredAt, g.hold.since)
 	lost := r.Owner != c.self && r.Owner == c.peer() && !r.Gone && r.Run && r.Level != LevelNone && unreachableFor > c.timers.failureTimeout+c.timers.lease
@@ -100,14 +100,14 @@ func (c *Core) updateNotTakenOverAlarm(g *guest) {
 	})
 }
 
-func (c *Core) modePendingText() string {
+func (c *LeaseCore) modePendingText() string {
 	if c.cluster.Mode == ModeWitness {
 		return "the witness was added, but is not in force for every guest yet"
 	}
 	return fmt.Sprintf("the mode %s was set, but is not in force for every guest yet", c.cluster.Mode)
 }
 
-func (c *Core) updateContactAlarm(kind AlarmKind, id NodeID) {
+func (c *LeaseCore) updateContactAlarm(kind AlarmKind, id NodeID) {
 	if id == "" {
 		c.setAlarm(kind, "", false, "")
 		return
@@ -121,7 +121,7 @@ func (c *Core) updateContactAlarm(kind AlarmKind, id NodeID) {
 }
 
 // clearAlarms clears all alarms of a removed guest.
-func (c *Core) clearAlarms(id GuestID) {
+func (c *LeaseCore) clearAlarms(id GuestID) {
 	for i := len(c.alarms) - 1; i >= 0; i-- {
 		if c.alarms[i].guest == id {
 			c.setAlarm(c.alarms[i].kind, id, false, "")

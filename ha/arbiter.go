@@ -8,7 +8,7 @@ import (
 // advanceArbiter switches a guest that this node owns to the arbiter (tiebreaker) that the
 // configuration requires, one safe step per call. Between the old and the new arbiter, the guest
 // has none and cannot fail over. See "Changing the third vote" in ha/DESIGN.md.
-func (c *Core) advanceArbiter(g *guest) {
+func (c *LeaseCore) advanceArbiter(g *guest) {
 	want, h, r := c.desiredArbiter(g), &g.hold, &g.rec
 	switch {
 	case r.Bound == "" && want == "":
@@ -34,7 +34,7 @@ func (c *Core) advanceArbiter(g *guest) {
 // desiredArbiter returns the arbiter (tiebreaker) that a guest of this node should have, or "" for
 // an unprotected guest. An unprotected guest never fails over, so it needs no lease and keeps
 // running when both the peer and the witness are lost.
-func (c *Core) desiredArbiter(g *guest) NodeID {
+func (c *LeaseCore) desiredArbiter(g *guest) NodeID {
 	if g.rec.Level == LevelNone {
 		return ""
 	}
@@ -44,7 +44,7 @@ func (c *Core) desiredArbiter(g *guest) NodeID {
 // bindArbiter starts to make a guest depend on the arbiter (tiebreaker) want. The other voters may
 // learn that the guest can fail over only after three steps: the arbiter has stored the current
 // record, the arbiter has granted a lease, and the guard enforces that lease.
-func (c *Core) bindArbiter(g *guest, want NodeID) {
+func (c *LeaseCore) bindArbiter(g *guest, want NodeID) {
 	h := &g.hold
 	if h.arm != 0 && h.armFor == want {
 		return
@@ -71,7 +71,7 @@ func (c *Core) bindArbiter(g *guest, want NodeID) {
 	h.arm, h.armFor = c.lastArm, want
 }
 
-func (c *Core) onArmed(e Armed) {
+func (c *LeaseCore) onArmed(e Armed) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.hold.arm == 0 || g.hold.arm != e.Arm {
 		return
@@ -82,7 +82,7 @@ func (c *Core) onArmed(e Armed) {
 	c.bumpRevision(g)
 }
 
-func (c *Core) setCluster(e SetCluster) {
+func (c *LeaseCore) setCluster(e SetCluster) {
 	if text := c.clusterRefusal(e.Cluster); text != "" {
 		c.reply(e.ID, CodeConflict, text)
 		return
@@ -97,7 +97,7 @@ func (c *Core) setCluster(e SetCluster) {
 
 // clusterRefusal returns why a configuration cannot be applied now, or "" if it can. In particular,
 // the peer must not be replaced while it could still take a guest over.
-func (c *Core) clusterRefusal(n Cluster) string {
+func (c *LeaseCore) clusterRefusal(n ClusterConfig) string {
 	switch {
 	case !n.has(c.self):
 		return fmt.Sprintf("%s is not among the nodes %v", c.self, n.Nodes)
@@ -131,7 +131,7 @@ func (c *Core) clusterRefusal(n Cluster) string {
 	return ""
 }
 
-func (c *Core) applyCluster(n Cluster) {
+func (c *LeaseCore) applyCluster(n ClusterConfig) {
 	oldPeer := c.peer()
 	c.cluster = n
 	c.timers = c.timersFor(n)

@@ -3,7 +3,7 @@ package ha
 import "fmt"
 
 // stepStandby advances the failover state machine for one guest that the peer owns.
-func (c *Core) stepStandby(g *guest) {
+func (c *LeaseCore) stepStandby(g *guest) {
 	if g.rec.Gone || g.rec.Owner != c.peer() {
 		return
 	}
@@ -31,7 +31,7 @@ func (c *Core) stepStandby(g *guest) {
 
 // askWitness asks the witness whether it would let this node take the guest over. It sends at most
 // one Ask per heartbeat interval.
-func (c *Core) askWitness(g *guest) {
+func (c *LeaseCore) askWitness(g *guest) {
 	if g.cand.force && c.now > g.cand.promoteDeadline {
 		c.finishPromote(g, CodeUnreachable, fmt.Sprintf("the witness %s did not answer", c.cluster.witness()))
 		g.cand = g.cand.reset()
@@ -53,14 +53,14 @@ func (c *Core) askWitness(g *guest) {
 	}})
 }
 
-func blockedBy(verdict Verdict, text string) (Verdict, func() string) {
+func blockedBy(verdict LeaseVerdict, text string) (LeaseVerdict, func() string) {
 	return verdict, func() string { return text }
 }
 
 // failoverBlocker returns what prevents this standby from taking the guest over, or "" if nothing
 // does. Lasting causes are checked before transient ones, so that the verdict names what needs
 // repair.
-func (c *Core) failoverBlocker(g *guest) (Verdict, func() string) {
+func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 	r, arbiter := &g.rec, c.cluster.arbiter(g.rec.Owner)
 	if arbiter == "" && c.cluster.Mode == ModeBias {
 		return NoTiebreaker, func() string {
@@ -103,7 +103,7 @@ func (c *Core) failoverBlocker(g *guest) (Verdict, func() string) {
 
 // recordBlocker returns what in the guest's record or replica prevents a failover, or "" if nothing
 // does. An operator's Promote request skips these checks.
-func (c *Core) recordBlocker(g *guest, arbiter NodeID) (Verdict, func() string) {
+func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func() string) {
 	r := &g.rec
 	switch {
 	case !r.Run:
@@ -131,7 +131,7 @@ func (c *Core) recordBlocker(g *guest, arbiter NodeID) (Verdict, func() string) 
 	return "", nil
 }
 
-func (c *Core) onCandidateState(e CandidateState) {
+func (c *LeaseCore) onCandidateState(e CandidateState) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner == c.self {
 		return
@@ -141,7 +141,7 @@ func (c *Core) onCandidateState(e CandidateState) {
 
 // onAskReply handles the witness's answer to an Ask. If the witness would allow the failover, this
 // node stores a promise to renew no more leases of the owner, and sends a Claim for the next epoch.
-func (c *Core) onAskReply(m AskReply) {
+func (c *LeaseCore) onAskReply(m AskReply) {
 	g := c.find(m.Guest)
 	if g == nil || m.From != c.cluster.witness() {
 		return
@@ -185,7 +185,7 @@ func (c *Core) onAskReply(m AskReply) {
 
 // startClaim asks the witness to make this node the guest's owner, in a Claim with a new ID. The
 // promise to renew no more leases of the current owner is stored before the Claim is sent.
-func (c *Core) startClaim(g *guest, witnessBoot uint64) {
+func (c *LeaseCore) startClaim(g *guest, witnessBoot uint64) {
 	c.lastClaimID++
 	g.cand.claimID, g.cand.witnessBoot = c.lastClaimID, witnessBoot
 	c.sendClaim(g)
@@ -194,7 +194,7 @@ func (c *Core) startClaim(g *guest, witnessBoot uint64) {
 	})
 }
 
-func (c *Core) sendClaim(g *guest) {
+func (c *LeaseCore) sendClaim(g *guest) {
 	g.cand.claimSentAt = c.now
 	c.emit(Send{To: c.claimWitness(g), Message: Claim{
 		From: c.self, Boot: c.boot, Seq: c.nextSeq(), ID: g.cand.claimID, To: g.cand.witnessBoot,
@@ -205,7 +205,7 @@ func (c *Core) sendClaim(g *guest) {
 // claimWitness returns the witness to which a Claim for the guest is sent. That is normally the
 // arbiter in the guest's record. If an operator promotes a guest that runs without a lease, it is
 // the cluster's configured witness.
-func (c *Core) claimWitness(g *guest) NodeID {
+func (c *LeaseCore) claimWitness(g *guest) NodeID {
 	if a := g.rec.Arbiter; a != "" && a != FenceVote && !c.cluster.has(a) {
 		return a
 	}
@@ -215,7 +215,7 @@ func (c *Core) claimWitness(g *guest) NodeID {
 // retryClaim resends the Claim that the witness has not answered. If the Claim was sent before this
 // agent restarted, retryClaim sends a Claim with a new ID instead. The witness's answer to the new
 // Claim also settles the earlier ones.
-func (c *Core) retryClaim(g *guest) {
+func (c *LeaseCore) retryClaim(g *guest) {
 	w := c.contact(c.claimWitness(g))
 	switch {
 	case w.boot == 0:
@@ -226,7 +226,7 @@ func (c *Core) retryClaim(g *guest) {
 	}
 }
 
-func (c *Core) onClaimReply(m ClaimReply) {
+func (c *LeaseCore) onClaimReply(m ClaimReply) {
 	g := c.find(m.Guest)
 	if g == nil {
 		return
@@ -246,7 +246,7 @@ func (c *Core) onClaimReply(m ClaimReply) {
 	c.learnRecord(m.Record)
 }
 
-func (c *Core) onClaimGranted(g *guest, m ClaimReply) {
+func (c *LeaseCore) onClaimGranted(g *guest, m ClaimReply) {
 	former := g.rec.Owner
 	c.finishPromote(g, OK, fmt.Sprintf("took over at epoch %d", m.Epoch))
 	length := min(c.timers.lease, c.leaseOrDefault(g.rec.Lease), c.leaseOrDefault(m.Record.Lease))
@@ -259,7 +259,7 @@ func (c *Core) onClaimGranted(g *guest, m ClaimReply) {
 
 // finishPromote answers the pending Promote request, if there is one. An empty text is replaced
 // with the current failover blocker.
-func (c *Core) finishPromote(g *guest, code Code, text string) {
+func (c *LeaseCore) finishPromote(g *guest, code ReplyCode, text string) {
 	if !g.cand.force {
 		return
 	}

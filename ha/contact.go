@@ -18,7 +18,7 @@ type contact struct {
 }
 
 // voters returns the peer followed by every witness in use, in a fixed order.
-func (c *Core) voters() []NodeID {
+func (c *LeaseCore) voters() []NodeID {
 	var to []NodeID
 	if p := c.peer(); p != "" {
 		to = append(to, p)
@@ -49,7 +49,7 @@ func (c *Core) voters() []NodeID {
 	return append(to, witnesses...)
 }
 
-func (c *Core) witnessInUse(id NodeID) bool {
+func (c *LeaseCore) witnessInUse(id NodeID) bool {
 	if id == c.cluster.witness() {
 		return true
 	}
@@ -62,7 +62,7 @@ func (c *Core) witnessInUse(id NodeID) bool {
 	return false
 }
 
-func (c *Core) nextSeq() uint64 {
+func (c *LeaseCore) nextSeq() uint64 {
 	c.seq++
 	old := 0
 	for old < len(c.sent) && c.now-c.sent[old].at > c.timers.lease {
@@ -75,7 +75,7 @@ func (c *Core) nextSeq() uint64 {
 // leaseDeadline returns the end of the lease that is granted by acknowledging message number seq,
 // or 0 if that message is too old. The lease counts from the message's send time, so it always
 // starts before the acknowledging voter starts to wait for its expiry.
-func (c *Core) leaseDeadline(seq uint64, length Time) Time {
+func (c *LeaseCore) leaseDeadline(seq uint64, length Time) Time {
 	if c.mutant.has(mutantLeaseFromReceipt) {
 		return c.now + length
 	}
@@ -87,7 +87,7 @@ func (c *Core) leaseDeadline(seq uint64, length Time) Time {
 	return 0
 }
 
-func (c *Core) markSeen(id NodeID, boot uint64) {
+func (c *LeaseCore) markSeen(id NodeID, boot uint64) {
 	i := sort.Search(len(c.contacts), func(i int) bool { return c.contacts[i].id >= id })
 	if i == len(c.contacts) || c.contacts[i].id != id {
 		c.contacts = append(c.contacts, contact{})
@@ -102,7 +102,7 @@ func (c *Core) markSeen(id NodeID, boot uint64) {
 
 // contact returns when a voter was last seen, and its incarnation. For a voter never seen it
 // returns this core's start time and incarnation 0.
-func (c *Core) contact(id NodeID) contact {
+func (c *LeaseCore) contact(id NodeID) contact {
 	for _, k := range c.contacts {
 		if k.id == id {
 			return k
@@ -112,7 +112,7 @@ func (c *Core) contact(id NodeID) contact {
 }
 
 // isReachable reports whether a voter was seen within the failure timeout.
-func (c *Core) isReachable(id NodeID) bool {
+func (c *LeaseCore) isReachable(id NodeID) bool {
 	k := c.contact(id)
 	return k.boot != 0 && c.now-k.lastSeen <= c.timers.failureTimeout
 }
@@ -122,7 +122,7 @@ func (c *Core) isReachable(id NodeID) bool {
 //   - The peer is acknowledging heartbeats.
 //   - The witness has stored the current revision of every record.
 //   - The witness was sent a heartbeat within the last third of a lease.
-func (c *Core) canSkipWitness() bool {
+func (c *LeaseCore) canSkipWitness() bool {
 	peer := c.peer()
 	if peer == "" || c.sendNow || c.now-c.witnessBeatAt >= min(c.timers.lease, Time(c.timing.Lease))/3 || c.now-c.contact(peer).lastSeen > 2*c.timers.heartbeat {
 		return false

@@ -2,25 +2,25 @@ package ha
 
 import "fmt"
 
-// Setup is the initial state of a Core. Boot is the incarnation number, which counts the starts of
+// CoreSetup is the initial state of a Core. Boot is the incarnation number, which counts the starts of
 // the agent: it must be higher than at every earlier start, and stored before it is used. Start is
 // the local time at startup. Cluster and Records are the persisted state.
-type Setup struct {
+type CoreSetup struct {
 	Self    NodeID
 	Boot    uint64
 	Timing  Timing
 	Start   Time
-	Cluster Cluster
-	Records []Record
+	Cluster ClusterConfig
+	Records []GuestRecord
 }
 
-// Core is the lease state machine of one node. It holds the leases of the guests that the node
+// LeaseCore is the lease state machine of one node. It holds the leases of the guests that the node
 // owns. For the peer's guests it grants leases and is the failover candidate. It is not safe for
 // concurrent use.
-type Core struct {
+type LeaseCore struct {
 	voter
-	cluster       Cluster
-	storedCluster Cluster
+	cluster       ClusterConfig
+	storedCluster ClusterConfig
 	clusterStored bool // the store is known to hold storedCluster
 
 	seq           uint64
@@ -42,27 +42,27 @@ type Core struct {
 	fence         fenceState
 
 	event Event // the event being handled
-	undo  *Core
+	undo  *LeaseCore
 }
 
-// NewCore returns a node's state machine, which holds no leases yet.
-func NewCore(s Setup) (*Core, error) {
-	if s.Self == "" || s.Boot == 0 {
+// NewLeaseCore returns a node's state machine, which holds no leases yet.
+func NewLeaseCore(setup CoreSetup) (*LeaseCore, error) {
+	if setup.Self == "" || setup.Boot == 0 {
 		return nil, fmt.Errorf("ha core: a node name and an incarnation number are required")
 	}
-	if err := s.Timing.validate(); err != nil {
+	if err := setup.Timing.validate(); err != nil {
 		return nil, err
 	}
-	if s.Cluster.Nodes == [2]NodeID{} {
-		s.Cluster.Nodes[0], s.Cluster.Mode = s.Self, ModeNone
+	if setup.Cluster.Nodes == [2]NodeID{} {
+		setup.Cluster.Nodes[0], setup.Cluster.Mode = setup.Self, ModeNone
 	}
-	if !s.Cluster.has(s.Self) {
-		return nil, fmt.Errorf("ha core: %s is not a node of its own cluster %v", s.Self, s.Cluster.Nodes)
+	if !setup.Cluster.has(setup.Self) {
+		return nil, fmt.Errorf("ha core: %s is not a node of its own cluster %v", setup.Self, setup.Cluster.Nodes)
 	}
-	c := &Core{
-		voter:   newVoter(s.Self, s.Boot, s.Timing, s.Start, s.Records),
-		cluster: s.Cluster, storedCluster: s.Cluster, clusterStored: true,
-		heartbeatAt: s.Start - Time(s.Timing.Heartbeat), witnessBeatAt: s.Start - Time(MaxLease), peerBeatAt: s.Start, lastTick: s.Start, configuredAt: s.Start,
+	c := &LeaseCore{
+		voter:   newVoter(setup.Self, setup.Boot, setup.Timing, setup.Start, setup.Records),
+		cluster: setup.Cluster, storedCluster: setup.Cluster, clusterStored: true,
+		heartbeatAt: setup.Start - Time(setup.Timing.Heartbeat), witnessBeatAt: setup.Start - Time(MaxLease), peerBeatAt: setup.Start, lastTick: setup.Start, configuredAt: setup.Start,
 		sendNow: true,
 	}
 	c.isNode = true
@@ -79,14 +79,14 @@ func NewCore(s Setup) (*Core, error) {
 }
 
 // Step handles one event that happened at local time now and returns the actions to execute.
-func (c *Core) Step(now Time, ev Event) []Action {
-	if failed, ok := ev.(PersistFailed); ok {
+func (c *LeaseCore) Step(now Time, event Event) []Action {
+	if failed, ok := event.(PersistFailed); ok {
 		return c.rollBack(failed)
 	}
-	c.event = ev
+	c.event = event
 	c.saveUndo()
 	c.timers = c.timersFor(c.cluster)
-	c.advanceClock(now, ev)
+	c.advanceClock(now, event)
 	if c.didPersist && c.storeFailed {
 		c.storeFailed = false
 		c.setAlarm(AlarmStorage, "", false, "")
@@ -96,7 +96,7 @@ func (c *Core) Step(now Time, ev Event) []Action {
 	for _, e := range replay {
 		c.handle(e)
 	}
-	c.handle(ev)
+	c.handle(event)
 	c.reconcile()
 	var durable []Action
 	if !c.clusterStored || c.storedCluster != c.cluster {
@@ -106,7 +106,7 @@ func (c *Core) Step(now Time, ev Event) []Action {
 	return c.flush(&c.undo.voter, durable)
 }
 
-func (c *Core) handle(ev Event) {
+func (c *LeaseCore) handle(ev Event) {
 	switch e := ev.(type) {
 	case Received:
 		c.onMessage(e.Message)
@@ -144,7 +144,7 @@ func (c *Core) handle(ev Event) {
 
 // reconcile advances every guest after an event, then sends a heartbeat if one is due and updates
 // the alarms.
-func (c *Core) reconcile() {
+func (c *LeaseCore) reconcile() {
 	for i := range c.guests {
 		g := &c.guests[i]
 		if g.rec.Owner != c.self {
@@ -164,7 +164,7 @@ func (c *Core) reconcile() {
 
 // advanceClock sets the core's time without letting it run backwards. It raises an alarm if the
 // clock went back or a tick came late.
-func (c *Core) advanceClock(now Time, ev Event) {
+func (c *LeaseCore) advanceClock(now Time, ev Event) {
 	if now < c.now {
 		c.setAlarmLazy(AlarmClock, "", true, func() string { return fmt.Sprintf("the clock went back by %s", formatAge(c.now, now)) })
 		return
@@ -178,9 +178,9 @@ func (c *Core) advanceClock(now Time, ev Event) {
 	c.lastTick = now
 }
 
-func (c *Core) peer() NodeID { return c.cluster.peerOf(c.self) }
+func (c *LeaseCore) peer() NodeID { return c.cluster.peerOf(c.self) }
 
-func (c *Core) onMessage(m Message) {
+func (c *LeaseCore) onMessage(m Message) {
 	from := m.Sender()
 	if from == "" || (from != c.peer() && !c.witnessInUse(from)) {
 		return
@@ -209,7 +209,7 @@ func (c *Core) onMessage(m Message) {
 }
 
 // onHeartbeat handles a heartbeat from the peer and acknowledges its leases.
-func (c *Core) onHeartbeat(m Heartbeat) {
+func (c *LeaseCore) onHeartbeat(m Heartbeat) {
 	c.markSeen(m.From, m.Boot)
 	if !c.acceptSeq(m.From, m.Boot, m.Seq) {
 		return
@@ -234,7 +234,7 @@ func (c *Core) onHeartbeat(m Heartbeat) {
 }
 
 // sendHeartbeat sends one heartbeat to the peer and, unless they can be skipped, to the witnesses.
-func (c *Core) sendHeartbeat() {
+func (c *LeaseCore) sendHeartbeat() {
 	to := c.voters()
 	if c.canSkipWitness() {
 		to = to[:1]
@@ -266,7 +266,7 @@ func (c *Core) sendHeartbeat() {
 	}
 }
 
-func (c *Core) reply(id uint64, code Code, text string) {
+func (c *LeaseCore) reply(id uint64, code ReplyCode, text string) {
 	if id != 0 {
 		c.emit(Reply{ID: id, Code: code, Text: text})
 	}

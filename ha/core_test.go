@@ -18,7 +18,7 @@ func ackFor(b *harness, hb Heartbeat, from NodeID) Ack {
 func TestLeaseCountsFromSending(t *testing.T) {
 	b := newHarness(t, ModeWitness)
 	b.down[nodeB], b.down[witness1] = true, true
-	b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Run: true, Level: LevelResume}})
+	b.feed(nodeA, AddGuest{Record: GuestRecord{Guest: "web", Run: true, Level: LevelResume}})
 	sent, _ := last[Send](b, nodeA)
 	hb := sent.Message.(Heartbeat)
 	at := b.now
@@ -39,7 +39,7 @@ func TestLeaseCountsFromSending(t *testing.T) {
 func TestForeignAcknowledgementsDoNotCount(t *testing.T) {
 	b := newHarness(t, ModeWitness)
 	b.down[nodeB], b.down[witness1] = true, true
-	b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Run: true, Level: LevelResume}})
+	b.feed(nodeA, AddGuest{Record: GuestRecord{Guest: "web", Run: true, Level: LevelResume}})
 	sent, _ := last[Send](b, nodeA)
 	hb := sent.Message.(Heartbeat)
 	stale := hb
@@ -86,7 +86,7 @@ func TestInheritedOwnerWaitsForOldLeases(t *testing.T) {
 	r := b.disk[nodeB]["web"].shared()
 	r.Epoch, r.Rev, r.Owner, r.Standby = 2, 0, nodeB, nodeA
 	b.witness.find("web").rec = r
-	b.feed(nodeB, Received{Message: Ack{From: witness1, FromBoot: 1, Boot: 1, Seq: 1, Records: []Record{r}}})
+	b.feed(nodeB, Received{Message: Ack{From: witness1, FromBoot: 1, Boot: 1, Seq: 1, Records: []GuestRecord{r}}})
 	for {
 		if _, ok := last[TakeOver](b, nodeB); ok {
 			break
@@ -111,8 +111,8 @@ func TestLateSwitchoverMessageEndsWait(t *testing.T) {
 	r := b.disk[nodeB]["web"].shared()
 	r.Epoch, r.Rev, r.Owner, r.Standby = 2, 0, nodeB, nodeA
 	b.witness.find("web").rec = r
-	b.feed(nodeB, Received{Message: Ack{From: witness1, FromBoot: 1, Boot: 1, Seq: 1, Records: []Record{r}}})
-	b.feed(nodeB, Received{Message: Heartbeat{From: nodeA, Boot: 1, Seq: 1 << 20, Cluster: b.core[nodeB].cluster, Handovers: []Record{r}}})
+	b.feed(nodeB, Received{Message: Ack{From: witness1, FromBoot: 1, Boot: 1, Seq: 1, Records: []GuestRecord{r}}})
+	b.feed(nodeB, Received{Message: Heartbeat{From: nodeA, Boot: 1, Seq: 1 << 20, Cluster: b.core[nodeB].cluster, Handovers: []GuestRecord{r}}})
 	b.run(300 * time.Millisecond)
 	if _, ok := last[TakeOver](b, nodeB); !ok {
 		t.Errorf("not taken over %v after its owner gave it away", time.Duration(b.now-granted))
@@ -254,16 +254,16 @@ func TestPersistPrecedesSend(t *testing.T) {
 }
 
 func TestRequests(t *testing.T) {
-	own := func(id GuestID) AddGuest { return AddGuest{ID: 5, Record: Record{Guest: id, Run: true}} }
-	cluster := func(change func(*Cluster)) SetCluster {
-		c := Cluster{Gen: 2, By: nodeA, Nodes: [2]NodeID{nodeA, nodeB}, Mode: ModeWitness, Witness: witness1}
+	own := func(id GuestID) AddGuest { return AddGuest{ID: 5, Record: GuestRecord{Guest: id, Run: true}} }
+	cluster := func(change func(*ClusterConfig)) SetCluster {
+		c := ClusterConfig{Gen: 2, By: nodeA, Nodes: [2]NodeID{nodeA, nodeB}, Mode: ModeWitness, Witness: witness1}
 		change(&c)
 		return SetCluster{ID: 5, Cluster: c}
 	}
 	for name, c := range map[string]struct {
 		on   NodeID
 		ev   Event
-		code Code
+		code ReplyCode
 		text string
 	}{
 		"own twice":              {nodeA, own("web"), CodeConflict, "exists"},
@@ -276,15 +276,15 @@ func TestRequests(t *testing.T) {
 		"promote unconfirmed":    {nodeB, Promote{ID: 5, Guest: "web"}, CodeUnsafe, "confirm"},
 		"promote, owner alive":   {nodeB, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeUnsafe, "alive"},
 		"handover of the peer's": {nodeB, Switchover{ID: 5, Guest: "web"}, CodeNotOwner, ""},
-		"unknown mode":           {nodeA, cluster(func(c *Cluster) { c.Mode = "luck" }), CodeConflict, "luck"},
-		"bias of a stranger":     {nodeA, cluster(func(c *Cluster) { c.Mode, c.Bias = ModeBias, witness1 }), CodeConflict, "needs one of"},
-		"endless fence delay":    {nodeA, cluster(func(c *Cluster) { c.Mode, c.FenceDelay = ModeFence, 2*time.Hour }), CodeConflict, "fence delay"},
-		"witness without name":   {nodeA, cluster(func(c *Cluster) { c.Witness = "" }), CodeConflict, "needs"},
-		"node as witness":        {nodeA, cluster(func(c *Cluster) { c.Witness = nodeB }), CodeConflict, "cannot"},
-		"without itself":         {nodeA, cluster(func(c *Cluster) { c.Nodes[0] = "x" }), CodeConflict, "not among"},
-		"old generation":         {nodeA, cluster(func(c *Cluster) { c.Gen = 1 }), CodeConflict, "newer"},
-		"another peer":           {nodeA, cluster(func(c *Cluster) { c.Nodes[1] = "node-c" }), CodeConflict, "set the mode none first"},
-		"leave with peer's":      {nodeB, cluster(func(c *Cluster) { c.Nodes[0] = "" }), CodeConflict, "still owns"},
+		"unknown mode":           {nodeA, cluster(func(c *ClusterConfig) { c.Mode = "luck" }), CodeConflict, "luck"},
+		"bias of a stranger":     {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.Bias = ModeBias, witness1 }), CodeConflict, "needs one of"},
+		"endless fence delay":    {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.FenceDelay = ModeFence, 2*time.Hour }), CodeConflict, "fence delay"},
+		"witness without name":   {nodeA, cluster(func(c *ClusterConfig) { c.Witness = "" }), CodeConflict, "needs"},
+		"node as witness":        {nodeA, cluster(func(c *ClusterConfig) { c.Witness = nodeB }), CodeConflict, "cannot"},
+		"without itself":         {nodeA, cluster(func(c *ClusterConfig) { c.Nodes[0] = "x" }), CodeConflict, "not among"},
+		"old generation":         {nodeA, cluster(func(c *ClusterConfig) { c.Gen = 1 }), CodeConflict, "newer"},
+		"another peer":           {nodeA, cluster(func(c *ClusterConfig) { c.Nodes[1] = "node-c" }), CodeConflict, "set the mode none first"},
+		"leave with peer's":      {nodeB, cluster(func(c *ClusterConfig) { c.Nodes[0] = "" }), CodeConflict, "still owns"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newHarness(t, ModeWitness)
@@ -309,12 +309,12 @@ func TestRequests(t *testing.T) {
 
 // A standalone node keeps running its guests when a peer joins.
 func TestJoin(t *testing.T) {
-	c, err := NewCore(Setup{Self: nodeA, Boot: 1, Timing: DefaultTiming()})
+	c, err := NewLeaseCore(CoreSetup{Self: nodeA, Boot: 1, Timing: DefaultTiming()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	forever := false
-	for _, a := range c.Step(1, AddGuest{Record: Record{Guest: "web", Run: true, Level: LevelResume}}) {
+	for _, a := range c.Step(1, AddGuest{Record: GuestRecord{Guest: "web", Run: true, Level: LevelResume}}) {
 		if r, ok := a.(Renew); ok && r.Deadline == Forever {
 			forever = true
 		}
@@ -322,7 +322,7 @@ func TestJoin(t *testing.T) {
 	if !forever {
 		t.Fatal("a lone node's guest may not run at once")
 	}
-	c.Step(2, SetCluster{Cluster: Cluster{Gen: 1, Nodes: [2]NodeID{nodeA, nodeB}, Mode: ModeNone}})
+	c.Step(2, SetCluster{Cluster: ClusterConfig{Gen: 1, Nodes: [2]NodeID{nodeA, nodeB}, Mode: ModeNone}})
 	g := c.Status().Guests[0]
 	if g.Standby != nodeB || !g.Outdated || g.Deadline != Forever {
 		t.Errorf("after the join: %+v", g)
@@ -332,13 +332,13 @@ func TestJoin(t *testing.T) {
 // A node that lost its record of a guest can re-add the guest at an epoch above the other voters',
 // but may not run it until the peer has acknowledged that.
 func TestReAddLostGuest(t *testing.T) {
-	for _, level := range []Level{LevelNone, LevelRestart} {
+	for _, level := range []ProtectionLevel{LevelNone, LevelRestart} {
 		b := newHarness(t, ModeWitness)
-		b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Level: level}})
+		b.feed(nodeA, AddGuest{Record: GuestRecord{Guest: "web", Level: level}})
 		b.run(second)
 		b.stop(nodeA)
 		b.run(5 * second)
-		b.disk[nodeA] = map[GuestID]Record{}
+		b.disk[nodeA] = map[GuestID]GuestRecord{}
 		b.restart(nodeA)
 		b.run(second)
 		if list := b.core[nodeA].Status().Guests; len(list) != 0 {
@@ -346,7 +346,7 @@ func TestReAddLostGuest(t *testing.T) {
 		}
 		b.partition(nodeA, nodeB)
 		b.partition(nodeA, witness1)
-		b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Level: level, Epoch: 3}})
+		b.feed(nodeA, AddGuest{Record: GuestRecord{Guest: "web", Level: level, Epoch: 3}})
 		if at := b.core[nodeA].Status().Guests[0]; at.Deadline != 0 {
 			t.Errorf("nobody has heard of it, and it may run: %+v", at)
 		}
@@ -364,7 +364,7 @@ func TestReAddLostGuest(t *testing.T) {
 // An unprotected guest keeps running when all other voters are lost.
 func TestUnprotectedGuestNeedsNoLease(t *testing.T) {
 	b := newHarness(t, ModeWitness)
-	b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Run: true}})
+	b.feed(nodeA, AddGuest{Record: GuestRecord{Guest: "web", Run: true}})
 	b.run(second)
 	b.stop(nodeB)
 	b.stop(witness1)
@@ -385,13 +385,13 @@ func TestUnprotectedGuestNeedsNoLease(t *testing.T) {
 }
 
 func TestBadSetups(t *testing.T) {
-	for name, s := range map[string]Setup{
+	for name, s := range map[string]CoreSetup{
 		"no name":        {Boot: 1, Timing: DefaultTiming()},
 		"no incarnation": {Self: nodeA, Timing: DefaultTiming()},
 		"no timing":      {Self: nodeA, Boot: 1},
-		"foreign":        {Self: nodeA, Boot: 1, Timing: DefaultTiming(), Cluster: Cluster{Nodes: [2]NodeID{"x", "y"}}},
+		"foreign":        {Self: nodeA, Boot: 1, Timing: DefaultTiming(), Cluster: ClusterConfig{Nodes: [2]NodeID{"x", "y"}}},
 	} {
-		if _, err := NewCore(s); err == nil {
+		if _, err := NewLeaseCore(s); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}

@@ -40,7 +40,7 @@ func (d *digest) time(t Time) {
 	d.buf = binary.AppendVarint(d.buf, int64(min(max(t-d.now, -d.cap), d.cap)))
 }
 
-func (d *digest) record(r Record) {
+func (d *digest) record(r GuestRecord) {
 	d.text(string(r.Guest))
 	d.num(r.Epoch)
 	d.num(r.Rev)
@@ -54,7 +54,7 @@ func (d *digest) record(r Record) {
 	d.flags(r.Run, r.Outdated, r.Gone, r.Taking, r.Handed, r.Alone)
 }
 
-func (d *digest) cluster(c Cluster) {
+func (d *digest) cluster(c ClusterConfig) {
 	d.num(c.Gen)
 	d.num(uint64(c.Lease))
 	for _, s := range []string{string(c.By), string(c.Nodes[0]), string(c.Nodes[1]), string(c.Mode), string(c.Witness), string(c.Bias), c.FenceDelay.String()} {
@@ -114,9 +114,9 @@ func (d *digest) candidacy(k *candidacy) {
 	}
 }
 
-// Digest returns a canonical encoding of all state that affects the core's future behaviour: cores
+// StateDigest returns a canonical encoding of all state that affects the core's future behaviour: cores
 // with equal digests behave the same. Notes already emitted and the undo state are left out.
-func (c *Core) Digest(now Time) string {
+func (c *LeaseCore) StateDigest(now Time) string {
 	d := &digest{now: now, cap: max(c.timers.failureTimeout+Time(c.cluster.FenceDelay), Time(c.timing.Grace)) + 1}
 	d.voter(&c.voter)
 	d.cluster(c.cluster)
@@ -146,9 +146,9 @@ func (c *Core) Digest(now Time) string {
 	return string(d.buf)
 }
 
-// Digest returns a canonical encoding of the witness's state: witnesses with equal digests behave
+// StateDigest returns a canonical encoding of the witness's state: witnesses with equal digests behave
 // the same.
-func (w *Witness) Digest(now Time) string {
+func (w *Witness) StateDigest(now Time) string {
 	d := &digest{now: now, cap: w.maxWindow(w.window) + 1}
 	d.voter(&w.voter)
 	for _, k := range w.claims {

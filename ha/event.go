@@ -29,7 +29,7 @@ type WitnessLink struct{ Up bool }
 // over.
 type AddGuest struct {
 	ID     uint64
-	Record Record
+	Record GuestRecord
 }
 
 // RemoveGuest removes a guest that this node owns and that the caller has stopped. Until the core
@@ -50,7 +50,7 @@ type SetRun struct {
 type SetLevel struct {
 	ID    uint64
 	Guest GuestID
-	Level Level
+	Level ProtectionLevel
 }
 
 // SetCluster changes the cluster configuration on one node. The peer learns of the change from
@@ -58,7 +58,7 @@ type SetLevel struct {
 // refused while any guest has an arbiter (tiebreaker); set ModeNone first.
 type SetCluster struct {
 	ID      uint64
-	Cluster Cluster
+	Cluster ClusterConfig
 }
 
 // ReplicaState is a report from the owner's replication engine about the standby's replica. Epoch

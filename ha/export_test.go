@@ -36,14 +36,14 @@ const (
 )
 
 // Mutate disables rules in a new core.
-func (c *Core) Mutate(m Mutant) { c.mutate(m) }
+func (c *LeaseCore) Mutate(m Mutant) { c.mutate(m) }
 
 // Mutate disables rules in a new witness.
 func (w *Witness) Mutate(m Mutant) { w.mutate(m) }
 
 // OmitWindowTerm shortens the core's wait for a lease to expire, by leaving out one term: "drift",
 // "stop" or "tick".
-func (c *Core) OmitWindowTerm(term string) { c.omitWindowTerm(term) }
+func (c *LeaseCore) OmitWindowTerm(term string) { c.omitWindowTerm(term) }
 
 // OmitWindowTerm shortens the witness's wait for a lease to expire, by leaving out one term:
 // "drift", "stop" or "tick".
@@ -59,7 +59,7 @@ func (v *voter) omitWindowTerm(term string) {
 	case "tick":
 		t.Tick = 0
 	}
-	v.window = Time(t.Window())
+	v.window = Time(t.LeaseExpiryWait())
 }
 
 func (v *voter) mutate(m Mutant) {

@@ -19,7 +19,7 @@ type fenceState struct {
 // does. In these modes the two nodes must have exchanged heartbeats since this agent started. While
 // this node was down, the peer may have continued without it, or an operator may have moved the
 // guest.
-func (c *Core) witnesslessBlocker(g *guest) (Verdict, func() string) {
+func (c *LeaseCore) witnesslessBlocker(g *guest) (LeaseVerdict, func() string) {
 	if (!c.peerSawBoot || c.contact(g.rec.Owner).boot == 0) && !c.mutant.has(mutantUnseenOwner) {
 		return OwnerNotSeen, func() string {
 			return fmt.Sprintf("%s has been unreachable since this node started; it may have continued without this node", g.rec.Owner)
@@ -42,7 +42,7 @@ func (c *Core) witnesslessBlocker(g *guest) (Verdict, func() string) {
 // takeOverByBias takes a guest over in ModeBias, where this node is the preferred node and needs no
 // other vote. That is safe because only this node grants the owner's leases, and the last lease has
 // expired.
-func (c *Core) takeOverByBias(g *guest) {
+func (c *LeaseCore) takeOverByBias(g *guest) {
 	former := g.rec.Owner
 	c.becomeOwner(g, g.rec.Epoch+1, "")
 	g.hold.confirmed = true
@@ -53,13 +53,13 @@ func (c *Core) takeOverByBias(g *guest) {
 
 // fenceOwner fences the guest's owner. Until the operation ends, this node acknowledges nothing for
 // the guest, so that the record on which it based the decision cannot change.
-func (c *Core) fenceOwner(g *guest) {
+func (c *LeaseCore) fenceOwner(g *guest) {
 	c.startFence()
 	g.cand.awaitFence = true
 	c.explain(g, Fencing, func() string { return fmt.Sprintf("%s is unreachable; powering it off", g.rec.Owner) })
 }
 
-func (c *Core) startFence() {
+func (c *LeaseCore) startFence() {
 	if c.fence.id != 0 {
 		return
 	}
@@ -76,7 +76,7 @@ func (c *Core) startFence() {
 // fencePreemptively powers off an unreachable peer in either of two cases:
 //   - The peer could fence this node first and take one of its guests over.
 //   - A guest's writes are blocked for as long as the peer could promote its outdated replica.
-func (c *Core) fencePreemptively() {
+func (c *LeaseCore) fencePreemptively() {
 	peer := c.peer()
 	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.fence.retryAt || c.isReachable(peer) || c.now-max(c.contact(peer).lastSeen, c.configuredAt) <= c.timers.failureTimeout+c.fenceDelay() {
 		return
@@ -95,13 +95,13 @@ func (c *Core) fencePreemptively() {
 
 // writesStalled reports whether the guest's writes are blocked until the peer either stores that
 // its replica is outdated or is powered off.
-func (c *Core) writesStalled(g *guest) bool {
+func (c *LeaseCore) writesStalled(g *guest) bool {
 	return g.rec.Owner == c.self && g.rec.Bound == FenceVote && g.hold.awaitDetach && g.rec.Outdated && !c.isRevisionStored(g)
 }
 
 // isClaimable reports whether the guest runs here and could be taken over by the peer, which is not
 // known to be powered off.
-func (c *Core) isClaimable(g *guest) bool {
+func (c *LeaseCore) isClaimable(g *guest) bool {
 	r := &g.rec
 	return r.Owner == c.self && r.Bound == FenceVote && r.Run && !r.Gone && !r.Outdated && g.hold.confirmed &&
 		c.fence.offAt <= c.contact(c.peer()).lastSeen
@@ -110,7 +110,7 @@ func (c *Core) isClaimable(g *guest) bool {
 // fenceDelay returns how long this node waits, beyond the failure timeout, before it fences the
 // peer. The node that owns protected guests fences first. If both nodes own some, the cluster's
 // first node fences first.
-func (c *Core) fenceDelay() Time {
+func (c *LeaseCore) fenceDelay() Time {
 	mine, theirs := false, false
 	for i := range c.guests {
 		r := &c.guests[i].rec
@@ -126,7 +126,7 @@ func (c *Core) fenceDelay() Time {
 }
 
 // onFenced handles the result of a fence operation.
-func (c *Core) onFenced(e Fenced) {
+func (c *LeaseCore) onFenced(e Fenced) {
 	if e.ID == 0 || e.ID != c.fence.id {
 		return
 	}
@@ -154,7 +154,7 @@ func (c *Core) onFenced(e Fenced) {
 // finishFenceFailover decides, after a fence operation, whether to take over one guest of the peer.
 // It checks the guest's record and the local replica again, because they may have changed during
 // the operation. The checks that the owner is gone need not be repeated.
-func (c *Core) finishFenceFailover(g *guest, e Fenced) {
+func (c *LeaseCore) finishFenceFailover(g *guest, e Fenced) {
 	g.cand.awaitFence = false
 	if !e.OK {
 		c.explain(g, FenceFailed, func() string {

@@ -13,7 +13,7 @@ const second = time.Second
 // deciding, with the golden logs in testdata.
 func TestDecisions(t *testing.T) {
 	for name, scenario := range map[string]struct {
-		mode Mode
+		mode TiebreakerMode
 		play func(b *harness)
 	}{
 		"power-cut": {ModeWitness, func(b *harness) {
@@ -148,7 +148,7 @@ func TestDecisions(t *testing.T) {
 }
 
 // runGolden runs a scenario and compares its log with the golden file.
-func runGolden(t *testing.T, name string, mode Mode, play func(b *harness)) {
+func runGolden(t *testing.T, name string, mode TiebreakerMode, play func(b *harness)) {
 	b := newHarness(t, mode)
 	play(b)
 	golden.Compare(t, name+".golden", b.log.String())

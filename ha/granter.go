@@ -6,7 +6,7 @@ import (
 )
 
 // grantRenewal grants or refuses one lease renewal. Nodes and the witness apply the same rule.
-func (v *voter) grantRenewal(from NodeID, r Record) Grant {
+func (v *voter) grantRenewal(from NodeID, r GuestRecord) Grant {
 	r = r.shared()
 	grant := Grant{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev}
 	g := v.find(r.Guest)
@@ -38,7 +38,7 @@ func (v *voter) grantRenewal(from NodeID, r Record) Grant {
 	return grant
 }
 
-func (v *voter) renewalRefusal(g *guest, from NodeID, r Record) Verdict {
+func (v *voter) renewalRefusal(g *guest, from NodeID, r GuestRecord) LeaseVerdict {
 	switch {
 	case r.Epoch < g.rec.Epoch:
 		return StaleEpoch
@@ -54,7 +54,7 @@ func (v *voter) renewalRefusal(g *guest, from NodeID, r Record) Verdict {
 
 // adopt replaces the guest's record with the owner's version r. It keeps the fields that are never
 // sent (Promised, Bound, Taking, Handed, Alone), unless the epoch changes.
-func (g *guest) adopt(r Record) {
+func (g *guest) adopt(r GuestRecord) {
 	local := g.rec
 	g.rec = r.shared()
 	if r.Epoch == local.Epoch {
@@ -84,7 +84,7 @@ func (v *voter) acknowledge(hb Heartbeat) Ack {
 
 // storeSwitchover records that a guest's owner has transferred the guest to the other node. It
 // ignores a transfer to the local node, which acceptSwitchover handles.
-func (v *voter) storeSwitchover(from NodeID, r Record) {
+func (v *voter) storeSwitchover(from NodeID, r GuestRecord) {
 	g := v.find(r.Guest)
 	if g == nil || r.Owner == v.self || g.rec.Owner != from || g.rec.Epoch+1 != r.Epoch {
 		return
@@ -105,7 +105,7 @@ func (v *voter) dropTombstones(hb Heartbeat) {
 
 // containsGuest reports whether a heartbeat renews a guest. Senders sort renewals by guest, which
 // makes the usual case fast, but the result does not depend on the order.
-func containsGuest(renewals []Record, id GuestID) bool {
+func containsGuest(renewals []GuestRecord, id GuestID) bool {
 	if i := sort.Search(len(renewals), func(i int) bool { return renewals[i].Guest >= id }); i < len(renewals) && renewals[i].Guest == id {
 		return true
 	}
@@ -119,7 +119,7 @@ func containsGuest(renewals []Record, id GuestID) bool {
 
 // claimRefusal returns why the witness refuses to make the node from the guest's owner at the given
 // epoch, or "" if the witness agrees. The same rules apply to an Ask and to a Claim.
-func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (Verdict, string) {
+func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (LeaseVerdict, string) {
 	r := g.rec
 	switch {
 	case r.Gone:
@@ -152,7 +152,7 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (V
 
 // leaseBlocker returns a reason to refuse a failover while a lease that this voter granted may
 // still be valid. It returns "" once all such leases have expired.
-func (v *voter) leaseBlocker(g *guest) (Verdict, func() string) {
+func (v *voter) leaseBlocker(g *guest) (LeaseVerdict, func() string) {
 	switch {
 	case v.now-g.lastGranted > v.windowOf(&g.rec):
 		return "", nil

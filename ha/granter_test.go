@@ -16,7 +16,7 @@ func TestWindow(t *testing.T) {
 		{2000 * ms, 300 * ms, 100 * ms, 0, 2400 * ms},
 		{1000 * ms, 0, 100 * ms, 100_000, 1323 * ms},
 	} {
-		got := Timing{Lease: c.lease, Stop: c.stop, Tick: c.tick, DriftPPM: c.ppm}.Window()
+		got := Timing{Lease: c.lease, Stop: c.stop, Tick: c.tick, DriftPPM: c.ppm}.LeaseExpiryWait()
 		if got != c.want {
 			t.Errorf("window of %v+%v at %d ppm: %v, want %v", c.lease, c.stop, c.ppm, got, c.want)
 		}
@@ -33,7 +33,7 @@ func TestWindow(t *testing.T) {
 	}
 }
 
-func granterWith(r Record) *voter {
+func granterWith(r GuestRecord) *voter {
 	v := newVoter(witness1, 1, DefaultTiming(), 0, nil)
 	v.now = Time(10 * time.Second)
 	if r.Guest != "" {
@@ -43,29 +43,29 @@ func granterWith(r Record) *voter {
 }
 
 func TestRenewalRule(t *testing.T) {
-	stored := Record{Guest: "web", Epoch: 5, Rev: 3, Owner: nodeA, Standby: nodeB, Run: true}
-	with := func(change func(*Record)) Record {
+	stored := GuestRecord{Guest: "web", Epoch: 5, Rev: 3, Owner: nodeA, Standby: nodeB, Run: true}
+	with := func(change func(*GuestRecord)) GuestRecord {
 		r := stored
 		change(&r)
 		return r
 	}
-	promised := with(func(r *Record) { r.Promised = 6 })
+	promised := with(func(r *GuestRecord) { r.Promised = 6 })
 	for name, c := range map[string]struct {
-		stored, renewal Record
+		stored, renewal GuestRecord
 		from            NodeID
-		want            Verdict
+		want            LeaseVerdict
 		wantRev         uint64 // revision stored afterwards
 	}{
-		"unknown guest is adopted":         {Record{}, stored, nodeA, Granted, 3},
+		"unknown guest is adopted":         {GuestRecord{}, stored, nodeA, Granted, 3},
 		"same version":                     {stored, stored, nodeA, Granted, 3},
-		"newer revision is stored":         {stored, with(func(r *Record) { r.Rev = 4; r.Outdated = true }), nodeA, Granted, 4},
-		"delayed revision is refused":      {stored, with(func(r *Record) { r.Rev = 2 }), nodeA, StaleRevision, 3},
-		"lower epoch is refused":           {stored, with(func(r *Record) { r.Epoch = 4; r.Rev = 9 }), nodeA, StaleEpoch, 3},
-		"higher epoch is adopted":          {stored, with(func(r *Record) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
-		"same epoch of another is refused": {stored, with(func(r *Record) { r.Owner = nodeB; r.Rev = 9 }), nodeB, WrongOwner, 3},
+		"newer revision is stored":         {stored, with(func(r *GuestRecord) { r.Rev = 4; r.Outdated = true }), nodeA, Granted, 4},
+		"delayed revision is refused":      {stored, with(func(r *GuestRecord) { r.Rev = 2 }), nodeA, StaleRevision, 3},
+		"lower epoch is refused":           {stored, with(func(r *GuestRecord) { r.Epoch = 4; r.Rev = 9 }), nodeA, StaleEpoch, 3},
+		"higher epoch is adopted":          {stored, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
+		"same epoch of another is refused": {stored, with(func(r *GuestRecord) { r.Owner = nodeB; r.Rev = 9 }), nodeB, WrongOwner, 3},
 		"for somebody else":                {stored, stored, nodeB, WrongOwner, 3},
-		"promised away":                    {promised, with(func(r *Record) { r.Rev = 4 }), nodeA, EpochPromised, 3},
-		"promise ends with the epoch":      {promised, with(func(r *Record) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
+		"promised away":                    {promised, with(func(r *GuestRecord) { r.Rev = 4 }), nodeA, EpochPromised, 3},
+		"promise ends with the epoch":      {promised, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := granterWith(c.stored)
@@ -91,29 +91,29 @@ func TestRenewalRule(t *testing.T) {
 }
 
 func TestClaimRule(t *testing.T) {
-	window := Time(DefaultTiming().Window())
-	stored := Record{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}
+	window := Time(DefaultTiming().LeaseExpiryWait())
+	stored := GuestRecord{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}
 	for name, c := range map[string]struct {
-		change  func(*Record)
+		change  func(*GuestRecord)
 		from    NodeID
 		epoch   uint64
 		granted Time // time since the last acknowledgement
 		force   bool
-		want    Verdict
+		want    LeaseVerdict
 	}{
 		"free":                   {nil, nodeB, 6, window + 1, false, ""},
 		"lease alive":            {nil, nodeB, 6, window, false, LeaseAlive},
 		"force respects leases":  {nil, nodeB, 6, window, true, LeaseAlive},
-		"outdated":               {func(r *Record) { r.Outdated = true }, nodeB, 6, window + 1, false, ReplicaOutdated},
-		"force ignores outdated": {func(r *Record) { r.Outdated = true }, nodeB, 6, window + 1, true, ""},
-		"stopped":                {func(r *Record) { r.Run = false }, nodeB, 6, window + 1, false, Stopped},
-		"unprotected":            {func(r *Record) { r.Level = LevelNone }, nodeB, 6, window + 1, false, Unprotected},
-		"owner without lease":    {func(r *Record) { r.Arbiter = "" }, nodeB, 6, window + 1, false, OwnerUnleased},
-		"owner's other witness":  {func(r *Record) { r.Arbiter = "w2" }, nodeB, 6, window + 1, false, OwnerUnleased},
+		"outdated":               {func(r *GuestRecord) { r.Outdated = true }, nodeB, 6, window + 1, false, ReplicaOutdated},
+		"force ignores outdated": {func(r *GuestRecord) { r.Outdated = true }, nodeB, 6, window + 1, true, ""},
+		"stopped":                {func(r *GuestRecord) { r.Run = false }, nodeB, 6, window + 1, false, Stopped},
+		"unprotected":            {func(r *GuestRecord) { r.Level = LevelNone }, nodeB, 6, window + 1, false, Unprotected},
+		"owner without lease":    {func(r *GuestRecord) { r.Arbiter = "" }, nodeB, 6, window + 1, false, OwnerUnleased},
+		"owner's other witness":  {func(r *GuestRecord) { r.Arbiter = "w2" }, nodeB, 6, window + 1, false, OwnerUnleased},
 		"a former peer":          {nil, "node-c", 6, window + 1, false, NotStandby},
 		"its own":                {nil, nodeA, 6, window + 1, false, WrongOwner},
 		"an epoch skipped":       {nil, nodeB, 7, window + 1, false, WrongEpoch},
-		"removed, even by force": {func(r *Record) { r.Gone = true }, nodeB, 6, window + 1, true, Removed},
+		"removed, even by force": {func(r *GuestRecord) { r.Gone = true }, nodeB, 6, window + 1, true, Removed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := stored
@@ -131,7 +131,7 @@ func TestClaimRule(t *testing.T) {
 }
 
 func TestRestartedGranterWaits(t *testing.T) {
-	v := newVoter(witness1, 2, DefaultTiming(), Time(50*time.Second), []Record{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}})
+	v := newVoter(witness1, 2, DefaultTiming(), Time(50*time.Second), []GuestRecord{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}})
 	v.now = Time(50*time.Second) + v.window
 	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false); got != JustStarted {
 		t.Errorf("at the end of the window: %q, want %q", got, JustStarted)
@@ -143,7 +143,7 @@ func TestRestartedGranterWaits(t *testing.T) {
 }
 
 func TestOldMessagesAreDropped(t *testing.T) {
-	v := granterWith(Record{})
+	v := granterWith(GuestRecord{})
 	for _, c := range []struct {
 		boot, seq uint64
 		want      bool
@@ -160,7 +160,7 @@ func TestOldMessagesAreDropped(t *testing.T) {
 // Once the witness has refused a Claim, it refuses every copy of that Claim, whatever changes
 // afterwards.
 func TestRefusalIsFinal(t *testing.T) {
-	w, err := NewWitness(WitnessSetup{Self: witness1, Boot: 4, Timing: DefaultTiming(), Records: []Record{
+	w, err := NewWitness(WitnessSetup{Self: witness1, Boot: 4, Timing: DefaultTiming(), Records: []GuestRecord{
 		{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume},
 	}})
 	if err != nil {
@@ -193,7 +193,7 @@ func TestRefusalIsFinal(t *testing.T) {
 			t.Errorf("claim %d: answered %v ok %v, want %v %v", i, answered, ok, c.answered, c.ok)
 		}
 	}
-	want := Record{Guest: "web", Epoch: 6, Owner: nodeB, Standby: nodeA, Arbiter: witness1, Run: true, Level: LevelResume, Outdated: true}
+	want := GuestRecord{Guest: "web", Epoch: 6, Owner: nodeB, Standby: nodeA, Arbiter: witness1, Run: true, Level: LevelResume, Outdated: true}
 	if got := w.guests[0].rec; got != want {
 		t.Errorf("stored %+v, want %+v", got, want)
 	}

@@ -3,7 +3,7 @@ package ha
 // guest is the state that a voter (a node or the witness) keeps for one guest. It contains a
 // pointer, nodeRoles, so copy guests with copyGuests rather than by assignment.
 type guest struct {
-	rec       Record
+	rec       GuestRecord
 	persisted bool // rec is believed to be on disk; valid only between calls of Step
 
 	// lastGranted is when this voter last acknowledged a lease for the guest. Acknowledgements are
@@ -11,7 +11,7 @@ type guest struct {
 	// lease to expire thus also covers the leases granted before the restart.
 	lastGranted Time
 
-	lastVerdict Verdict
+	lastVerdict LeaseVerdict
 
 	// nodeRoles is nil on a witness, which may vote on thousands of guests.
 	*nodeRoles

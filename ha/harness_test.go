@@ -19,11 +19,11 @@ const (
 type harness struct {
 	t           *testing.T
 	now         Time
-	core        map[NodeID]*Core
+	core        map[NodeID]*LeaseCore
 	witness     *Witness
 	boot        map[NodeID]uint64
-	disk        map[NodeID]map[GuestID]Record
-	cluster     map[NodeID]Cluster
+	disk        map[NodeID]map[GuestID]GuestRecord
+	cluster     map[NodeID]ClusterConfig
 	down        map[NodeID]bool
 	cut         map[[2]NodeID]bool
 	storeFails  map[NodeID]bool // voters whose store fails
@@ -38,16 +38,16 @@ type envelope struct {
 	ev Event
 }
 
-func newHarness(t *testing.T, mode Mode) *harness {
+func newHarness(t *testing.T, mode TiebreakerMode) *harness {
 	b := &harness{
-		t: t, now: Time(100 * time.Second), core: map[NodeID]*Core{}, boot: map[NodeID]uint64{},
-		disk: map[NodeID]map[GuestID]Record{}, cluster: map[NodeID]Cluster{}, down: map[NodeID]bool{},
+		t: t, now: Time(100 * time.Second), core: map[NodeID]*LeaseCore{}, boot: map[NodeID]uint64{},
+		disk: map[NodeID]map[GuestID]GuestRecord{}, cluster: map[NodeID]ClusterConfig{}, down: map[NodeID]bool{},
 		fenceDevice: func(NodeID) string { return "" },
 		cut:         map[[2]NodeID]bool{}, storeFails: map[NodeID]bool{}, actions: map[NodeID][]Action{},
 	}
 	for _, id := range []NodeID{nodeA, nodeB, witness1} {
-		b.disk[id] = map[GuestID]Record{}
-		b.cluster[id] = Cluster{Gen: 1, By: nodeA, Nodes: [2]NodeID{nodeA, nodeB}, Mode: mode}
+		b.disk[id] = map[GuestID]GuestRecord{}
+		b.cluster[id] = ClusterConfig{Gen: 1, By: nodeA, Nodes: [2]NodeID{nodeA, nodeB}, Mode: mode}
 		if mode == ModeWitness {
 			c := b.cluster[id]
 			c.Witness = witness1
@@ -67,7 +67,7 @@ func (b *harness) start(id NodeID) {
 	b.t.Helper()
 	b.boot[id]++
 	b.down[id] = false
-	var records []Record
+	var records []GuestRecord
 	for _, r := range b.disk[id] {
 		records = append(records, r)
 	}
@@ -75,7 +75,7 @@ func (b *harness) start(id NodeID) {
 	if id == witness1 {
 		b.witness, err = NewWitness(WitnessSetup{Self: id, Boot: b.boot[id], Timing: DefaultTiming(), Start: b.now, Records: records})
 	} else {
-		b.core[id], err = NewCore(Setup{Self: id, Boot: b.boot[id], Timing: DefaultTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
+		b.core[id], err = NewLeaseCore(CoreSetup{Self: id, Boot: b.boot[id], Timing: DefaultTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
 	}
 	if err != nil {
 		b.t.Fatal(err)
@@ -117,14 +117,14 @@ func (b *harness) step(id NodeID, ev Event) []Action {
 	if id == witness1 {
 		twin := b.witness.Clone()
 		got, want := b.witness.Step(b.now, ev), twin.Step(b.now, ev)
-		if !reflect.DeepEqual(got, want) || b.witness.Digest(b.now) != twin.Digest(b.now) {
+		if !reflect.DeepEqual(got, want) || b.witness.StateDigest(b.now) != twin.StateDigest(b.now) {
 			b.t.Fatalf("a clone of the witness differs: %v, %v", got, want)
 		}
 		return got
 	}
 	twin := b.core[id].Clone()
 	got, want := b.core[id].Step(b.now, ev), twin.Step(b.now, ev)
-	if !reflect.DeepEqual(got, want) || b.core[id].Digest(b.now) != twin.Digest(b.now) {
+	if !reflect.DeepEqual(got, want) || b.core[id].StateDigest(b.now) != twin.StateDigest(b.now) {
 		b.t.Fatalf("a clone of %s differs: %v, %v", id, got, want)
 	}
 	return got
@@ -214,7 +214,7 @@ func (b *harness) run(d time.Duration) {
 // addProtectedGuest creates a protected guest on node A whose replica on B is in sync.
 func (b *harness) addProtectedGuest() {
 	b.run(200 * time.Millisecond)
-	b.feed(nodeA, AddGuest{ID: 1, Record: Record{Guest: "web", Run: true, Level: LevelResume}})
+	b.feed(nodeA, AddGuest{ID: 1, Record: GuestRecord{Guest: "web", Run: true, Level: LevelResume}})
 	b.run(200 * time.Millisecond)
 	b.markInSync(nodeA, nodeB)
 	b.run(3 * time.Second)

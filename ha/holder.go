@@ -3,7 +3,7 @@ package ha
 import "fmt"
 
 // stepOwner advances the state machine for one guest that this node owns.
-func (c *Core) stepOwner(g *guest) {
+func (c *LeaseCore) stepOwner(g *guest) {
 	if g.rec.Gone {
 		c.reportSettled(g)
 		return
@@ -15,7 +15,7 @@ func (c *Core) stepOwner(g *guest) {
 }
 
 // onAck records the leases that an Ack grants and the revisions that it confirms as stored.
-func (c *Core) onAck(m Ack) {
+func (c *LeaseCore) onAck(m Ack) {
 	for i := range c.guests {
 		if g := &c.guests[i]; g.rec.Handed && m.From == c.peer() && g.nodeRoles != nil && g.hold.switchoverSeq != 0 && m.Seq >= g.hold.switchoverSeq {
 			g.rec.Handed = false
@@ -46,7 +46,7 @@ func (c *Core) onAck(m Ack) {
 	}
 }
 
-func (c *Core) recordGrant(g *guest, from NodeID, rev uint64, deadline Time) {
+func (c *LeaseCore) recordGrant(g *guest, from NodeID, rev uint64, deadline Time) {
 	h := &g.hold
 	switch from {
 	case c.peer():
@@ -67,7 +67,7 @@ func (c *Core) recordGrant(g *guest, from NodeID, rev uint64, deadline Time) {
 // leaseArbiter returns the arbiter (tiebreaker) from which the guest accepts leases. That is the
 // arbiter in the record's Bound field or, if that field is empty, the arbiter that the
 // configuration requires.
-func (c *Core) leaseArbiter(g *guest) NodeID {
+func (c *LeaseCore) leaseArbiter(g *guest) NodeID {
 	if g.rec.Bound != "" {
 		return g.rec.Bound
 	}
@@ -77,7 +77,7 @@ func (c *Core) leaseArbiter(g *guest) NodeID {
 // isRevisionStored reports whether a failover is certain to see the current revision of the guest's
 // record. A failover needs the votes of both the peer and the arbiter (tiebreaker), so it is enough
 // that one of them has stored the revision.
-func (c *Core) isRevisionStored(g *guest) bool {
+func (c *LeaseCore) isRevisionStored(g *guest) bool {
 	h := &g.hold
 	if g.rec.Bound == "" && g.rec.Arbiter == "" {
 		return true // the guest cannot fail over
@@ -90,14 +90,14 @@ func (c *Core) isRevisionStored(g *guest) bool {
 }
 
 // isStoredEverywhere reports whether every voter of the guest has stored the current revision.
-func (c *Core) isStoredEverywhere(g *guest) bool {
+func (c *LeaseCore) isStoredEverywhere(g *guest) bool {
 	h := &g.hold
 	return h.peerRev == g.rec.Rev && (g.rec.Bound == "" || (h.witnessID == g.rec.Bound && h.witnessRev == g.rec.Rev))
 }
 
 // reportSettled emits ReplicaDetached, ReplicaAttached and Settled once the other voters have
 // stored the revision that each depends on.
-func (c *Core) reportSettled(g *guest) {
+func (c *LeaseCore) reportSettled(g *guest) {
 	stored := c.isRevisionStored(g)
 	g.rec.Alone = g.rec.Bound == FenceVote && g.rec.Outdated && (stored || g.rec.Alone)
 	if g.hold.awaitDetach && g.rec.Outdated && (stored || g.rec.Alone || c.mutant.has(mutantDetachAtOnce)) {
@@ -116,7 +116,7 @@ func (c *Core) reportSettled(g *guest) {
 
 // deadline returns until when the acknowledgements received allow the guest to run, or 0 if it may
 // not run.
-func (c *Core) deadline(g *guest) Time {
+func (c *LeaseCore) deadline(g *guest) Time {
 	h := &g.hold
 	if g.rec.Owner != c.self || g.rec.Gone {
 		return 0
@@ -135,25 +135,25 @@ func (c *Core) deadline(g *guest) Time {
 
 // mayHaveFailedOver reports whether the peer may have fenced this node and taken the guest over
 // while this node was down.
-func mayHaveFailedOver(c *Core, g *guest) bool {
+func mayHaveFailedOver(c *LeaseCore, g *guest) bool {
 	return g.rec.Bound == FenceVote && !g.rec.Alone && !c.mutant.has(mutantFencedColdStart)
 }
 
 // inStartupGrace reports whether this node has just started and will run the guest without a lease
 // as soon as the peer answers or Timing.Grace has passed.
-func inStartupGrace(c *Core, g *guest) bool {
+func inStartupGrace(c *LeaseCore, g *guest) bool {
 	return c.needsNoLease(g) && !mayHaveFailedOver(c, g) && c.now-c.start <= Time(c.timing.Grace)
 }
 
 // needsNoLease reports whether the guest runs without a lease, because the peer cannot take it over
 // while this node is powered on.
-func (c *Core) needsNoLease(g *guest) bool {
+func (c *LeaseCore) needsNoLease(g *guest) bool {
 	return (g.rec.Bound == "" || g.rec.Bound == FenceVote) && g.hold.arm == 0
 }
 
 // publishLease emits Renew when the guest's deadline has advanced, or TakeOver for the first lease
 // of a new owner.
-func (c *Core) publishLease(g *guest) {
+func (c *LeaseCore) publishLease(g *guest) {
 	h, r := &g.hold, g.rec
 	d := c.deadline(g)
 	if d <= c.now {
@@ -193,7 +193,7 @@ func (c *Core) publishLease(g *guest) {
 	})
 }
 
-func (c *Core) noLeaseReason(g *guest) string {
+func (c *LeaseCore) noLeaseReason(g *guest) string {
 	switch {
 	case g.rec.Bound == FenceVote && !g.rec.Alone:
 		return fmt.Sprintf("this node just started: waiting for %s, which may have taken the guest over", c.peer())
@@ -207,7 +207,7 @@ func (c *Core) noLeaseReason(g *guest) string {
 
 // onReplicaState marks the standby's replica outdated or in sync, as the replication engine
 // reports.
-func (c *Core) onReplicaState(e ReplicaState) {
+func (c *LeaseCore) onReplicaState(e ReplicaState) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.rec.Epoch != e.Epoch || g.rec.Gone {
 		return
@@ -228,12 +228,12 @@ func (c *Core) onReplicaState(e ReplicaState) {
 
 // bumpRevision gives the changed record of a guest that this node owns a new revision number, and
 // makes the current step send a heartbeat.
-func (c *Core) bumpRevision(g *guest) {
+func (c *LeaseCore) bumpRevision(g *guest) {
 	g.rec.Rev++
 	c.sendNow = true
 }
 
-func (c *Core) onTakenOver(e TakenOver) {
+func (c *LeaseCore) onTakenOver(e TakenOver) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.rec.Epoch != e.Epoch {
 		return

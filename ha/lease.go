@@ -27,7 +27,7 @@ type timers struct {
 	failureTimeout Time // a node unreachable for longer holds no valid lease
 }
 
-func (v *voter) timersFor(c Cluster) timers {
+func (v *voter) timersFor(c ClusterConfig) timers {
 	lease := v.leaseOrDefault(c.Lease)
 	return timers{lease: lease, heartbeat: min(Time(v.timing.Heartbeat), lease/5), failureTimeout: v.maxWindow(v.windowFor(c.Lease))}
 }
@@ -60,7 +60,7 @@ func (v *voter) longerLease(a, b time.Duration) time.Duration {
 
 // windowOf returns how long after an acknowledgement the record's owner may still be running the
 // guest.
-func (v *voter) windowOf(r *Record) Time { return v.windowFor(r.Lease) }
+func (v *voter) windowOf(r *GuestRecord) Time { return v.windowFor(r.Lease) }
 
 func (v *voter) windowFor(length time.Duration) Time {
 	if length == 0 || length == v.timing.Lease {
@@ -68,7 +68,7 @@ func (v *voter) windowFor(length time.Duration) Time {
 	}
 	t := v.timing
 	t.Lease = length
-	return Time(t.Window())
+	return Time(t.LeaseExpiryWait())
 }
 
 // maxWindow returns the longest time for which any guest may still run after an acknowledgement, or
@@ -82,7 +82,7 @@ func (v *voter) maxWindow(w Time) Time {
 
 // adjustLeaseLength sets the lease length in an owned guest's record to the cluster's, as soon as
 // that is safe.
-func (g *guest) adjustLeaseLength(c *Core) {
+func (g *guest) adjustLeaseLength(c *LeaseCore) {
 	r, h, want := &g.rec, &g.hold, c.timers.lease
 	if r.Lease == c.cluster.Lease {
 		return

@@ -11,9 +11,9 @@ type Heartbeat struct {
 	Boot      uint64 // the sender's incarnation, which increases with every start of its agent
 	Seq       uint64 // message number; increases until the sender restarts
 	To        uint64 // the peer's Boot, or 0 if the sender has not seen the peer yet
-	Cluster   Cluster
-	Renewals  []Record // every guest the sender owns, running or not
-	Handovers []Record // switchovers that the new owner has not acknowledged yet
+	Cluster   ClusterConfig
+	Renewals  []GuestRecord // every guest the sender owns, running or not
+	Handovers []GuestRecord // switchovers that the new owner has not acknowledged yet
 }
 
 // Ack answers a Heartbeat.
@@ -26,8 +26,8 @@ type Ack struct {
 	Grants   []Grant
 	// Lengths reports that the sender supports configurable lease lengths (GuestRecord.Lease). If
 	// it is false, the sender's grants last at most Timing.Lease.
-	Lengths bool     `msgpack:",omitempty"`
-	Records []Record // guests that the heartbeat omitted, although the sender's records say that the receiver owns them
+	Lengths bool          `msgpack:",omitempty"`
+	Records []GuestRecord // guests that the heartbeat omitted, although the sender's records say that the receiver owns them
 }
 
 // Grant is the answer to one lease renewal.
@@ -36,8 +36,8 @@ type Grant struct {
 	Epoch   uint64 // copied from the renewal
 	Rev     uint64 // copied from the renewal; durable at the granter if OK
 	OK      bool
-	Record  Record // on refusal: the granter's stored record
-	Verdict Verdict
+	Record  GuestRecord // on refusal: the granter's stored record
+	Verdict LeaseVerdict
 }
 
 // Ask asks the witness whether it would grant a Claim, the standby's request to take a guest over.
@@ -60,8 +60,8 @@ type AskReply struct {
 	Guest    GuestID
 	Epoch    uint64 // copied from the Ask
 	Would    bool
-	Record   Record // the witness's stored record
-	Verdict  Verdict
+	Record   GuestRecord // the witness's stored record
+	Verdict  LeaseVerdict
 	Reason   string
 }
 
@@ -89,8 +89,8 @@ type ClaimReply struct {
 	Guest    GuestID
 	Epoch    uint64 // copied from the Claim
 	OK       bool
-	Record   Record // the witness's stored record
-	Verdict  Verdict
+	Record   GuestRecord // the witness's stored record
+	Verdict  LeaseVerdict
 	Reason   string
 }
 

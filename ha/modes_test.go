@@ -5,7 +5,7 @@ import "testing"
 // TestModes runs golden scenarios for the tiebreakers that need no third machine: fencing and bias.
 func TestModes(t *testing.T) {
 	for name, scenario := range map[string]struct {
-		mode Mode
+		mode TiebreakerMode
 		play func(b *harness)
 	}{
 		"fence-power-cut": {ModeFence, func(b *harness) {

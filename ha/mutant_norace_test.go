@@ -24,11 +24,11 @@ type mutation struct {
 	node         ha.Mutant // applied to nodes only
 	witness      ha.Mutant // applied to witnesses only
 	window       string    // term to omit from the wait for a lease to expire; see OmitWindowTerm
-	mode         ha.Mode
+	mode         ha.TiebreakerMode
 	races        bool
-	mix          []sim.Kind // fault kinds; nil means all
-	falseConfirm bool       // operators falsely confirm that the peer is off
-	varyLease    bool       // the lease length changes during the run
+	mix          []sim.FaultKind // fault kinds; nil means all
+	falseConfirm bool            // operators falsely confirm that the peer is off
+	varyLease    bool            // the lease length changes during the run
 	want         string
 	seed         uint64 // a seed known to expose the mutation, tried first; 0 if a low seed exposes it
 }
@@ -146,7 +146,7 @@ func (m *mutation) detect(t *testing.T) string {
 func (m *mutation) options(seed uint64, mutated bool) sim.Options {
 	opt := sim.Options{Seed: seed, Mode: m.mode, Races: m.races, FalseConfirm: m.falseConfirm, Mix: m.mix, VaryLease: m.varyLease}
 	if mutated {
-		opt.Prepare = func(c *ha.Core) { c.OmitWindowTerm(m.window); c.Mutate(m.rule | m.node) }
+		opt.Prepare = func(c *ha.LeaseCore) { c.OmitWindowTerm(m.window); c.Mutate(m.rule | m.node) }
 		opt.PrepareWitness = func(w *ha.Witness) { w.OmitWindowTerm(m.window); w.Mutate(m.rule | m.witness) }
 	}
 	return opt

@@ -6,6 +6,6 @@ import (
 
 // Fault mixes that expose certain mutants quickly.
 var (
-	delayFaults   = []sim.Kind{sim.LaggyLink, sim.DuplicateLink, sim.NoisyLink, sim.CutOneWay, sim.CutLink, sim.CrashAgent}
-	removalFaults = []sim.Kind{sim.Replace, sim.CutLink, sim.CutOneWay, sim.Isolate, sim.CrashAgent, sim.PowerOff}
+	delayFaults   = []sim.FaultKind{sim.LaggyLink, sim.DuplicateLink, sim.NoisyLink, sim.CutOneWay, sim.CutLink, sim.CrashAgent}
+	removalFaults = []sim.FaultKind{sim.Replace, sim.CutLink, sim.CutOneWay, sim.Isolate, sim.CrashAgent, sim.PowerOff}
 )

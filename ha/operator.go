@@ -8,9 +8,9 @@ import (
 // promote handles an operator's Promote request. If the witness is reachable, it still verifies
 // that the owner's leases have expired. Otherwise safety rests only on the operator's confirmation
 // that the peer is off.
-func (c *Core) promote(e Promote) {
+func (c *LeaseCore) promote(e Promote) {
 	g := c.find(e.Guest)
-	refuse := func(code Code, format string, args ...any) {
+	refuse := func(code ReplyCode, format string, args ...any) {
 		c.reply(e.ID, code, "not promoting: "+fmt.Sprintf(format, args...))
 	}
 	if g == nil || g.rec.Gone {
@@ -45,7 +45,7 @@ func (c *Core) promote(e Promote) {
 }
 
 // forcePromote takes the guest over on the operator's confirmation alone.
-func (c *Core) forcePromote(g *guest, e Promote) {
+func (c *LeaseCore) forcePromote(g *guest, e Promote) {
 	former := g.rec.Owner
 	lastSeen := formatAge(c.now, c.contact(former).lastSeen)
 	arbiter := NodeID("")
@@ -66,7 +66,7 @@ func (c *Core) forcePromote(g *guest, e Promote) {
 
 // forceUnleased lets a guest that this node owns continue although no voter renews its lease, on
 // the operator's confirmation that the peer is off.
-func (c *Core) forceUnleased(g *guest, e Promote) {
+func (c *LeaseCore) forceUnleased(g *guest, e Promote) {
 	g.hold.confirmed = true
 	if g.rec.Bound == FenceVote {
 		g.hold.peerOffRev, c.fence.offAt = g.rec.Rev, c.now
@@ -79,7 +79,7 @@ func (c *Core) forceUnleased(g *guest, e Promote) {
 	c.reply(e.ID, OK, "runs without a lease")
 }
 
-func (c *Core) addGuest(e AddGuest) {
+func (c *LeaseCore) addGuest(e AddGuest) {
 	switch {
 	case e.Record.Guest == "":
 		c.reply(e.ID, CodeInvalid, "a guest needs an id")
@@ -93,7 +93,7 @@ func (c *Core) addGuest(e AddGuest) {
 	if level == "" {
 		level = LevelNone
 	}
-	g.rec = Record{
+	g.rec = GuestRecord{
 		Guest: e.Record.Guest, Epoch: max(1, e.Record.Epoch), Rev: 1, Owner: c.self, Standby: c.peer(),
 		Run: e.Record.Run, Level: level, Outdated: true, Lease: c.cluster.Lease,
 	}
@@ -108,7 +108,7 @@ func (c *Core) addGuest(e AddGuest) {
 }
 
 // ownedGuest returns a guest that this node owns. Otherwise it refuses the request and returns nil.
-func (c *Core) ownedGuest(id uint64, guest GuestID) *guest {
+func (c *LeaseCore) ownedGuest(id uint64, guest GuestID) *guest {
 	g := c.find(guest)
 	switch {
 	case g == nil || g.rec.Gone:
@@ -121,7 +121,7 @@ func (c *Core) ownedGuest(id uint64, guest GuestID) *guest {
 	return nil
 }
 
-func (c *Core) setRun(e SetRun) {
+func (c *LeaseCore) setRun(e SetRun) {
 	if g := c.ownedGuest(e.ID, e.Guest); g != nil {
 		if g.rec.Run != e.Run {
 			g.rec.Run = e.Run
@@ -131,7 +131,7 @@ func (c *Core) setRun(e SetRun) {
 	}
 }
 
-func (c *Core) setLevel(e SetLevel) {
+func (c *LeaseCore) setLevel(e SetLevel) {
 	g := c.ownedGuest(e.ID, e.Guest)
 	if g == nil {
 		return
@@ -151,7 +151,7 @@ func (c *Core) setLevel(e SetLevel) {
 
 // removeGuest turns the record into a tombstone, which purgeTombstones deletes once every voter has
 // stored it.
-func (c *Core) removeGuest(e RemoveGuest) {
+func (c *LeaseCore) removeGuest(e RemoveGuest) {
 	g := c.ownedGuest(e.ID, e.Guest)
 	if g == nil {
 		return
@@ -161,7 +161,7 @@ func (c *Core) removeGuest(e RemoveGuest) {
 	c.reply(e.ID, OK, "")
 }
 
-func (c *Core) purgeTombstones() {
+func (c *LeaseCore) purgeTombstones() {
 	for i := len(c.guests) - 1; i >= 0; i-- {
 		g := &c.guests[i]
 		r, h := g.rec, &g.hold

@@ -6,7 +6,7 @@ import "fmt"
 
 // applyHeartbeatChanges emits the actions for the guests that the heartbeat just received has
 // removed or given a new owner.
-func (c *Core) applyHeartbeatChanges() {
+func (c *LeaseCore) applyHeartbeatChanges() {
 	for i := range c.guests {
 		g := &c.guests[i]
 		before := c.undo.findAt(i, g.rec.Guest)
@@ -28,7 +28,7 @@ func (c *Core) applyHeartbeatChanges() {
 }
 
 // yieldOwnership gives up a guest because another node owns a higher epoch.
-func (c *Core) yieldOwnership(g *guest) {
+func (c *LeaseCore) yieldOwnership(g *guest) {
 	g.hold, g.cand = ownerState{since: c.now}, candidacy{}
 	c.emit(Yield{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Owner: g.rec.Owner})
 	c.explain(g, Yielded, func() string {
@@ -37,7 +37,7 @@ func (c *Core) yieldOwnership(g *guest) {
 }
 
 // learnRecord adopts another voter's stored record if its epoch is higher.
-func (c *Core) learnRecord(r Record) {
+func (c *LeaseCore) learnRecord(r GuestRecord) {
 	g := c.find(r.Guest)
 	if g == nil || r.Gone || r.Epoch < g.rec.Epoch || (r.Epoch == g.rec.Epoch && !c.mutant.has(mutantLearnSameEpoch)) {
 		return
@@ -60,7 +60,7 @@ func (c *Core) learnRecord(r Record) {
 // happens when the answer to a Claim was lost, or when news of a switchover arrives through the
 // witness. The guest does not run until the leases that this node granted to the former owner have
 // expired. A node that sent a Claim for this epoch has already waited for that.
-func (c *Core) inheritOwnership(g *guest, r Record) {
+func (c *LeaseCore) inheritOwnership(g *guest, r GuestRecord) {
 	quietUntil := g.lastGranted + c.windowOf(&g.rec)
 	if g.rec.Promised == r.Epoch || c.mutant.has(mutantNoQuietWait) {
 		quietUntil = 0
@@ -79,7 +79,7 @@ func (c *Core) inheritOwnership(g *guest, r Record) {
 }
 
 // becomeOwner makes this node the guest's owner at the given epoch.
-func (c *Core) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
+func (c *LeaseCore) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
 	r := &g.rec
 	r.Epoch, r.Rev = epoch, 1
 	r.Owner, r.Standby = c.self, c.peer()
@@ -92,7 +92,7 @@ func (c *Core) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
 
 // acceptSwitchover handles a switchover announced by the former owner itself. That node has stopped
 // the guest, so there is no lease to wait for.
-func (c *Core) acceptSwitchover(from NodeID, r Record) {
+func (c *LeaseCore) acceptSwitchover(from NodeID, r GuestRecord) {
 	g := c.find(r.Guest)
 	if g == nil || r.Owner != c.self {
 		return
@@ -120,7 +120,7 @@ func (c *Core) acceptSwitchover(from NodeID, r Record) {
 }
 
 // switchOver transfers ownership of a guest to the peer.
-func (c *Core) switchOver(e Switchover) {
+func (c *LeaseCore) switchOver(e Switchover) {
 	g := c.find(e.Guest)
 	switch {
 	case g == nil || g.rec.Gone:

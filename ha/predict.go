@@ -1,42 +1,42 @@
 package ha
 
-// Outcome is what happens to a guest when the peer or the witness becomes unreachable.
-type Outcome string
+// LossOutcome is what happens to a guest when the peer or the witness becomes unreachable.
+type LossOutcome string
 
 // The possible outcomes for a guest.
 const (
-	KeepsRunning Outcome = "goes-on"
-	Halts        Outcome = "halts" // the guest's lease expires
-	FailsOver    Outcome = "taken-over"
-	StaysDown    Outcome = "stays-down"
+	KeepsRunning LossOutcome = "goes-on"
+	Halts        LossOutcome = "halts" // the guest's lease expires
+	FailsOver    LossOutcome = "taken-over"
+	StaysDown    LossOutcome = "stays-down"
 )
 
-// Prediction is the expected outcome for one guest, with the reason.
-type Prediction struct {
+// LossPrediction is the expected outcome for one guest, with the reason.
+type LossPrediction struct {
 	Guest   GuestID
-	Outcome Outcome
+	Outcome LossOutcome
 	Reason  string
 }
 
-// PredictLoss returns what would happen to each guest if the peer became unreachable now or, with
+// PredictVoterLoss returns what would happen to each guest if the peer became unreachable now or, with
 // peerLost false, the witness. It covers the guests that should run on this node and, if the peer
 // is lost, the peer's guests. It does not modify the core.
-func PredictLoss(c *Core, peer bool) (list []Prediction) {
+func PredictVoterLoss(c *LeaseCore, peerLost bool) (predictions []LossPrediction) {
 	c = c.Clone()
 	for i := range c.guests {
 		g := &c.guests[i]
-		if own := g.rec.Owner == c.self; g.rec.Run && !g.rec.Gone && (own || peer) {
+		if own := g.rec.Owner == c.self; g.rec.Run && !g.rec.Gone && (own || peerLost) {
 			outcome, reason := predictFailover(c, g)
 			if own {
-				outcome, reason = predictOwned(c, g, peer)
+				outcome, reason = predictOwned(c, g, peerLost)
 			}
-			list = append(list, Prediction{g.rec.Guest, outcome, reason})
+			predictions = append(predictions, LossPrediction{g.rec.Guest, outcome, reason})
 		}
 	}
-	return list
+	return predictions
 }
 
-func predictOwned(c *Core, g *guest, peerLost bool) (Outcome, string) {
+func predictOwned(c *LeaseCore, g *guest, peerLost bool) (LossOutcome, string) {
 	remaining := c.peer()
 	if peerLost {
 		remaining = c.cluster.witness()
@@ -50,7 +50,7 @@ func predictOwned(c *Core, g *guest, peerLost bool) (Outcome, string) {
 	return Halts, "no voter would be left to confirm its lease"
 }
 
-func predictFailover(c *Core, g *guest) (Outcome, string) {
+func predictFailover(c *LeaseCore, g *guest) (LossOutcome, string) {
 	arbiter := c.cluster.arbiter(g.rec.Owner)
 	verdict, reason := c.recordBlocker(g, arbiter)
 	if arbiter == "" {

@@ -9,21 +9,21 @@ type NodeID string
 // GuestID is a guest's UUID. It is never reused for another guest.
 type GuestID string
 
-// Level is the protection level that the user requested.
-type Level string
+// ProtectionLevel is the protection level that the user requested.
+type ProtectionLevel string
 
 // Protection levels.
 const (
-	LevelNone    Level = "none"
-	LevelRestart Level = "restart"
-	LevelResume  Level = "resume"
-	LevelFT      Level = "ft"
+	LevelNone    ProtectionLevel = "none"
+	LevelRestart ProtectionLevel = "restart"
+	LevelResume  ProtectionLevel = "resume"
+	LevelFT      ProtectionLevel = "ft"
 )
 
-// Record is the durable state that a voter (a node or the witness) keeps for one guest. Only the
+// GuestRecord is the durable state that a voter (a node or the witness) keeps for one guest. Only the
 // owner changes it, numbering each change in Rev, and the other voters copy it. (Epoch, Rev) orders
 // all versions of a record, so a delayed message can never undo a newer change.
-type Record struct {
+type GuestRecord struct {
 	Guest GuestID
 	Epoch uint64 // increases by one with every change of owner
 	Rev   uint64 // increases with every change by the owner within an epoch
@@ -35,7 +35,7 @@ type Record struct {
 	// cannot fail over automatically.
 	Arbiter  NodeID
 	Run      bool // the user wants the guest running
-	Level    Level
+	Level    ProtectionLevel
 	Outdated bool // the standby's replica lacks writes; set until the owner clears it
 	Gone     bool // the guest was removed; the record remains as a tombstone until every voter has stored it
 	// Lease is the longest time for which an acknowledgement of this record lets the owner run the
@@ -69,33 +69,33 @@ type Record struct {
 const FenceVote NodeID = "!fence"
 
 // shared returns the record without its local fields, as it is sent to other voters.
-func (r Record) shared() Record {
+func (r GuestRecord) shared() GuestRecord {
 	r.Promised, r.Bound, r.Taking, r.Handed, r.Alone = 0, "", false, false, false
 	return r
 }
 
-func (r Record) newerThan(o Record) bool {
+func (r GuestRecord) newerThan(o GuestRecord) bool {
 	return r.Epoch > o.Epoch || (r.Epoch == o.Epoch && r.Rev > o.Rev)
 }
 
-// Mode selects the cluster's tiebreaker.
-type Mode string
+// TiebreakerMode selects the cluster's tiebreaker.
+type TiebreakerMode string
 
 // Cluster modes.
 const (
-	ModeNone    Mode = "none"    // no tiebreaker: detect and alert, but never fail over
-	ModeWitness Mode = "witness" // a witness on a third machine
-	ModeFence   Mode = "fence"   // a fencing device that confirms that the owner is off
-	ModeBias    Mode = "bias"    // one of the two nodes, chosen in advance, is the tiebreaker
+	ModeNone    TiebreakerMode = "none"    // no tiebreaker: detect and alert, but never fail over
+	ModeWitness TiebreakerMode = "witness" // a witness on a third machine
+	ModeFence   TiebreakerMode = "fence"   // a fencing device that confirms that the owner is off
+	ModeBias    TiebreakerMode = "bias"    // one of the two nodes, chosen in advance, is the tiebreaker
 )
 
-// Cluster is the configuration that both nodes share. Heartbeats carry it, and the newer version,
+// ClusterConfig is the configuration that both nodes share. Heartbeats carry it, and the newer version,
 // ordered by (Gen, By), wins.
-type Cluster struct {
+type ClusterConfig struct {
 	Gen     uint64 // increases with every change
 	By      NodeID // the node that made the change
 	Nodes   [2]NodeID
-	Mode    Mode
+	Mode    TiebreakerMode
 	Witness NodeID // the witness to use in ModeWitness
 	Bias    NodeID // in ModeBias: the preferred node, which alone takes guests over
 	// FenceDelay is how much longer one node waits than the other before fencing in ModeFence, so
@@ -108,16 +108,16 @@ type Cluster struct {
 
 // newerThan reports whether c supersedes o. If Gen and By are equal, the longer lease wins, because
 // a node of an older release drops the Lease field when it passes a configuration on.
-func (c Cluster) newerThan(o Cluster) bool {
+func (c ClusterConfig) newerThan(o ClusterConfig) bool {
 	if c.Gen != o.Gen {
 		return c.Gen > o.Gen
 	}
 	return c.By > o.By || (c.By == o.By && c.Lease > o.Lease)
 }
 
-func (c Cluster) has(n NodeID) bool { return n != "" && (c.Nodes[0] == n || c.Nodes[1] == n) }
+func (c ClusterConfig) has(n NodeID) bool { return n != "" && (c.Nodes[0] == n || c.Nodes[1] == n) }
 
-func (c Cluster) peerOf(self NodeID) NodeID {
+func (c ClusterConfig) peerOf(self NodeID) NodeID {
 	if c.Nodes[0] == self {
 		return c.Nodes[1]
 	}
@@ -128,7 +128,7 @@ func (c Cluster) peerOf(self NodeID) NodeID {
 }
 
 // witness returns the witness in use, or "" if there is none.
-func (c Cluster) witness() NodeID {
+func (c ClusterConfig) witness() NodeID {
 	if c.Mode != ModeWitness || c.Nodes[0] == "" || c.Nodes[1] == "" {
 		return ""
 	}
@@ -136,7 +136,7 @@ func (c Cluster) witness() NodeID {
 }
 
 // arbiter returns the tiebreaker that the guests of the given owner need, or "" if there is none.
-func (c Cluster) arbiter(owner NodeID) NodeID {
+func (c ClusterConfig) arbiter(owner NodeID) NodeID {
 	switch {
 	case c.Nodes[0] == "" || c.Nodes[1] == "":
 		return ""

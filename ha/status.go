@@ -1,11 +1,11 @@
 package ha
 
-// Status is a snapshot of a core's state, for display. All instants are local CLOCK_BOOTTIME.
-type Status struct {
+// CoreStatus is a snapshot of a core's state, for display. All instants are local CLOCK_BOOTTIME.
+type CoreStatus struct {
 	Self            NodeID
 	Boot            uint64
 	Now             Time
-	Cluster         Cluster
+	Cluster         ClusterConfig
 	PeerLastSeen    Time // 0 if not seen since the agent started
 	WitnessLastSeen Time // 0 if not seen since the agent started
 	StorageOK       bool // the record store works
@@ -17,12 +17,12 @@ type Status struct {
 
 // GuestStatus is what this node knows about one guest's ownership, lease and replica.
 type GuestStatus struct {
-	Record
+	GuestRecord
 	Deadline    Time // on the owner: until when the guest may run, or 0
 	LastGranted Time // on the standby: when it last acknowledged a lease, or 0
 	Ready       bool // on the standby: the replica could be resumed
 	Sequence    uint64
-	Verdict     Verdict // the latest decision about the guest, or why none was taken
+	Verdict     LeaseVerdict // the latest decision about the guest, or why none was taken
 }
 
 // AlarmStatus identifies a raised alarm.
@@ -32,25 +32,25 @@ type AlarmStatus struct {
 }
 
 // Status returns the core's state, with the guests sorted by ID.
-func (c *Core) Status() Status { return c.status(c.guests) }
+func (c *LeaseCore) Status() CoreStatus { return c.status(c.guests) }
 
-// StatusOf is like Status but includes only the guest id, if the core knows it.
-func (c *Core) StatusOf(id GuestID) Status {
+// StatusForGuest is like Status but includes only the guest id, if the core knows it.
+func (c *LeaseCore) StatusForGuest(id GuestID) CoreStatus {
 	if i, ok := c.index(id); ok {
 		return c.status(c.guests[i : i+1])
 	}
 	return c.status(nil)
 }
 
-func (c *Core) status(guests []guest) Status {
-	s := Status{
+func (c *LeaseCore) status(guests []guest) CoreStatus {
+	s := CoreStatus{
 		Self: c.self, Boot: c.boot, Now: c.now, Cluster: c.cluster, StorageOK: !c.storeFailed, Lease: c.timers.lease, FailureTimeout: c.timers.failureTimeout,
 		PeerLastSeen: c.lastSeenAt(c.peer()), WitnessLastSeen: c.lastSeenAt(c.cluster.witness()),
 	}
 	for i := range guests {
 		g := &guests[i]
 		gs := GuestStatus{
-			Record: g.rec, Deadline: c.deadline(g), Ready: g.cand.ready,
+			GuestRecord: g.rec, Deadline: c.deadline(g), Ready: g.cand.ready,
 			Sequence: g.cand.sequence, Verdict: g.lastVerdict,
 		}
 		if g.lastGranted != c.start {
@@ -64,7 +64,7 @@ func (c *Core) status(guests []guest) Status {
 	return s
 }
 
-func (c *Core) lastSeenAt(id NodeID) Time {
+func (c *LeaseCore) lastSeenAt(id NodeID) Time {
 	if k := c.contact(id); id != "" && k.boot != 0 {
 		return k.lastSeen
 	}

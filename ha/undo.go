@@ -3,16 +3,16 @@ package ha
 import "fmt"
 
 // saveUndo copies the state before a step, in case the step's result cannot be persisted.
-func (c *Core) saveUndo() {
+func (c *LeaseCore) saveUndo() {
 	if c.undo == nil {
-		c.undo = &Core{}
+		c.undo = &LeaseCore{}
 	}
 	c.copyTo(c.undo)
 }
 
 // rollBack restores the state from before the step whose result could not be persisted. No message
 // from that step has been sent, because the durable actions come first in a list.
-func (c *Core) rollBack(failed PersistFailed) []Action {
+func (c *LeaseCore) rollBack(failed PersistFailed) []Action {
 	if c.undo == nil {
 		return nil
 	}
@@ -40,7 +40,7 @@ func (c *Core) rollBack(failed PersistFailed) []Action {
 }
 
 // copyTo makes dst a deep copy of c without the undo state, reusing dst's memory.
-func (c *Core) copyTo(dst *Core) {
+func (c *LeaseCore) copyTo(dst *LeaseCore) {
 	old := *dst
 	*dst = *c
 	dst.voter = old.voter
@@ -53,16 +53,16 @@ func (c *Core) copyTo(dst *Core) {
 }
 
 // Clone returns a deep copy, which can be stepped without affecting c.
-func (c *Core) Clone() *Core {
-	n := &Core{}
+func (c *LeaseCore) Clone() *LeaseCore {
+	n := &LeaseCore{}
 	c.copyTo(n)
 	n.event = c.event
 	if c.undo != nil {
-		n.undo = &Core{}
+		n.undo = &LeaseCore{}
 		c.undo.copyTo(n.undo)
 	}
 	return n
 }
 
 // String returns the node's name and its incarnation number, as in "node-a#3".
-func (c *Core) String() string { return fmt.Sprintf("%s#%d", c.self, c.boot) }
+func (c *LeaseCore) String() string { return fmt.Sprintf("%s#%d", c.self, c.boot) }

@@ -37,8 +37,8 @@ type sender struct {
 // memory on a witness with many small clusters.
 const maxExactCapacity = 16
 
-func newVoter(self NodeID, boot uint64, t Timing, start Time, records []Record) voter {
-	v := voter{self: self, boot: boot, timing: t, window: Time(t.Window()), start: start, now: start}
+func newVoter(self NodeID, boot uint64, t Timing, start Time, records []GuestRecord) voter {
+	v := voter{self: self, boot: boot, timing: t, window: Time(t.LeaseExpiryWait()), start: start, now: start}
 	for _, r := range records {
 		g := v.add(r.Guest)
 		g.rec, g.persisted = r, true
@@ -73,7 +73,7 @@ func (v *voter) add(id GuestID) *guest {
 		if n := len(v.guests); n == cap(v.guests) && n < maxExactCapacity { // grow by exactly one
 			v.guests = append(make([]guest, 0, n+1), v.guests...)
 		}
-		v.guests = slices.Insert(v.guests, i, guest{rec: Record{Guest: id}, lastGranted: v.start})
+		v.guests = slices.Insert(v.guests, i, guest{rec: GuestRecord{Guest: id}, lastGranted: v.start})
 		if v.isNode {
 			v.guests[i].nodeRoles = &nodeRoles{}
 		}
@@ -161,7 +161,7 @@ func (v *voter) copyTo(dst *voter) {
 }
 
 // explain emits a Note if the verdict about a guest has changed.
-func (v *voter) explain(g *guest, verdict Verdict, reason func() string) {
+func (v *voter) explain(g *guest, verdict LeaseVerdict, reason func() string) {
 	if g.lastVerdict != verdict {
 		g.lastVerdict = verdict
 		v.emit(Note{Guest: g.rec.Guest, Verdict: verdict, Reason: reason()})

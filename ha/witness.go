@@ -14,7 +14,7 @@ type WitnessSetup struct {
 	Boot    uint64
 	Timing  Timing
 	Start   Time
-	Records []Record
+	Records []GuestRecord
 }
 
 // Witness is the state machine of the cluster's tiebreaker. It grants leases and decides whether a
@@ -36,20 +36,20 @@ type lastClaim struct {
 
 // NewWitness returns a Witness. The witness allows no failover until every lease that it may have
 // granted before its start has expired.
-func NewWitness(s WitnessSetup) (*Witness, error) {
-	if s.Self == "" || s.Boot == 0 {
+func NewWitness(setup WitnessSetup) (*Witness, error) {
+	if setup.Self == "" || setup.Boot == 0 {
 		return nil, fmt.Errorf("ha witness: a name and an incarnation number are required")
 	}
-	if err := s.Timing.validate(); err != nil {
+	if err := setup.Timing.validate(); err != nil {
 		return nil, err
 	}
-	return &Witness{voter: newVoter(s.Self, s.Boot, s.Timing, s.Start, s.Records)}, nil
+	return &Witness{voter: newVoter(setup.Self, setup.Boot, setup.Timing, setup.Start, setup.Records)}, nil
 }
 
 // Step handles one event and returns the actions to execute. It ignores all events except Tick,
 // PersistFailed and Received with a Heartbeat, Ask or Claim.
-func (w *Witness) Step(now Time, ev Event) []Action {
-	if failed, ok := ev.(PersistFailed); ok {
+func (w *Witness) Step(now Time, event Event) []Action {
+	if failed, ok := event.(PersistFailed); ok {
 		return w.rollBack(failed)
 	}
 	if w.undo == nil {
@@ -61,7 +61,7 @@ func (w *Witness) Step(now Time, ev Event) []Action {
 		w.storeFailed = false
 		w.emit(Alarm{Kind: AlarmStorage, On: false, Text: "the store works again"})
 	}
-	if in, ok := ev.(Received); ok {
+	if in, ok := event.(Received); ok {
 		switch m := in.Message.(type) {
 		case Heartbeat:
 			w.onHeartbeat(m)
@@ -152,7 +152,7 @@ func (w *Witness) onClaim(m Claim) {
 }
 
 // decideClaim returns why a claim is refused, or "" to grant it.
-func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (Verdict, string) {
+func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (LeaseVerdict, string) {
 	switch {
 	case refused && !w.mutant.has(mutantRefusalNotFinal):
 		return StaleClaim, "this claim was refused before"
@@ -169,7 +169,7 @@ func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (Verdict, string)
 func (w *Witness) grantClaim(g *guest, m Claim) {
 	if g.rec.Epoch != m.Epoch {
 		former := g.rec
-		g.rec = Record{
+		g.rec = GuestRecord{
 			Guest: former.Guest, Epoch: m.Epoch, Owner: m.From, Standby: former.Owner,
 			Arbiter: w.self, Run: former.Run, Level: former.Level, Outdated: true, Lease: former.Lease,
 		}

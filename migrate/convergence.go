@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Goal sets the downtime and throttling limits of a migration.
-type Goal struct {
+// ConvergenceGoal sets the downtime and throttling limits of a migration.
+type ConvergenceGoal struct {
 	Downtime    time.Duration // target downtime
 	MaxDowntime time.Duration // maximum downtime, if the target cannot be met
 	Slowdown    float64       // maximum throttling, as a fraction of run time (0 to 1)
@@ -16,8 +16,8 @@ type Goal struct {
 // time, if the user sets none.
 const DefaultSlowdown = 0.5
 
-// Round describes one pre-copy round, which sends the memory dirtied since the previous round.
-type Round struct {
+// PreCopyRound describes one pre-copy round, which sends the memory dirtied since the previous round.
+type PreCopyRound struct {
 	Bytes  int64         // uncompressed size of the dirty memory
 	Span   time.Duration // time in which the guest dirtied Bytes; 0 for the initial full copy
 	Sent   time.Duration // time from the start of the transfer until the destination had the round
@@ -27,14 +27,14 @@ type Round struct {
 	Rate int64
 }
 
-// Verdict is the decision on how a migration proceeds after a pre-copy round.
-type Verdict string
+// RoundVerdict is the decision on how a migration proceeds after a pre-copy round.
+type RoundVerdict string
 
 // The possible decisions after a pre-copy round.
 const (
-	Again      Verdict = "again"     // run another round
-	SwitchOver Verdict = "hand over" // the remainder is small enough for stop-and-copy
-	GiveUp     Verdict = "give up"   // pre-copy will not converge
+	Again      RoundVerdict = "again"     // run another round
+	SwitchOver RoundVerdict = "hand over" // the remainder is small enough for stop-and-copy
+	GiveUp     RoundVerdict = "give up"   // pre-copy will not converge
 )
 
 const (
@@ -58,7 +58,7 @@ const (
 // dominates, further rounds are useless, because each pauses the guest almost as long as the
 // switchover would. The expected downtime is then accepted at once, up to the limit.
 type Convergence struct {
-	goal      Goal
+	goal      ConvergenceGoal
 	allowed   time.Duration
 	best      time.Duration // lowest expected downtime under the current limits
 	stalled   int
@@ -81,7 +81,7 @@ type transfer struct {
 const minSizeDifference = 1 << 20
 
 // NewConvergence returns a Convergence that initially allows the goal's target downtime.
-func NewConvergence(goal Goal) *Convergence {
+func NewConvergence(goal ConvergenceGoal) *Convergence {
 	goal.MaxDowntime = max(goal.MaxDowntime, goal.Downtime)
 	return &Convergence{goal: goal, allowed: goal.Downtime}
 }
@@ -104,20 +104,20 @@ func (c *Convergence) updateLinkRate(now transfer, knownRate int64) {
 	}
 }
 
-// Next records a completed pre-copy round and returns whether to run another round, switch over or
+// EvaluateRound records a completed pre-copy round and returns whether to run another round, switch over or
 // give up.
-func (c *Convergence) Next(r Round) Verdict {
-	now := transfer{r.Bytes, r.Sent - r.Waited}
-	c.updateLinkRate(now, r.Rate)
-	if r.Span == 0 { // the initial copy reveals no dirty rate
+func (c *Convergence) EvaluateRound(round PreCopyRound) RoundVerdict {
+	now := transfer{round.Bytes, round.Sent - round.Waited}
+	c.updateLinkRate(now, round.Rate)
+	if round.Span == 0 { // the initial copy reveals no dirty rate
 		return Again
 	}
-	c.dirtyRate = rate(r.Bytes, r.Span)
+	c.dirtyRate = rate(round.Bytes, round.Span)
 	transferTime := time.Duration(float64(now.bytes) / max(c.linkRate, 1) * float64(time.Second))
-	c.overhead = r.Pause + max(now.took-transferTime, 0)
+	c.overhead = round.Pause + max(now.took-transferTime, 0)
 	// The final round, which is not rate-limited, must send what the guest dirtied while this round
 	// was in transit.
-	c.expected = c.overhead + time.Duration(float64(transferTime)*float64(r.Sent)/float64(max(r.Span, time.Millisecond)))
+	c.expected = c.overhead + time.Duration(float64(transferTime)*float64(round.Sent)/float64(max(round.Span, time.Millisecond)))
 	switch {
 	case c.expected <= c.allowed:
 		return SwitchOver
@@ -126,7 +126,7 @@ func (c *Convergence) Next(r Round) Verdict {
 		return Again
 	}
 	c.stalled++
-	if !c.IsDirtyRateBound() && c.expected <= c.goal.MaxDowntime {
+	if !c.IsLimitedByDirtyRate() && c.expected <= c.goal.MaxDowntime {
 		c.allowed = c.expected
 		return SwitchOver
 	}
@@ -135,7 +135,7 @@ func (c *Convergence) Next(r Round) Verdict {
 	}
 	c.stalled, c.best = 0, 0
 	switch {
-	case c.slowdown < c.goal.Slowdown && c.IsDirtyRateBound():
+	case c.slowdown < c.goal.Slowdown && c.IsLimitedByDirtyRate():
 		c.slowdown = min(c.slowdown+slowdownStep, c.goal.Slowdown)
 	case c.allowed < c.goal.MaxDowntime:
 		c.allowed = min(2*c.allowed, c.goal.MaxDowntime)
@@ -151,8 +151,8 @@ func rate(bytes int64, span time.Duration) float64 {
 	return float64(bytes) / max(span, time.Millisecond).Seconds()
 }
 
-// Slowdown returns the current throttling as a fraction of the guest's run time.
-func (c *Convergence) Slowdown() float64 { return c.slowdown }
+// SlowdownFraction returns the current throttling as a fraction of the guest's run time.
+func (c *Convergence) SlowdownFraction() float64 { return c.slowdown }
 
 // AllowedDowntime returns the downtime that is currently accepted.
 func (c *Convergence) AllowedDowntime() time.Duration { return c.allowed }
@@ -166,17 +166,17 @@ func (c *Convergence) DirtyRate() int64 { return int64(c.dirtyRate) }
 // LinkRate returns the link's estimated throughput in bytes per second.
 func (c *Convergence) LinkRate() int64 { return int64(c.linkRate) }
 
-// IsDirtyRateBound reports whether the expected downtime is dominated by the guest's writes rather
+// IsLimitedByDirtyRate reports whether the expected downtime is dominated by the guest's writes rather
 // than by the fixed overhead.
-func (c *Convergence) IsDirtyRateBound() bool { return c.expected > 2*c.overhead }
+func (c *Convergence) IsLimitedByDirtyRate() bool { return c.expected > 2*c.overhead }
 
-// Overhead returns the downtime of a guest that dirties no memory.
-func (c *Convergence) Overhead() time.Duration { return c.overhead }
+// FixedDowntime returns the downtime of a guest that dirties no memory.
+func (c *Convergence) FixedDowntime() time.Duration { return c.overhead }
 
-// Failure returns an error that explains a GiveUp verdict and how to proceed.
-func (c *Convergence) Failure() error {
+// GiveUpError returns an error that explains a GiveUp verdict and how to proceed.
+func (c *Convergence) GiveUpError() error {
 	downtime := fmt.Sprintf("so the downtime would be %v instead of %v", c.expected.Round(10*time.Millisecond), c.allowed)
-	if !c.IsDirtyRateBound() {
+	if !c.IsLimitedByDirtyRate() {
 		return fmt.Errorf("the hosts and the link add a fixed overhead of %v to every round, %s; accept that with --max-downtime",
 			c.overhead.Round(10*time.Millisecond), downtime)
 	}

@@ -18,20 +18,20 @@ type simulatedGuest struct {
 const guestMemory = 512 << 20
 
 // migrate simulates rounds until Convergence decides.
-func (g simulatedGuest) migrate(goal Goal) (verdict Verdict, rounds int, c *Convergence) {
+func (g simulatedGuest) migrate(goal ConvergenceGoal) (verdict RoundVerdict, rounds int, c *Convergence) {
 	c = NewConvergence(goal)
 	send := func(bytes float64) time.Duration {
 		return g.delay + g.busy*time.Duration(rounds%4)/3 + time.Duration(bytes/g.link*float64(time.Second))
 	}
 	sent := send(guestMemory)
-	if verdict = c.Next(Round{Bytes: guestMemory, Sent: sent}); verdict != Again {
+	if verdict = c.EvaluateRound(PreCopyRound{Bytes: guestMemory, Sent: sent}); verdict != Again {
 		return verdict, 0, c
 	}
 	for rounds = 1; rounds <= 1000; rounds++ {
 		span := max(sent, 100*time.Millisecond)
-		bytes := min(g.dirtyRate*(1-c.Slowdown())*span.Seconds(), g.workingSet)
+		bytes := min(g.dirtyRate*(1-c.SlowdownFraction())*span.Seconds(), g.workingSet)
 		sent = send(bytes)
-		if verdict = c.Next(Round{Bytes: int64(bytes), Span: span, Sent: sent, Pause: 2 * time.Millisecond}); verdict != Again {
+		if verdict = c.EvaluateRound(PreCopyRound{Bytes: int64(bytes), Span: span, Sent: sent, Pause: 2 * time.Millisecond}); verdict != Again {
 			return verdict, rounds, c
 		}
 	}
@@ -43,12 +43,12 @@ func (g simulatedGuest) migrate(goal Goal) (verdict Verdict, rounds int, c *Conv
 // throttling.
 func TestConvergence(t *testing.T) {
 	const mb = 1e6
-	goal := Goal{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}
+	goal := ConvergenceGoal{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}
 	for _, test := range []struct {
 		name            string
 		guest           simulatedGuest
-		goal            Goal
-		verdict         Verdict
+		goal            ConvergenceGoal
+		verdict         RoundVerdict
 		rounds          int // maximum number of rounds
 		slowed, relaxed bool
 	}{
@@ -56,7 +56,7 @@ func TestConvergence(t *testing.T) {
 		{"10 MB/s", simulatedGuest{10 * mb, 500 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 1, false, false},
 		{"nearly as fast as the link", simulatedGuest{90 * mb, 2000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 20, false, false},
 		{"faster than the link", simulatedGuest{150 * mb, 4000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 60, true, false},
-		{"faster, and may not be slowed", simulatedGuest{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0}, Goal{goal.Downtime, goal.MaxDowntime, 0}, SwitchOver, 60, false, true},
+		{"faster, and may not be slowed", simulatedGuest{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0}, ConvergenceGoal{goal.Downtime, goal.MaxDowntime, 0}, SwitchOver, 60, false, true},
 		{"much faster", simulatedGuest{1000 * mb, 8000 * mb, 117 * mb, time.Millisecond, 0}, goal, GiveUp, 100, true, true},
 		{"a far link", simulatedGuest{mb, 10 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 2, false, true},
 		{"a far link, and not idle", simulatedGuest{8 * mb, 100 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 60, false, true},
@@ -65,8 +65,8 @@ func TestConvergence(t *testing.T) {
 		{"too far", simulatedGuest{mb, 10 * mb, 100 * mb, 3 * time.Second, 0}, goal, GiveUp, 60, false, true},
 	} {
 		verdict, rounds, c := test.guest.migrate(test.goal)
-		if verdict != test.verdict || rounds > test.rounds || (c.Slowdown() > 0) != test.slowed || (c.AllowedDowntime() > test.goal.Downtime) != test.relaxed {
-			t.Errorf("%s: %s after %d rounds, slowed by %v, %v of %v allowed", test.name, verdict, rounds, c.Slowdown(), c.ExpectedDowntime(), c.AllowedDowntime())
+		if verdict != test.verdict || rounds > test.rounds || (c.SlowdownFraction() > 0) != test.slowed || (c.AllowedDowntime() > test.goal.Downtime) != test.relaxed {
+			t.Errorf("%s: %s after %d rounds, slowed by %v, %v of %v allowed", test.name, verdict, rounds, c.SlowdownFraction(), c.ExpectedDowntime(), c.AllowedDowntime())
 		}
 		if verdict == SwitchOver && c.ExpectedDowntime() > c.AllowedDowntime() {
 			t.Errorf("%s: stands still for %v, not %v", test.name, c.ExpectedDowntime(), c.AllowedDowntime())
@@ -75,8 +75,8 @@ func TestConvergence(t *testing.T) {
 			t.Errorf("%s: the link takes %.1f MB/s, measured are %.1f", test.name, test.guest.link/mb, link/mb)
 		}
 		why := map[bool]string{true: "the link carries 11", false: "a fixed overhead of 3s to every round"}[test.slowed]
-		if verdict == GiveUp && !strings.Contains(c.Failure().Error(), why) {
-			t.Errorf("%s: %v", test.name, c.Failure())
+		if verdict == GiveUp && !strings.Contains(c.GiveUpError().Error(), why) {
+			t.Errorf("%s: %v", test.name, c.GiveUpError())
 		}
 	}
 }

@@ -36,20 +36,20 @@ type fake struct {
 	// began.
 	reachable func(time.Duration) bool
 	standby   func(time.Duration) (pending bool, failure string)
-	remote    func(time.Duration) (RemoteState, error)
+	remote    func(time.Duration) (DestinationGuestState, error)
 
-	round    Round
+	round    PreCopyRound
 	overrun  string
 	reusable bool // the destination has a current replica
 	serving  bool
 
 	mu        sync.Mutex
-	state     GuestState
+	state     SourceGuestState
 	changed   chan struct{}
 	steps     []string // side effects and phases, in order
 	reports   []Status
-	pace      *Pace
-	lastPace  Pace
+	pace      *ReplicationPace
+	lastPace  ReplicationPace
 	lastPause time.Time
 	served    int64
 	open      int // number of open connections to the destination
@@ -60,17 +60,17 @@ type fake struct {
 func newFake(t *testing.T, kind Kind) *fake {
 	f := &fake{
 		t: t, kind: kind, began: time.Now(), at: map[string]func(context.Context) error{}, changed: make(chan struct{}), served: 7000,
-		options:   Options{PostCopy: kind == KindPostCopy, Goal: Goal{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}},
-		round:     Round{Bytes: roundBytes, Span: roundInterval, Sent: time.Millisecond},
+		options:   Options{PostCopy: kind == KindPostCopy, Goal: ConvergenceGoal{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}},
+		round:     PreCopyRound{Bytes: roundBytes, Span: roundInterval, Sent: time.Millisecond},
 		reachable: func(time.Duration) bool { return true },
 		standby:   func(time.Duration) (bool, string) { return false, "" },
-		state:     GuestState{Owned: true},
+		state:     SourceGuestState{Owned: true},
 	}
 	f.ctx, f.cancel = context.WithCancel(t.Context())
-	f.answer(RemoteState{Owned: true}, nil)
+	f.answer(DestinationGuestState{Owned: true}, nil)
 	if kind != KindOffline {
-		f.state = GuestState{Owned: true, Running: true, ShouldRun: true, InSync: true, Replication: f, Compat: Compat{Passed: true}}
-		f.answer(RemoteState{Owned: true, HasProcess: true, Running: true}, nil)
+		f.state = SourceGuestState{Owned: true, Running: true, ShouldRun: true, InSync: true, Replication: f, Compat: CompatCheckResult{Passed: true}}
+		f.answer(DestinationGuestState{Owned: true, HasProcess: true, Running: true}, nil)
 	}
 	return f
 }
@@ -109,7 +109,7 @@ func (f *fake) wantDone() Status {
 }
 
 // wantFailure runs the migration and checks its outcome and the start of its message.
-func (f *fake) wantFailure(outcome Outcome, message string) *Error {
+func (f *fake) wantFailure(outcome FailureOutcome, message string) *Error {
 	f.t.Helper()
 	_, err := f.run()
 	var failure *Error
@@ -155,8 +155,8 @@ func (f *fake) count(step string) (n int) {
 }
 
 // answer makes the destination give the same answer forever.
-func (f *fake) answer(state RemoteState, err error) {
-	f.remote = func(time.Duration) (RemoteState, error) { return state, err }
+func (f *fake) answer(state DestinationGuestState, err error) {
+	f.remote = func(time.Duration) (DestinationGuestState, error) { return state, err }
 }
 
 // on calls do at the start of a step, which then proceeds.
@@ -177,7 +177,7 @@ func hang(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-func (f *fake) update(change func(*GuestState)) {
+func (f *fake) update(change func(*SourceGuestState)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change(&f.state)
@@ -185,7 +185,7 @@ func (f *fake) update(change func(*GuestState)) {
 	f.changed = make(chan struct{})
 }
 
-func (f *fake) updateAfter(delay time.Duration, change func(*GuestState)) {
+func (f *fake) updateAfter(delay time.Duration, change func(*SourceGuestState)) {
 	time.AfterFunc(delay, func() { f.update(change) })
 }
 
@@ -207,13 +207,13 @@ func (f *fake) note(name string) { _ = f.step(context.Background(), name) }
 func (f *fake) Lock()   { f.note("lock") }
 func (f *fake) Unlock() { f.note("unlock") }
 
-func (f *fake) State() GuestState {
+func (f *fake) State() SourceGuestState {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state
 }
 
-func (f *fake) Await(ctx context.Context, test func(GuestState) bool) error {
+func (f *fake) Await(ctx context.Context, test func(SourceGuestState) bool) error {
 	for {
 		f.mu.Lock()
 		ok, changed := test(f.state), f.changed
@@ -245,7 +245,7 @@ func (f *fake) MemoryProgress() MemoryProgress {
 	return MemoryProgress{Pages: 1, TotalPages: 2, Bytes: 5000 + roundBytes*f.sequence()}
 }
 
-func (f *fake) Watch() (Round, uint64, <-chan struct{}) {
+func (f *fake) Watch() (PreCopyRound, uint64, <-chan struct{}) {
 	next := make(chan struct{})
 	time.AfterFunc(roundInterval-f.elapsed()%roundInterval, func() { close(next) })
 	return f.round, f.sequence(), next
@@ -278,7 +278,7 @@ func (f *fake) Release() error {
 	return err
 }
 
-func (f *fake) SetPace(pace *Pace) {
+func (f *fake) SetPace(pace *ReplicationPace) {
 	if f.pace = pace; pace == nil {
 		f.note("clear-pace")
 	} else {
@@ -286,7 +286,7 @@ func (f *fake) SetPace(pace *Pace) {
 	}
 }
 
-func (f *fake) ChangePace(change func(*Pace)) {
+func (f *fake) ChangePace(change func(*ReplicationPace)) {
 	f.note("change-pace")
 	change(f.pace)
 	f.lastPace = *f.pace
@@ -296,7 +296,7 @@ func (f *fake) Pause(ctx context.Context) (time.Time, error) {
 	if err := f.step(ctx, "pause"); err != nil || f.State().Paused {
 		return time.Time{}, err
 	}
-	f.update(func(s *GuestState) { s.Paused, s.ResumeAfter = true, true })
+	f.update(func(s *SourceGuestState) { s.Paused, s.ResumeAfter = true, true })
 	return time.Now(), nil
 }
 
@@ -313,7 +313,7 @@ func (f *fake) SwitchOver(ctx context.Context, onPhase func(Phase)) error {
 	onPhase(Activation)
 	// The source's QEMU is slow to exit, which must not count as downtime.
 	sleep(ctx, 2*fakeDowntime)
-	f.update(func(s *GuestState) { s.Running, s.Replication = false, nil })
+	f.update(func(s *SourceGuestState) { s.Running, s.Replication = false, nil })
 	return f.step(ctx, "exited")
 }
 
@@ -339,7 +339,7 @@ func (f *fake) TransferStopped(ctx context.Context) error {
 	if err := f.step(ctx, "transfer"); err != nil {
 		return err
 	}
-	f.update(func(s *GuestState) { s.Owned = false })
+	f.update(func(s *SourceGuestState) { s.Owned = false })
 	return f.step(ctx, "transferred")
 }
 
@@ -351,15 +351,15 @@ func (f *fake) AllowStart() {
 func (f *fake) IsReachable() bool       { return f.reachable(f.elapsed()) }
 func (f *fake) Standby() (bool, string) { return f.standby(f.elapsed()) }
 
-func (f *fake) Connect() Connection {
+func (f *fake) Connect() DestinationClient {
 	f.open++
 	f.note("connect")
 	return f
 }
 
-func (f *fake) Guest(ctx context.Context) (RemoteState, error) {
+func (f *fake) Guest(ctx context.Context) (DestinationGuestState, error) {
 	if ctx.Err() != nil {
-		return RemoteState{}, ctx.Err()
+		return DestinationGuestState{}, ctx.Err()
 	}
 	return f.remote(f.elapsed())
 }

@@ -32,7 +32,7 @@ type Options struct {
 	Pause     bool          // pause the guest for the whole pre-copy migration
 	Timeout   time.Duration // limits the pre-copy phase; 0 for no limit
 	Bandwidth int64         // bytes per second while the guest runs; 0 for no limit
-	Goal      Goal
+	Goal      ConvergenceGoal
 	// Draining is set if the migration is part of draining a node. The migration then does not wait
 	// for the guest to run on the destination, because the drain waits for all guests at its end.
 	Draining bool
@@ -45,8 +45,8 @@ type Migration struct {
 	StartTimeout    time.Duration // how long the destination may take to start a guest
 
 	Source      Source
-	Reserver    Reserver
-	Pacer       Pacer
+	Reserver    CapacityReserver
+	Pacer       ReplicationPacer
 	PreCopy     PreCopySource
 	PostCopy    PostCopySource
 	Offline     OfflineSource
@@ -60,16 +60,16 @@ type Migration struct {
 // machine is a migration in progress.
 type machine struct {
 	Migration
-	timeline Timeline
+	timeline phaseTimeline
 	status   Status
 
 	pausedAt    time.Time // when the guest was paused, if it is paused for the whole migration
 	resumeAfter bool      // the destination unpauses the guest
 
 	// The following fields are used only by a pre-copy migration.
-	replication  Replication // last non-nil GuestState.Replication, which becomes nil at the switchover
-	bytesBefore  uint64      // bytes of memory replicated before the migration began
-	standbyError string      // why the destination's standby QEMU last failed to start, or ""
+	replication  ReplicationStream // last non-nil GuestState.Replication, which becomes nil at the switchover
+	bytesBefore  uint64            // bytes of memory replicated before the migration began
+	standbyError string            // why the destination's standby QEMU last failed to start, or ""
 }
 
 // Run performs a migration and returns its final status, even if it fails. Errors of Reserver.Check
@@ -89,7 +89,7 @@ func (m *machine) run(ctx context.Context) (err error) {
 		m.finish(Checked)
 		return nil
 	}
-	m.Pacer.SetPace(&Pace{Rate: m.Options.Bandwidth})
+	m.Pacer.SetPace(&ReplicationPace{Rate: m.Options.Bandwidth})
 	defer m.Pacer.SetPace(nil)
 	if err := m.migrate(ctx); err != nil {
 		m.Observer.Failed(m.status, err)
@@ -161,7 +161,7 @@ func (m *machine) withCopyTimeout(ctx context.Context, problem string) (context.
 
 // checkCanContinue returns an error if the copy of a running guest cannot complete. It updates
 // lastSeen, the time at which the destination was last reachable.
-func (m *machine) checkCanContinue(now GuestState, lastSeen *time.Time) error {
+func (m *machine) checkCanContinue(now SourceGuestState, lastSeen *time.Time) error {
 	if m.Destination.IsReachable() {
 		*lastSeen = time.Now()
 	}
@@ -190,7 +190,7 @@ func (m *machine) abort(cause error) error {
 		m.Log.Warn("cannot restore the guest's protection level yet after the failed migration", "error", err)
 	}
 	if m.Source.State().Removed {
-		return RemovedError(m.Guest)
+		return GuestRemovedError(m.Guest)
 	}
 	if errors.Is(cause, context.Canceled) {
 		cause = errors.New("the migration was cancelled")

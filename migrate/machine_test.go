@@ -73,7 +73,7 @@ func TestSuccess(t *testing.T) {
 	}, KindPreCopy, KindOffline)
 	scenario(t, "a guest that the user paused stays paused", func(t *testing.T, f *fake) {
 		f.state.Paused, f.options.Pause = true, f.kind == KindPreCopy
-		f.answer(RemoteState{Owned: true, HasProcess: true, Paused: true}, nil)
+		f.answer(DestinationGuestState{Owned: true, HasProcess: true, Paused: true}, nil)
 		if status := f.wantDone(); !status.Paused || status.Downtime != 0 {
 			t.Errorf("got %+v", status)
 		}
@@ -161,7 +161,7 @@ func TestRollback(t *testing.T) {
 	}, allKinds...)
 	scenario(t, "a removal during the transfer is no migration", func(t *testing.T, f *fake) {
 		f.at["transfer"] = func(context.Context) error {
-			f.update(func(s *GuestState) { s.Owned, s.Removed = false, true })
+			f.update(func(s *SourceGuestState) { s.Owned, s.Removed = false, true })
 			return errInjected
 		}
 		if f.wantFailure(Removed, "it was removed during the migration"); f.count("connect") > 0 {
@@ -172,14 +172,14 @@ func TestRollback(t *testing.T) {
 
 func TestCopyIsInterrupted(t *testing.T) {
 	for cause, c := range map[string]struct {
-		change func(*GuestState)
+		change func(*SourceGuestState)
 		kinds  []Kind
 	}{
-		"it has stopped":                {func(s *GuestState) { s.Running = false }, liveKinds},
-		"this node no longer owns it":   {func(s *GuestState) { s.Owned = false }, liveKinds},
-		"it cannot be copied: no space": {func(s *GuestState) { s.ResyncFailure = "no space" }, liveKinds},
-		"it is being started":           {func(s *GuestState) { s.ShouldRun = true }, []Kind{KindOffline}},
-		"wrong machine type":            {func(s *GuestState) { s.Compat = Compat{Refused: true, Problem: "wrong machine type"} }, []Kind{KindPreCopy}},
+		"it has stopped":                {func(s *SourceGuestState) { s.Running = false }, liveKinds},
+		"this node no longer owns it":   {func(s *SourceGuestState) { s.Owned = false }, liveKinds},
+		"it cannot be copied: no space": {func(s *SourceGuestState) { s.ResyncFailure = "no space" }, liveKinds},
+		"it is being started":           {func(s *SourceGuestState) { s.ShouldRun = true }, []Kind{KindOffline}},
+		"wrong machine type":            {func(s *SourceGuestState) { s.Compat = CompatCheckResult{Refused: true, Problem: "wrong machine type"} }, []Kind{KindPreCopy}},
 	} {
 		scenario(t, cause, func(t *testing.T, f *fake) {
 			f.stall()
@@ -190,7 +190,7 @@ func TestCopyIsInterrupted(t *testing.T) {
 	}
 	scenario(t, "removal", func(t *testing.T, f *fake) {
 		f.stall()
-		f.updateAfter(time.Second, func(s *GuestState) { s.Running, s.Removed = false, true })
+		f.updateAfter(time.Second, func(s *SourceGuestState) { s.Running, s.Removed = false, true })
 		f.wantFailure(Removed, "it was removed during the migration")
 	}, allKinds...)
 	scenario(t, "timeout", func(t *testing.T, f *fake) {
@@ -231,39 +231,39 @@ func TestActivation(t *testing.T) {
 		f.wantElapsed(startTimeout)
 	}
 	scenario(t, "no answer", func(t *testing.T, f *fake) {
-		f.answer(RemoteState{Owned: true, Running: true}, errInjected)
+		f.answer(DestinationGuestState{Owned: true, Running: true}, errInjected)
 		unconfirmed(f)
 	}, allKinds...)
 	scenario(t, "neither a confirmation nor an answer", func(t *testing.T, f *fake) {
 		f.fail("transferred")
-		f.answer(RemoteState{}, errInjected)
+		f.answer(DestinationGuestState{}, errInjected)
 		unconfirmed(f)
 	}, allKinds...)
 	scenario(t, "the destination does not know that it is the owner", func(t *testing.T, f *fake) {
-		f.answer(RemoteState{Running: true}, nil)
+		f.answer(DestinationGuestState{Running: true}, nil)
 		unconfirmed(f)
 	}, allKinds...)
 	scenario(t, "the takeover does not finish", func(t *testing.T, f *fake) {
-		f.answer(RemoteState{Owned: true, TakingOver: true}, nil)
+		f.answer(DestinationGuestState{Owned: true, TakingOver: true}, nil)
 		unconfirmed(f)
 	}, allKinds...)
 	scenario(t, "the guest was booted", func(t *testing.T, f *fake) {
-		f.answer(RemoteState{Owned: true, Running: true, Booted: true}, nil)
+		f.answer(DestinationGuestState{Owned: true, Running: true, Booted: true}, nil)
 		f.wantFailure(MemoryLost, "node b could not resume it and has booted it from its disks")
 	}, liveKinds...)
 	scenario(t, "removal", func(t *testing.T, f *fake) {
-		f.answer(RemoteState{}, errInjected)
-		f.updateAfter(time.Second, func(s *GuestState) { s.Removed = true })
+		f.answer(DestinationGuestState{}, errInjected)
+		f.updateAfter(time.Second, func(s *SourceGuestState) { s.Removed = true })
 		f.wantFailure(Removed, "it was removed during the migration")
 	}, allKinds...)
 }
 
 func TestPreCopy(t *testing.T) {
-	busy := Round{Bytes: 500e6, Span: 5 * time.Second, Sent: 5 * time.Second}
+	busy := PreCopyRound{Bytes: 500e6, Span: 5 * time.Second, Sent: 5 * time.Second}
 	scenario(t, "no convergence", func(t *testing.T, f *fake) {
 		f.round, f.options.Bandwidth = busy, 1<<30
 		f.wantAborted("it dirties 100.0 MB of memory per second and the link carries 100.0 MB")
-		if want := (Pace{Interval: roundInterval, Slowdown: 0.5, MaxSlowdown: 0.5, Rate: 1 << 30}); f.lastPace != want {
+		if want := (ReplicationPace{Interval: roundInterval, Slowdown: 0.5, MaxSlowdown: 0.5, Rate: 1 << 30}); f.lastPace != want {
 			t.Errorf("the pace is %+v, want %+v", f.lastPace, want)
 		}
 		warnings := strings.Join(f.reports[len(f.reports)-1].Warnings, "\n")
@@ -286,7 +286,7 @@ func TestPreCopy(t *testing.T) {
 		}
 	}, KindPreCopy)
 	scenario(t, "a distant destination raises the allowed downtime", func(t *testing.T, f *fake) {
-		f.round = Round{Bytes: roundBytes, Span: time.Second, Sent: 300 * time.Millisecond, Rate: 100e6}
+		f.round = PreCopyRound{Bytes: roundBytes, Span: time.Second, Sent: 300 * time.Millisecond, Rate: 100e6}
 		if status := f.wantDone(); status.Slowdown != 0 || !strings.Contains(status.Warnings[1], "a fixed overhead of 300ms") {
 			t.Errorf("got %+v", status)
 		}
@@ -297,8 +297,8 @@ func TestPreCopy(t *testing.T) {
 	}, KindPreCopy)
 	scenario(t, "mode stop counts the whole pause as downtime", func(t *testing.T, f *fake) {
 		f.round, f.options.Pause = busy, true
-		f.remote = func(at time.Duration) (RemoteState, error) {
-			return RemoteState{Owned: true, Paused: at < time.Second, Running: at >= time.Second}, nil
+		f.remote = func(at time.Duration) (DestinationGuestState, error) {
+			return DestinationGuestState{Owned: true, Paused: at < time.Second, Running: at >= time.Second}, nil
 		}
 		if status := f.wantDone(); status.Paused || status.Rounds != 1 || status.Downtime != time.Second {
 			t.Errorf("got %+v", status)
@@ -306,20 +306,20 @@ func TestPreCopy(t *testing.T) {
 	}, KindPreCopy)
 	scenario(t, "the user unpauses the guest in mode stop", func(t *testing.T, f *fake) {
 		f.options.Pause = true
-		f.updateAfter(roundInterval/2, func(s *GuestState) { s.Paused, s.ResumeAfter = false, false })
+		f.updateAfter(roundInterval/2, func(s *SourceGuestState) { s.Paused, s.ResumeAfter = false, false })
 		if status := f.wantDone(); status.Downtime != fakeDowntime {
 			t.Errorf("the downtime is %v", status.Downtime)
 		}
 	}, KindPreCopy)
 	scenario(t, "it waits for a pending compatibility check", func(t *testing.T, f *fake) {
-		f.state.Compat = Compat{}
-		f.updateAfter(2*compatCheckTimeout, func(s *GuestState) { s.Compat.Passed = true })
+		f.state.Compat = CompatCheckResult{}
+		f.updateAfter(2*compatCheckTimeout, func(s *SourceGuestState) { s.Compat.Passed = true })
 		f.wantDone()
 		f.wantElapsed(2 * compatCheckTimeout)
 	}, KindPreCopy)
 	scenario(t, "the compatibility check keeps failing", func(t *testing.T, f *fake) {
-		f.state.InSync, f.state.Compat = false, Compat{Problem: "no QEMU"}
-		f.updateAfter(2*compatCheckTimeout, func(s *GuestState) { s.InSync = true })
+		f.state.InSync, f.state.Compat = false, CompatCheckResult{Problem: "no QEMU"}
+		f.updateAfter(2*compatCheckTimeout, func(s *SourceGuestState) { s.InSync = true })
 		f.wantAborted("no QEMU")
 		f.wantElapsed(3 * compatCheckTimeout)
 	}, KindPreCopy)
@@ -347,15 +347,15 @@ func TestPreCopy(t *testing.T) {
 
 func TestPostCopy(t *testing.T) {
 	// fetchThen makes the destination fetch memory for a second, and then give another answer.
-	fetchThen := func(f *fake, state RemoteState, err error) {
-		f.remote = func(at time.Duration) (RemoteState, error) {
+	fetchThen := func(f *fake, state DestinationGuestState, err error) {
+		f.remote = func(at time.Duration) (DestinationGuestState, error) {
 			if at < time.Second {
-				return RemoteState{Owned: true, HasProcess: true, Running: true, Fetching: true, Fetched: 0.75}, nil
+				return DestinationGuestState{Owned: true, HasProcess: true, Running: true, Fetching: true, Fetched: 0.75}, nil
 			}
 			return state, err
 		}
 	}
-	arrived := RemoteState{Owned: true, HasProcess: true, Running: true}
+	arrived := DestinationGuestState{Owned: true, HasProcess: true, Running: true}
 	scenario(t, "it serves memory despite a cancellation", func(t *testing.T, f *fake) {
 		fetchThen(f, arrived, nil)
 		time.AfterFunc(time.Second/2, f.cancel)
@@ -366,9 +366,9 @@ func TestPostCopy(t *testing.T) {
 		}
 	}, KindPostCopy)
 	scenario(t, "the destination's agent restarts twice", func(t *testing.T, f *fake) {
-		f.remote = func(at time.Duration) (RemoteState, error) {
+		f.remote = func(at time.Duration) (DestinationGuestState, error) {
 			if at%(50*time.Second) > time.Second {
-				return RemoteState{}, errInjected
+				return DestinationGuestState{}, errInjected
 			}
 			state := arrived
 			state.Fetching = at < 100*time.Second
@@ -377,7 +377,7 @@ func TestPostCopy(t *testing.T) {
 		f.wantDone()
 	}, KindPostCopy)
 	scenario(t, "the destination becomes unreachable", func(t *testing.T, f *fake) {
-		fetchThen(f, RemoteState{}, errInjected)
+		fetchThen(f, DestinationGuestState{}, errInjected)
 		failure := f.wantFailure(MemoryUnconfirmed, "it runs on node b, which does not report whether all memory has arrived: injected failure")
 		f.wantElapsed(time.Second + startTimeout)
 		if failure.Hint != "Keep this node up, and see `vmctl vm show web`." {
@@ -385,7 +385,7 @@ func TestPostCopy(t *testing.T) {
 		}
 	}, KindPostCopy)
 	scenario(t, "the guest stops", func(t *testing.T, f *fake) {
-		fetchThen(f, RemoteState{Owned: true}, nil)
+		fetchThen(f, DestinationGuestState{Owned: true}, nil)
 		f.wantFailure(MemoryLost, "it stopped on node b before all of its memory had arrived")
 		f.wantElapsed(time.Second + silenceTimeout)
 	}, KindPostCopy)
@@ -396,7 +396,7 @@ func TestPostCopy(t *testing.T) {
 		f.wantElapsed(time.Second + servingTimeout)
 	}, KindPostCopy)
 	scenario(t, "removal", func(t *testing.T, f *fake) {
-		f.on("[post-copy]", func() { f.update(func(s *GuestState) { s.Removed = true }) })
+		f.on("[post-copy]", func() { f.update(func(s *SourceGuestState) { s.Removed = true }) })
 		f.wantFailure(Removed, "it was removed during the migration")
 	}, KindPostCopy)
 }
@@ -414,7 +414,7 @@ func TestOffline(t *testing.T) {
 	}, KindOffline)
 	scenario(t, "a failover during the copy completes the migration", func(t *testing.T, f *fake) {
 		f.stall()
-		f.updateAfter(time.Second, func(s *GuestState) { s.Owned = false })
+		f.updateAfter(time.Second, func(s *SourceGuestState) { s.Owned = false })
 		f.wantDone()
 		f.wantSteps(reservationSteps + "[pre-copy] copy-disks [activation] connect allow-start completed await-files clear-pace")
 	}, KindOffline)

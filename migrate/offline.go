@@ -26,7 +26,7 @@ func (m *machine) copyOffline(ctx context.Context) error {
 	defer interrupt(nil)
 	watcher.Go(func() {
 		why := errors.New("it is being started")
-		changed := func(now GuestState) bool {
+		changed := func(now SourceGuestState) bool {
 			if !now.Owned {
 				why = errors.New("this node no longer owns it")
 			}
@@ -67,7 +67,7 @@ func (m *machine) activateOffline(ctx context.Context) error {
 			return nil
 		}
 		if m.Source.State().Removed {
-			return RemovedError(m.Guest)
+			return GuestRemovedError(m.Guest)
 		}
 		if sleep(ctx, ownerPollInterval); ctx.Err() != nil {
 			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),

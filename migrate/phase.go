@@ -22,32 +22,32 @@ const (
 	Checked Phase = "checked" // a dry run found no problem
 )
 
-// PhaseTime is a completed phase of a migration and its duration.
-type PhaseTime struct {
+// PhaseDuration is a completed phase of a migration and its duration.
+type PhaseDuration struct {
 	Phase Phase
 	Took  time.Duration
 }
 
-// Timeline records the phases of a migration. The zero value has not started.
-type Timeline struct {
-	completed []PhaseTime
+// phaseTimeline records the phases of a migration. The zero value has not started.
+type phaseTimeline struct {
+	completed []PhaseDuration
 	phase     Phase
 	began     time.Time
 }
 
 // Enter ends the current phase and begins the given one.
-func (c *Timeline) Enter(phase Phase, now time.Time) {
+func (c *phaseTimeline) Enter(phase Phase, now time.Time) {
 	if c.phase != "" {
-		c.completed = append(c.completed, PhaseTime{c.phase, now.Sub(c.began)})
+		c.completed = append(c.completed, PhaseDuration{c.phase, now.Sub(c.began)})
 	}
 	c.phase, c.began = phase, now
 }
 
 // End ends the last phase.
-func (c *Timeline) End(now time.Time) { c.Enter("", now) }
+func (c *phaseTimeline) End(now time.Time) { c.Enter("", now) }
 
 // Phase returns the current phase, or "" if there is none.
-func (c *Timeline) Phase() Phase { return c.phase }
+func (c *phaseTimeline) Phase() Phase { return c.phase }
 
 // Completed returns the completed phases in order.
-func (c *Timeline) Completed() []PhaseTime { return c.completed }
+func (c *phaseTimeline) Completed() []PhaseDuration { return c.completed }

@@ -7,7 +7,7 @@ import (
 )
 
 func TestTimeline(t *testing.T) {
-	var c Timeline
+	var c phaseTimeline
 	at := time.Unix(100, 0)
 	for _, p := range []Phase{PreMigration, Reservation, PreCopy} {
 		c.Enter(p, at)
@@ -17,7 +17,7 @@ func TestTimeline(t *testing.T) {
 		at = at.Add(time.Second)
 	}
 	c.End(at.Add(time.Second))
-	want := []PhaseTime{{PreMigration, time.Second}, {Reservation, time.Second}, {PreCopy, 2 * time.Second}}
+	want := []PhaseDuration{{PreMigration, time.Second}, {Reservation, time.Second}, {PreCopy, 2 * time.Second}}
 	if !slices.Equal(c.Completed(), want) || c.Phase() != "" {
 		t.Errorf("%v, then in %q", c.Completed(), c.Phase())
 	}

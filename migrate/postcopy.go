@@ -71,7 +71,7 @@ func (m *machine) awaitMemory(ctx context.Context, bytesBefore int64) error {
 		runs := err == nil && remote.Owned && remote.HasProcess
 		switch {
 		case m.Source.State().Removed:
-			return RemovedError(m.Guest)
+			return GuestRemovedError(m.Guest)
 		case !runs && failingSince.IsZero(): // a restarted agent may not know the guest yet
 			failingSince = time.Now()
 		case err != nil && time.Since(failingSince) > m.StartTimeout:

@@ -28,7 +28,7 @@ const (
 // copyInRounds copies the running guest to the destination in rounds, until the remainder is small
 // enough for stop-and-copy.
 func (m *machine) copyInRounds(ctx context.Context) error {
-	m.Pacer.ChangePace(func(p *Pace) { p.Interval = roundInterval })
+	m.Pacer.ChangePace(func(p *ReplicationPace) { p.Interval = roundInterval })
 	ctx, cancel := m.withCopyTimeout(ctx, "it was not copied")
 	defer cancel()
 	if replication := m.Source.State().Replication; replication != nil {
@@ -45,7 +45,7 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 		}
 	}
 	rule := NewConvergence(m.Options.Goal)
-	m.Pacer.ChangePace(func(p *Pace) { p.MaxSlowdown = m.Options.Goal.Slowdown })
+	m.Pacer.ChangePace(func(p *ReplicationPace) { p.MaxSlowdown = m.Options.Goal.Slowdown })
 	began := time.Now()
 	lastSeen, lastReport, lastSequence := began, began, uint64(0)
 	var synced time.Time // when the replica was first complete
@@ -63,7 +63,7 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 			if why, overrun := now.Replication.Overrun(began); overrun { // abandoned rounds never reach the convergence rule, so give up here
 				return fmt.Errorf("pre-copy does not converge (%s); raise --max-slowdown, or use --mode stop", why)
 			}
-			var round Round
+			var round PreCopyRound
 			var sequence uint64
 			round, sequence, next = now.Replication.Watch()
 			if now.InSync && synced.IsZero() {
@@ -96,7 +96,7 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 // checkCanResume returns an error if the destination has shown that it could not resume the guest.
 // A problem that may be temporary is tolerated until a timeout after synced, the time at which the
 // replica was first in sync.
-func (m *machine) checkCanResume(compat Compat, synced time.Time) error {
+func (m *machine) checkCanResume(compat CompatCheckResult, synced time.Time) error {
 	if compat.Refused || compat.Problem != "" && !synced.IsZero() && time.Since(synced) > compatCheckTimeout {
 		return errors.New(compat.Problem)
 	}
@@ -129,20 +129,20 @@ func (m *machine) standbyFailure() string {
 
 // applyRound passes a completed round to the convergence rule and acts on the verdict. It reports
 // whether the switchover can begin.
-func (m *machine) applyRound(rule *Convergence, round Round) (done bool, err error) {
-	slowdown, allowed := rule.Slowdown(), rule.AllowedDowntime()
-	verdict := rule.Next(round)
+func (m *machine) applyRound(rule *Convergence, round PreCopyRound) (done bool, err error) {
+	slowdown, allowed := rule.SlowdownFraction(), rule.AllowedDowntime()
+	verdict := rule.EvaluateRound(round)
 	m.status.DirtyRate, m.status.LinkRate = rule.DirtyRate(), rule.LinkRate()
-	m.status.ExpectedDowntime, m.status.Slowdown = rule.ExpectedDowntime(), rule.Slowdown()
+	m.status.ExpectedDowntime, m.status.Slowdown = rule.ExpectedDowntime(), rule.SlowdownFraction()
 	switch {
 	case verdict == GiveUp:
-		return false, rule.Failure()
-	case rule.Slowdown() != slowdown:
-		m.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: throttling it by %.0f %%", m.Guest, 100*rule.Slowdown()))
-		m.Pacer.ChangePace(func(p *Pace) { p.Slowdown = rule.Slowdown() })
-	case rule.AllowedDowntime() != allowed && !rule.IsDirtyRateBound():
+		return false, rule.GiveUpError()
+	case rule.SlowdownFraction() != slowdown:
+		m.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: throttling it by %.0f %%", m.Guest, 100*rule.SlowdownFraction()))
+		m.Pacer.ChangePace(func(p *ReplicationPace) { p.Slowdown = rule.SlowdownFraction() })
+	case rule.AllowedDowntime() != allowed && !rule.IsLimitedByDirtyRate():
 		m.warn(fmt.Sprintf("the hosts and the link add a fixed overhead of %v to every round: the allowed downtime of %s is now %v",
-			rule.Overhead().Round(10*time.Millisecond), m.Guest, rule.AllowedDowntime().Round(10*time.Millisecond)))
+			rule.FixedDowntime().Round(10*time.Millisecond), m.Guest, rule.AllowedDowntime().Round(10*time.Millisecond)))
 	case rule.AllowedDowntime() != allowed:
 		m.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: the allowed downtime is now %v", m.Guest, rule.AllowedDowntime()))
 	}
@@ -156,7 +156,7 @@ func (m *machine) warn(text string) {
 }
 
 // reportCopyProgress reports the progress of the disk copy and of the memory copy that follows it.
-func (m *machine) reportCopyProgress(now GuestState) {
+func (m *machine) reportCopyProgress(now SourceGuestState) {
 	m.status.Disks = diskProgress(now)
 	if now.InSync {
 		m.status.Disks = DiskProgress{Fraction: 1}
@@ -175,7 +175,7 @@ func (m *machine) reportCopyProgress(now GuestState) {
 	m.Observer.Progress(m.status)
 }
 
-func diskProgress(now GuestState) DiskProgress {
+func diskProgress(now SourceGuestState) DiskProgress {
 	if now.Replication == nil {
 		return DiskProgress{}
 	}

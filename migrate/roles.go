@@ -7,17 +7,17 @@ import (
 
 // Source gives access to the migrating guest on the source node.
 type Source interface {
-	State() GuestState
+	State() SourceGuestState
 	// Await waits until test returns true or ctx is done. test must not block.
-	Await(ctx context.Context, test func(GuestState) bool) error
+	Await(ctx context.Context, test func(SourceGuestState) bool) error
 	// Aftermath describes a guest that does not run normally after an aborted migration, for
 	// example because it is frozen. suffix is appended to the error message, and hint tells the
 	// user what to do. Both are empty if there is nothing to add.
 	Aftermath() (suffix, hint string)
 }
 
-// GuestState is the guest's state on the source at one moment.
-type GuestState struct {
+// SourceGuestState is the guest's state on the source at one moment.
+type SourceGuestState struct {
 	Owned     bool // the source owns the guest
 	Removed   bool
 	Running   bool // the guest has a QEMU process, which may be paused
@@ -27,27 +27,27 @@ type GuestState struct {
 	// unpaused when the migration ends.
 	ResumeAfter bool
 
-	Replication   Replication // nil until replication has started
-	InSync        bool        // the destination's replica is complete
-	ResyncFailure string      // why the replica cannot be brought in sync, or ""
-	Compat        Compat
+	Replication   ReplicationStream // nil until replication has started
+	InSync        bool              // the destination's replica is complete
+	ResyncFailure string            // why the replica cannot be brought in sync, or ""
+	Compat        CompatCheckResult
 }
 
-// Compat is the result of the check whether the destination's QEMU can load the guest's state.
-type Compat struct {
+// CompatCheckResult is the result of the check whether the destination's QEMU can load the guest's state.
+type CompatCheckResult struct {
 	Passed  bool
 	Refused bool
 	Problem string // why the state was refused or the check could not run; "" while it is pending
 }
 
-// Replication is the stream of disk writes and memory checkpoints from a running guest to the
+// ReplicationStream is the stream of disk writes and memory checkpoints from a running guest to the
 // destination. Each checkpoint is one pre-copy round.
-type Replication interface {
+type ReplicationStream interface {
 	DiskProgress() DiskProgress
 	MemoryProgress() MemoryProgress
 	// Watch returns the latest round, its sequence number or 0 if there is none yet, and a channel
 	// that is closed when the next round completes.
-	Watch() (latest Round, sequence uint64, next <-chan struct{})
+	Watch() (latest PreCopyRound, sequence uint64, next <-chan struct{})
 	// LastPause returns when the guest was paused for the latest round.
 	LastPause() time.Time
 	// Overrun reports whether, and why, a pre-copy round that began after since was abandoned
@@ -67,9 +67,9 @@ type MemoryProgress struct {
 	Bytes             uint64 // bytes sent since replication started, which may be before the migration
 }
 
-// Reserver checks that the destination can run the guest, reserves capacity there, and releases the
+// CapacityReserver checks that the destination can run the guest, reserves capacity there, and releases the
 // reservation if the migration is aborted.
-type Reserver interface {
+type CapacityReserver interface {
 	// Check returns an error if the guest could not run on the destination. It changes nothing.
 	Check(ctx context.Context) (warnings []string, err error)
 	// Reserve records the migration, which makes the destination reserve space. It also starts the
@@ -84,15 +84,15 @@ type Reserver interface {
 	Release() error
 }
 
-// Pacer controls how fast the guest is replicated.
-type Pacer interface {
+// ReplicationPacer controls how fast the guest is replicated.
+type ReplicationPacer interface {
 	// SetPace sets the pace of a migration. nil restores the guest's normal pace.
-	SetPace(*Pace)
-	ChangePace(change func(*Pace))
+	SetPace(*ReplicationPace)
+	ChangePace(change func(*ReplicationPace))
 }
 
-// Pace is the speed of replication during a migration.
-type Pace struct {
+// ReplicationPace is the speed of replication during a migration.
+type ReplicationPace struct {
 	Interval    time.Duration // between rounds; 0 for the guest's normal interval
 	Slowdown    float64       // fraction of time that the guest is paused
 	MaxSlowdown float64
@@ -141,20 +141,20 @@ type Destination interface {
 	// why its latest attempt failed, if it did.
 	Standby() (pending bool, failure string)
 	// Connect returns a connection for polling the guest's state. The caller must close it.
-	Connect() Connection
+	Connect() DestinationClient
 	// AwaitDiskFiles waits briefly until the destination has moved the guest's disks back into
 	// their path= files. It returns a warning for each disk that is still in another file.
 	AwaitDiskFiles(ctx context.Context) (warnings []string)
 }
 
-// Connection queries the destination node for the state of the migrating guest.
-type Connection interface {
-	Guest(ctx context.Context) (RemoteState, error)
+// DestinationClient queries the destination node for the state of the migrating guest.
+type DestinationClient interface {
+	Guest(ctx context.Context) (DestinationGuestState, error)
 	Close()
 }
 
-// RemoteState is the guest's state as the destination reports it.
-type RemoteState struct {
+// DestinationGuestState is the guest's state as the destination reports it.
+type DestinationGuestState struct {
 	Owned      bool // the destination owns the guest
 	TakingOver bool // the destination has not finished taking the guest over
 	HasProcess bool

@@ -9,7 +9,7 @@ import (
 // Status is the progress or result of a migration.
 type Status struct {
 	Phase     Phase
-	Completed []PhaseTime
+	Completed []PhaseDuration
 	Warnings  []string
 
 	Stopped bool // the migration is offline
@@ -30,14 +30,14 @@ type Status struct {
 }
 
 // Summary returns one line that describes a completed migration: its duration, downtime and phases.
-func (s Status) Summary(guest, to string) string {
+func (s Status) Summary(guestName, destination string) string {
 	var parts []string
 	total := time.Duration(0)
 	for _, p := range s.Completed {
 		parts = append(parts, fmt.Sprintf("%s %.2f s", p.Phase, p.Took.Seconds()))
 		total += p.Took
 	}
-	text := fmt.Sprintf("migrated %s to node %s in %.1f s", guest, to, total.Seconds())
+	text := fmt.Sprintf("migrated %s to node %s in %.1f s", guestName, destination, total.Seconds())
 	if s.Downtime > 0 {
 		text += fmt.Sprintf("; the downtime was %.2f s", s.Downtime.Seconds())
 	}
@@ -50,39 +50,39 @@ func (s Status) Summary(guest, to string) string {
 	return text + ": " + strings.Join(parts, ", ")
 }
 
-// Outcome says what became of the guest in a failed migration.
-type Outcome string
+// FailureOutcome says what became of the guest in a failed migration.
+type FailureOutcome string
 
 // The possible outcomes of a failed migration.
 const (
 	// Aborted means that the migration was rolled back without transferring ownership.
-	Aborted Outcome = "aborted"
+	Aborted FailureOutcome = "aborted"
 	// Removed means that the user removed the guest during the migration.
-	Removed Outcome = "removed"
+	Removed FailureOutcome = "removed"
 	// MemoryLost means that the destination owns the guest, but did not receive all of its memory.
-	MemoryLost Outcome = "memory lost"
+	MemoryLost FailureOutcome = "memory lost"
 	// ActivationUnconfirmed means that the source no longer owns the guest, and that the
 	// destination has not reported it as activated.
-	ActivationUnconfirmed Outcome = "activation unconfirmed"
+	ActivationUnconfirmed FailureOutcome = "activation unconfirmed"
 	// MemoryUnconfirmed means that the destination became unreachable during post-copy. The guest
 	// may still depend on the source.
-	MemoryUnconfirmed Outcome = "memory unconfirmed"
+	MemoryUnconfirmed FailureOutcome = "memory unconfirmed"
 )
 
 // Error describes a migration that failed after it had reserved capacity on the destination.
 type Error struct {
-	Outcome Outcome
+	Outcome FailureOutcome
 	Message string
 	Hint    string // what the user can do, or ""
 }
 
 func (e *Error) Error() string { return e.Message }
 
-// RemovedError returns the error for a guest that was removed during its migration.
-func RemovedError(guest string) error {
+// GuestRemovedError returns the error for a guest that was removed during its migration.
+func GuestRemovedError(guest string) error {
 	return &Error{Outcome: Removed, Message: fmt.Sprintf("migrate %s: it was removed during the migration", guest)}
 }
 
-func (m *machine) errorf(outcome Outcome, hint, format string, args ...any) error {
+func (m *machine) errorf(outcome FailureOutcome, hint, format string, args ...any) error {
 	return &Error{Outcome: outcome, Message: "migrate " + m.Guest + ": " + fmt.Sprintf(format, args...), Hint: hint}
 }

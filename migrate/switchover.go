@@ -62,7 +62,7 @@ func (m *machine) awaitRunning(ctx context.Context) error {
 			return nil
 		}
 		if m.Source.State().Removed {
-			return RemovedError(m.Guest)
+			return GuestRemovedError(m.Guest)
 		}
 		if sleep(ctx, activationPollInterval); ctx.Err() != nil {
 			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),

@@ -73,7 +73,7 @@ func runAgentWith(t *testing.T, config node.Config, start func(context.Context, 
 	ctx, cancel := context.WithCancel(context.Background())
 	ready, done := make(chan struct{}), make(chan error, 1)
 	go func() { done <- start(ctx, func(*node.Node) { close(ready) }) }()
-	a := &agent{Client: api.NewClient(config.Socket()), config: config, addr: config.Listen}
+	a := &agent{Client: api.NewClient(config.APISocketPath()), config: config, addr: config.Listen}
 	ended := false
 	a.stop = func() {
 		cancel()

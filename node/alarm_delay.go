@@ -75,7 +75,7 @@ func shouldDelayAlarm(n *Node) func(heldAlarm) bool {
 			return time.Since(pending.since) < modeAlarmDelay
 		case ha.AlarmUnprotected:
 			g := n.guests.Get(string(pending.alarm.Guest))
-			return g != nil && (!service.IsProtected(g) || time.Since(pending.since) < initialSyncGrace && isInitialSync(g.State()) && isPeerAvailable(n))
+			return g != nil && (!service.HasConfiguredProtection(g) || time.Since(pending.since) < initialSyncGrace && isInitialSync(g.State()) && isPeerAvailable(n))
 		}
 		return false
 	}
@@ -90,11 +90,11 @@ const initialSyncGrace = 10 * time.Second
 // outdated. It always returns true for a migrating guest, because the migration may rebuild the
 // replica and reports its own errors.
 func isInitialSync(now state.State) bool {
-	return now.Record().Move != nil || now.Reason() == "" && (now.Phase() == state.Unreplicated || now.Phase() == state.Connecting || now.Phase() == state.Resync)
+	return now.Record().Move != nil || now.ReplicationReason() == "" && (now.ReplicationPhase() == state.Unreplicated || now.ReplicationPhase() == state.Connecting || now.ReplicationPhase() == state.Resync)
 }
 
 // isPeerAvailable reports whether the peer was seen within the last two seconds and has not
 // announced maintenance or a shutdown.
 func isPeerAvailable(n *Node) bool {
-	return time.Since(n.contact.LastSeen()) < 2*time.Second && n.peer.DescribeState() == ""
+	return time.Since(n.contact.LastSeen()) < 2*time.Second && n.peer.DescribeMaintenanceOrShutdown() == ""
 }

@@ -55,19 +55,19 @@ func TestDelayedAlarms(t *testing.T) {
 
 // TestIsInitialSync checks that only a replica's first sync, or a migration, delays the alarm.
 func TestIsInitialSync(t *testing.T) {
-	moved := statetest.Fields{Phase: state.Synced, Record: records.Guest{Move: &records.Migration{}}}.State()
+	moved := statetest.StateFields{Phase: state.Synced, Record: records.Guest{Move: &records.Migration{}}}.State()
 	if !isInitialSync(moved) {
 		t.Error("the replica of a guest that is moved is made anew")
 	}
 	for _, test := range []struct {
-		phase  state.Phase
+		phase  state.ReplicationPhase
 		reason string
 		want   bool
 	}{
 		{state.Unreplicated, "", true}, {state.Connecting, "", true}, {state.Resync, "", true},
 		{state.Connecting, "connection refused", false}, {state.Outdated, "", false}, {state.Synced, "", false},
 	} {
-		if got := isInitialSync(statetest.Fields{Phase: test.phase, Reason: test.reason}.State()); got != test.want {
+		if got := isInitialSync(statetest.StateFields{Phase: test.phase, Reason: test.reason}.State()); got != test.want {
 			t.Errorf("%s, %q: %t", test.phase, test.reason, got)
 		}
 	}

@@ -23,7 +23,7 @@ func (n *Node) watchBridges(ctx context.Context) {
 	task.Every(ctx, bridgeCheckInterval, func() {
 		for _, g := range n.guests.List() {
 			now := g.State()
-			if !now.IsRunning() && (now.IsOwner() || now.Standby().State != api.StandbyReady) {
+			if !now.IsRunning() && (now.IsOwner() || now.StandbyStatus().State != api.StandbyReady) {
 				n.alarms.Set(alarmNetworkLost, g.Name(), false, "")
 				continue // a guest attaches its NICs when it starts
 			}

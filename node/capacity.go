@@ -26,7 +26,7 @@ const alarmPeerLacks = "peer-lacks"
 func (n *Node) watchFailoverCapacity(ctx context.Context) {
 	task.Every(ctx, capacityCheckInterval, func() {
 		n.delayedAlarms.release(shouldDelayAlarm(n), n.raiseCoreAlarm)
-		if text, known := n.commands.AdmissionState().CapacityProblem(); known {
+		if text, known := n.commands.AdmissionInput().FailoverCapacityProblem(); known {
 			n.alarms.Set(alarmWouldNotFit, "", text != "", text)
 		}
 		peerInfo, received := n.exchange.PeerInfo()

@@ -38,7 +38,7 @@ type Config struct {
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
 	// all of the host's memory.
 	GuestMemory string `yaml:"guest-memory"`
-	// MemoryReserve is the amount of host memory to leave free; see [host.MemoryBudget]. The default is
+	// MemoryReserve is the amount of host memory to leave free; see [host.RAMCopyBudget]. The default is
 	// 5%.
 	MemoryReserve string `yaml:"memory-reserve"`
 
@@ -87,7 +87,7 @@ type Config struct {
 }
 
 // configTypeNames gives the config file's Go types the plain names that parse errors show to users.
-var configTypeNames = parse.Hints{
+var configTypeNames = parse.ErrorHints{
 	StructNames: map[string]string{"Config": "the settings", "FenceDevice": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
 	Expected: map[string]string{
 		"node.Config": "a list of settings (name: NAME and so on)", "cluster.FenceDevice": "a mapping (agent: NAME and so on)",
@@ -104,7 +104,7 @@ func ReadConfig(path string) (Config, error) {
 }
 
 func readConfig(path string) (data []byte, config Config, err error) {
-	if data, err = parse.ReadFile(path); err != nil {
+	if data, err = parse.ReadTextFile(path); err != nil {
 		return nil, config, api.Errorf(api.Usage, "read the config file: %v", err)
 	}
 	config, err = parseConfig(path, data)
@@ -113,7 +113,7 @@ func readConfig(path string) (data []byte, config Config, err error) {
 
 func parseConfig(path string, data []byte) (Config, error) {
 	var c Config
-	if err := parse.Decode(data, &c, configTypeNames); err != nil && !errors.Is(err, parse.ErrEmpty) {
+	if err := parse.DecodeYAML(data, &c, configTypeNames); err != nil && !errors.Is(err, parse.ErrEmpty) {
 		return c, api.Errorf(api.Usage, "read the config file %s: %v", path, err).
 			WithHint("See `vmctl node run --help` and the example /usr/share/vmctl/vmctl.yaml for the settings.")
 	}
@@ -129,7 +129,7 @@ func (c *Config) check() error {
 		}
 		c.Name = strings.ToLower(host) // host names are case-insensitive
 	}
-	if !cluster.IsValidName(c.Name) {
+	if !cluster.IsValidNodeOrClusterName(c.Name) {
 		return api.Errorf(api.Usage, "node name %q: use lower-case letters, digits, '-' and '.', 63 at most", c.Name).
 			WithHint("Give one with --name, or as `name` in the config file.")
 	}
@@ -152,7 +152,7 @@ func (c *Config) check() error {
 	if c.Watchdog != "" && !filepath.IsAbs(c.Watchdog) {
 		return api.Errorf(api.Usage, "--watchdog %q: give the device's path, such as /dev/watchdog", c.Watchdog)
 	}
-	if err := metrics.CheckAddr(c.Metrics); c.Metrics != "" && err != nil {
+	if err := metrics.CheckListenAddr(c.Metrics); c.Metrics != "" && err != nil {
 		return api.Errorf(api.Usage, "--metrics: %v", err).WithHint("In the config file it is `metrics`.")
 	}
 	if err := errors.Join(c.Notify.Check(), c.Thresholds.Check()); err != nil {
@@ -168,10 +168,10 @@ func (c *Config) check() error {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	if c.Host == nil {
-		c.Host = NewSystemd(c.Log)
+		c.Host = newSystemdManager(c.Log)
 	}
 	if c.BootID == "" {
-		c.BootID = vm.BootID()
+		c.BootID = vm.HostBootID()
 	}
 	if c.ShutdownTimeout < 0 || c.ShutdownTimeout > time.Hour {
 		return api.Errorf(api.Usage, "shutdown-timeout %v: use at most one hour", c.ShutdownTimeout)
@@ -187,7 +187,7 @@ func (c *Config) check() error {
 		*dir = absolute
 	}
 	// Guest sockets have the longest paths, so check the length limit with a dummy UUID.
-	if err := vm.NewLayout(c.StateDir, c.RuntimeDir, c.RAMDir, strings.Repeat("x", 36)).Check(); err != nil {
+	if err := vm.NewLayout(c.StateDir, c.RuntimeDir, c.RAMDir, strings.Repeat("x", 36)).CheckSocketPathLength(); err != nil {
 		return api.Errorf(api.Usage, "--runtime-dir: %v", err)
 	}
 	return nil
@@ -205,8 +205,8 @@ func makeDir(flag, dir string) error {
 	return nil
 }
 
-// Socket returns the path of the API socket.
-func (c *Config) Socket() string { return filepath.Join(c.RuntimeDir, "vmctl.sock") }
+// APISocketPath returns the path of the API socket.
+func (c *Config) APISocketPath() string { return filepath.Join(c.RuntimeDir, "vmctl.sock") }
 
 // Default retention of diverged disks, which a guest's former owner sets aside after a failover.
 const (
@@ -214,8 +214,8 @@ const (
 	defaultDivergedRetention = 7 * 24 * time.Hour
 )
 
-func (c *Config) divergedDiskPolicy() (replication.DivergedPolicy, error) {
-	p := replication.DivergedPolicy{KeepNewest: defaultDivergedCopies, MinAge: defaultDivergedRetention}
+func (c *Config) divergedDiskPolicy() (replication.DivergedRetentionPolicy, error) {
+	p := replication.DivergedRetentionPolicy{KeepNewest: defaultDivergedCopies, MinAge: defaultDivergedRetention}
 	if c.KeptFor < 0 {
 		return p, fmt.Errorf("kept-for %v: use a duration of zero or more", c.KeptFor)
 	}

@@ -26,24 +26,24 @@ const alarmConfiguration = "configuration"
 // last successful start.
 const lastConfigName = "last-config.yaml"
 
-// RunFile calls Run with the settings in the config file at path, after the caller's callback has
+// RunWithConfigFile calls Run with the settings in the config file at path, after the caller's callback has
 // applied flags and defaults to them.
 //
-// A host without an agent loses its guests. If the agent cannot start with the file, RunFile
+// A host without an agent loses its guests. If the agent cannot start with the file, RunWithConfigFile
 // therefore falls back to the settings of the last successful start and raises an alarm.
-func RunFile(ctx context.Context, path string, complete func(*Config), ready func(*Node)) error {
+func RunWithConfigFile(ctx context.Context, path string, applyFlags func(*Config), onReady func(*Node)) error {
 	data, config, startErr := readConfig(path)
 	if startErr != nil {
 		config = Config{StateDir: extractStateDir(data)}
 	}
-	complete(&config)
+	applyFlags(&config)
 	config.dirsFile = persistentDirsFile(path)
 	served := false
 	if startErr == nil {
 		startErr = Run(ctx, config, func(n *Node) {
 			served = true
 			saveLastConfig(n.config.StateDir, data, n.log)
-			ready(n)
+			onReady(n)
 		})
 	}
 	if startErr == nil || served || ctx.Err() != nil {
@@ -56,11 +56,11 @@ func RunFile(ctx context.Context, path string, complete func(*Config), ready fun
 		}
 		return startErr
 	}
-	complete(&last)
+	applyFlags(&last)
 	last.StateDir, last.dirsFile = config.StateDir, config.dirsFile
 	last.Mistake = configAlarmText("the agent runs with its last settings, of "+savedAt.Format(time.DateTime), startErr)
 	last.Log.Error(last.Mistake)
-	if err := Run(ctx, last, func(n *Node) { served = true; ready(n) }); served {
+	if err := Run(ctx, last, func(n *Node) { served = true; onReady(n) }); served {
 		return err
 	}
 	return startErr
@@ -130,14 +130,14 @@ func saveLastConfig(stateDir string, data []byte, log *slog.Logger) {
 	}
 }
 
-// CheckFile validates a config file and returns the error that an agent would report at startup. It
+// CheckConfigFile validates a config file and returns the error that an agent would report at startup. It
 // does not start or modify anything.
-func CheckFile(path string, complete func(*Config)) error {
+func CheckConfigFile(path string, applyFlags func(*Config)) error {
 	config, err := ReadConfig(path)
 	if err != nil {
 		return err
 	}
-	complete(&config)
+	applyFlags(&config)
 	config.Log = slog.New(slog.DiscardHandler)
 	if _, err := os.Stat(filepath.Join(config.StateDir, "vmctl.db")); err == nil && config.Name == "" {
 		config.Name = "node" // placeholder: the real name is in the database, which may be locked
@@ -148,7 +148,7 @@ func CheckFile(path string, complete func(*Config)) error {
 	if err := checkRAMDir(config.RAMDir, config.Log); err != nil {
 		return err
 	}
-	host, _ := vm.FindHost(vm.AccelTCG) // FindHost fills in the host's memory size even if it fails
+	host, _ := vm.ProbeHost(vm.AccelTCG) // ProbeHost fills in the host's memory size even if it fails
 	if _, _, err := config.memoryLimits(host.Memory); err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func TestInvalidConfigFallsBack(t *testing.T) {
 		"name: [\n":                       "line 1",
 	} {
 		w.write(t, text)
-		if err := node.CheckFile(w.path, w.complete); text != "name: b\n" && (err == nil || !strings.Contains(err.Error(), wantText)) {
+		if err := node.CheckConfigFile(w.path, w.complete); text != "name: b\n" && (err == nil || !strings.Contains(err.Error(), wantText)) {
 			t.Errorf("%q: the check says %v", text, err)
 		}
 		a := w.run(t)
@@ -45,7 +45,7 @@ func TestInvalidConfigFallsBack(t *testing.T) {
 		a.stop()
 	}
 	w.write(t, good)
-	if err := node.CheckFile(w.path, w.complete); err != nil {
+	if err := node.CheckConfigFile(w.path, w.complete); err != nil {
 		t.Error(err)
 	}
 	a := w.run(t)

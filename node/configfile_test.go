@@ -38,7 +38,7 @@ func (w configFileAgent) complete(c *node.Config) {
 func (w configFileAgent) run(t *testing.T) *agent {
 	t.Helper()
 	return runAgentWith(t, w.config, func(ctx context.Context, ready func(*node.Node)) error {
-		return node.RunFile(ctx, w.path, w.complete, ready)
+		return node.RunWithConfigFile(ctx, w.path, w.complete, ready)
 	})
 }
 
@@ -51,7 +51,7 @@ func TestInvalidConfigWithoutFallback(t *testing.T) {
 	refused := func(text, wantText string) {
 		t.Helper()
 		w.write(t, text)
-		err := node.RunFile(t.Context(), w.path, w.complete, func(*node.Node) { t.Errorf("%q: an agent runs", text) })
+		err := node.RunWithConfigFile(t.Context(), w.path, w.complete, func(*node.Node) { t.Errorf("%q: an agent runs", text) })
 		wantError(t, text, err, api.Usage, wantText)
 	}
 	refused("nmae: a\n", "line 1")

@@ -55,7 +55,7 @@ func (c *Config) dirsFiles() []string {
 // cluster. Only errors about the state directory may contain the text "state-dir", because
 // readLastConfig recognizes those errors by that text.
 func (c *Config) checkDirs() error {
-	if point := disk.MissingMount(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
+	if point := disk.MissingFstabMount(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
 		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).WithHint("Mount it.")
 	}
 	for _, launch := range guard.ListRunning() {
@@ -74,7 +74,7 @@ func (c *Config) checkDirs() error {
 // checkRunning fails if the running guest that l describes was started with other directories than
 // c configures. It ignores a guest that shares neither the state nor the runtime directory with c,
 // because that guest belongs to another agent.
-func (c *Config) checkRunning(l guard.Launch) error {
+func (c *Config) checkRunning(l guard.LaunchConfig) error {
 	state, runtime := ancestor(l.ExitPath, 3), ancestor(l.ConfigPath, 3) // vm.Layout puts both files three levels below these directories
 	ownState, ownRuntime := sameDir(state, c.StateDir), sameDir(runtime, c.RuntimeDir)
 	changed := func(option, now, before string) *api.Error {
@@ -97,7 +97,7 @@ func (c *Config) checkRunning(l guard.Launch) error {
 
 // ramDirOf returns the directory of a guest's RAM file, or "" if the QEMU command line has no such
 // file.
-func ramDirOf(l guard.Launch) string {
+func ramDirOf(l guard.LaunchConfig) string {
 	for _, arg := range l.Argv {
 		if _, rest, ok := strings.Cut(arg, "memory-backend-file,id=ram,share=on,mem-path="); ok {
 			return filepath.Dir(strings.ReplaceAll(rest, ",,", ",")) // undo QEMU's comma escaping; Dir also drops the trailing options, which have no slash
@@ -141,7 +141,7 @@ func isStateDirInUse(stateDir string) bool {
 	err = db.View(func(tx *store.Tx) error {
 		_, err := cluster.Clusters.Get(tx, store.SingletonKey)
 		used = !errors.Is(err, store.ErrNotFound)
-		for row, err := range records.Guests.Prefix(tx, "") {
+		for row, err := range records.Guests.ScanPrefix(tx, "") {
 			used = used || err != nil || !row.Value.Removed
 		}
 		return nil
@@ -153,7 +153,7 @@ func isStateDirInUse(stateDir string) bool {
 // their old absolute path. A restore or a disk relocation creates such records.
 func checkMovedState(db *store.DB, stateDir string) error {
 	return db.View(func(tx *store.Tx) error {
-		for row, err := range records.LocalStates.Prefix(tx, "") {
+		for row, err := range records.LocalStates.ScanPrefix(tx, "") {
 			if err != nil {
 				continue // the error is reported later, when the guest is loaded
 			}

@@ -25,7 +25,7 @@ func TestStateDirChangedAcrossReboot(t *testing.T) {
 		check(os.RemoveAll(config.RuntimeDir))
 		check(os.WriteFile(file, []byte("state-dir: "+stateDir+"\n"), 0o600))
 		return func(ctx context.Context, ready func(*node.Node)) error {
-			return node.RunFile(ctx, file, func(c *node.Config) {
+			return node.RunWithConfigFile(ctx, file, func(c *node.Config) {
 				c.Name, c.RuntimeDir, c.RAMDir, c.Accel, c.Log = config.Name, config.RuntimeDir, config.RAMDir, config.Accel, config.Log
 			}, ready)
 		}

@@ -7,7 +7,7 @@
 //
 // Invariants:
 //   - One goroutine drives the lease core, which is the state machine of the lease protocol
-//     (ha.Core). Each guest has one reconcile goroutine.
+//     (ha.LeaseCore). Each guest has one reconcile goroutine.
 //   - When the lease core asks to store a record, the record is durable before the core's next
 //     actions are executed.
 //   - A guest starts only under a lease, and only once unreplicated writes are allowed, that is,

@@ -73,7 +73,7 @@ func TestBadFramesFromMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member, _, err := transport.Join(ctx, a.addr, token, "b", freeAddr(t))
+	member, _, err := transport.JoinCluster(ctx, a.addr, token, "b", freeAddr(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func dialAs(t *testing.T, member *transport.Identity, addr, purpose, guest strin
 		t.Fatal(err)
 	}
 	hello := wire.Hello{Cluster: member.Cluster, Node: member.Node, Purpose: purpose, Guest: guest}
-	if _, err := wire.Greet(wire.NewConn(conn, wire.Options{}), hello); err != nil {
+	if _, err := wire.ClientHandshake(wire.NewConn(conn, wire.Options{}), hello); err != nil {
 		t.Fatalf("%s: %v", purpose, err)
 	}
 	return conn
@@ -179,7 +179,7 @@ func startCannedServer(t *testing.T, pair tls.Certificate, answer []byte) (addr 
 }
 
 // encodeFrame returns a well-formed frame.
-func encodeFrame(kind wire.Kind, body any) []byte {
+func encodeFrame(kind wire.FrameKind, body any) []byte {
 	near, far := net.Pipe()
 	defer far.Close()
 	go func() {

@@ -16,7 +16,7 @@ import (
 
 // probeHost detects the host's QEMU, memory and accelerator.
 func (n *Node) probeHost(ctx context.Context) (err error) {
-	if n.host, err = vm.FindHost(strings.TrimPrefix(n.config.Accel, vm.AccelAuto)); err != nil {
+	if n.host, err = vm.ProbeHost(strings.TrimPrefix(n.config.Accel, vm.AccelAuto)); err != nil {
 		return fmt.Errorf("this host cannot run guests yet: %w", err)
 	}
 	n.memory = n.host.Memory
@@ -57,7 +57,7 @@ func (n *Node) accelerator() host.AccelResult {
 	if n.accel == nil {
 		return host.AccelResult{Accel: n.host.Accel}
 	}
-	return n.accel.Current()
+	return n.accel.LatestResult()
 }
 
 // accelProbeTimeout limits how long guest creation waits for the KVM probe.
@@ -68,7 +68,7 @@ func (n *Node) waitForAccelerator(ctx context.Context) host.AccelResult {
 	if n.accel == nil {
 		return n.accelerator()
 	}
-	return n.accel.Wait(ctx, accelProbeTimeout)
+	return n.accel.WaitForResult(ctx, accelProbeTimeout)
 }
 
 // watchAccelerator records a warning if guests must be emulated, and repeats the KVM probe until
@@ -80,7 +80,7 @@ func (n *Node) watchAccelerator(ctx context.Context) {
 	warnEmulated := func(found host.AccelResult) {
 		n.journal.Record(events.Warning, "no-kvm", "", "guests run slowly, because QEMU must emulate the CPU: "+found.Reason)
 	}
-	first := n.accel.Current()
+	first := n.accel.LatestResult()
 	switch {
 	case first.Pending:
 		n.journal.Record(events.Warning, "kvm-silent", "", "the KVM probe has no result yet and will be repeated: "+first.Reason)
@@ -90,8 +90,8 @@ func (n *Node) watchAccelerator(ctx context.Context) {
 	if !first.Pending && !first.Passing {
 		return
 	}
-	n.accel.Run(ctx)
-	switch found := n.accel.Current(); {
+	n.accel.ProbeUntilConclusive(ctx)
+	switch found := n.accel.LatestResult(); {
 	case found.Accel == host.KVM:
 		n.journal.Record(events.Info, "kvm-works", "", "KVM works: "+found.Reason)
 	case first.Pending && !found.Pending:

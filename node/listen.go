@@ -21,7 +21,7 @@ import (
 // listenAPI listens on the API's Unix socket. The database lock guarantees that no other agent uses
 // this state directory, but another agent may still use the same socket path.
 func (n *Node) listenAPI() (net.Listener, error) {
-	path := n.config.Socket()
+	path := n.config.APISocketPath()
 	if conn, err := net.DialTimeout("unix", path, time.Second); err == nil {
 		conn.Close()
 		return nil, api.Errorf(api.Conflict, "start the agent: another agent already runs at %s", path).
@@ -121,13 +121,13 @@ func listenError(err error) error {
 }
 
 func (n *Node) peerServer() *transport.Server {
-	handlers := map[string]transport.Handler{
-		transport.PurposeJoin: n.cluster.ServeJoin, lease.Purpose: n.links.Serve, cluster.PurposeRecords: n.exchange.Serve, purposeAPI: n.serveAPI,
-		purposeSnapshots: snapshotSharing{n}.serve, cluster.PurposeNetwork: n.networks.Serve,
+	handlers := map[string]transport.ConnHandler{
+		transport.PurposeJoin: n.cluster.ServeJoin, lease.Purpose: n.links.Serve, cluster.PurposeRecords: n.exchange.ServeSync, purposeAPI: n.serveAPI,
+		purposeSnapshots: snapshotSharing{n}.serve, cluster.PurposeNetwork: n.networks.ReceivePeerFrames,
 	}
-	maps.Copy(handlers, n.guests.Handlers())
+	maps.Copy(handlers, n.guests.ReplicationHandlers())
 	return &transport.Server{
-		Self: n.config.Name, Gate: transport.NodeGate{Identity: n.members.Identity, CheckMember: n.members.CheckMember},
+		Self: n.config.Name, Gate: transport.NodeAuthorizer{Identity: n.members.Identity, CheckMember: n.members.CheckMember},
 		Log: n.log, Handlers: handlers, Options: wire.Options{},
 	}
 }

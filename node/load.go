@@ -23,7 +23,7 @@ func watchLoad(ctx context.Context, n *Node) {
 	if err != nil {
 		n.log.Warn("cannot read the load history; load alarms start without it", "error", err)
 	}
-	watch.Init(n.alarms.List(), past.Points)
-	n.history.OnSample = func(load api.Load) { watch.Step(time.Now(), load) }
+	watch.RestoreState(n.alarms.List(), past.Points)
+	n.history.OnSample = func(load api.Load) { watch.EvaluateMinute(time.Now(), load) }
 	n.history.Run(ctx)
 }

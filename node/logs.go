@@ -17,7 +17,7 @@ func (n *Node) trimGuestLogs(ctx context.Context) {
 	failed := map[string]bool{} // paths whose failure is already logged
 	task.Every(ctx, logTrimInterval, func() {
 		for _, g := range n.guests.List() {
-			for _, path := range []string{g.Layout.SerialLog(), g.Layout.QEMULog()} {
+			for _, path := range []string{g.Layout.SerialLogPath(), g.Layout.QEMULogPath()} {
 				err := vm.RotateLog(path, vm.MaxLogSize)
 				if err != nil && !failed[path] {
 					g.Log.Warn("cannot limit the size of a guest log", "error", err)

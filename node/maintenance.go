@@ -21,12 +21,12 @@ import (
 // Maintenance implements api.Hosts. Turning maintenance on drains the node: its guests migrate to
 // the peer and no new guests are admitted. Guests that cannot be migrated stay and are listed in
 // the report.
-func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error) {
-	report := api.Maintenance{Node: n.config.Name, On: on, Moved: []string{}, Stay: []api.Stay{}, Stopped: []api.Stay{}}
-	if err := n.setMaintenance(on); err != nil {
+func (n *Node) Maintenance(ctx context.Context, enable bool) (api.Maintenance, error) {
+	report := api.Maintenance{Node: n.config.Name, On: enable, Moved: []string{}, Stay: []api.Stay{}, Stopped: []api.Stay{}}
+	if err := n.setMaintenance(enable); err != nil {
 		return api.Maintenance{}, err
 	}
-	if !on {
+	if !enable {
 		n.journal.Record(events.Info, "maintenance-off", "", "maintenance is off: this node accepts guests again")
 		n.notifyPeer(ctx)
 		return report, nil
@@ -53,7 +53,7 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 		}
 	}
 	for _, g := range n.guests.List() {
-		if g.Secondary.PostCopy().IsServing() {
+		if g.Secondary.PostCopyEndpoint().IsServingMemory() {
 			n.drain.addGuests(1)
 			n.drain.update(api.Migration{VM: g.Name(), Phase: string(migrate.PostCopy), Phases: []api.MigrationPhase{}})
 		}
@@ -145,7 +145,7 @@ func (n *Node) evacuateAll(ctx context.Context, refusal error) (all []*drainResu
 // immediately. It returns false for a running guest whose replica is still resyncing.
 func isReplicated(g *guest.Guest) bool {
 	now := g.State()
-	return service.IsProtected(g) && (!now.IsRunning() || now.Phase() == state.Synced)
+	return service.HasConfiguredProtection(g) && (!now.IsRunning() || now.ReplicationPhase() == state.Synced)
 }
 
 // evacuateGuest moves a running or stopped guest to the peer. A guest with disk-only protection has
@@ -157,19 +157,19 @@ func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	switch {
 	case service.RebootsOnSwitchover(g):
 		migrateErr := n.migration.Evacuate(ctx, g, n.drain.update)
-		if migrateErr == nil || ctx.Err() != nil || service.IsPaused(g) || !service.RebootsOnSwitchover(g) {
+		if migrateErr == nil || ctx.Err() != nil || service.IsPausedByUser(g) || !service.RebootsOnSwitchover(g) {
 			return migrateErr
 		}
 		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s will be shut down and booted on the peer, because its live migration failed: %v", g.Name(), migrateErr))
 		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // the failed migration changed the protection level, so the replica must sync again
 		defer cancel()
-		_ = g.Await(synced, func(s *state.State) bool { return s.Phase() == state.Synced || !s.IsRunning() })
+		_ = g.Await(synced, func(s *state.State) bool { return s.ReplicationPhase() == state.Synced || !s.IsRunning() })
 		return g.SwitchOver(ctx)
 	case isReplicated(g):
 		if g.IsRunning() || g.ShouldRun() {
 			return g.SwitchOver(ctx)
 		}
-		if g.TransferStopped(ctx) == nil {
+		if g.TransferStoppedGuest(ctx) == nil {
 			n.journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s, which is stopped, switched over to %s", g.Name(), g.OwnerName()))
 			return nil
 		}
@@ -185,21 +185,21 @@ const peerSyncTimeout = 3 * time.Second
 func (n *Node) checkPeerAcceptsGuests(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, peerSyncTimeout)
 	defer cancel()
-	if err := n.exchange.Sync(ctx, n.members.PeerName()); err != nil {
+	if err := n.exchange.SyncWith(ctx, n.members.PeerName()); err != nil {
 		return fmt.Errorf("the peer does not answer: %w", err)
 	}
 	return n.peer.CheckAcceptsGuests()
 }
 
 // advertisedState returns the state that this node advertises to the peer.
-func (n *Node) advertisedState() cluster.NodeState {
-	record := n.self.Current()
-	return cluster.NodeState{Node: n.config.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
+func (n *Node) advertisedState() cluster.NodeAdminState {
+	record := n.self.Record()
+	return cluster.NodeAdminState{Node: n.config.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
 }
 
 // onPeerState records what the peer advertised: its maintenance or shutdown state, and the diverged
 // disks that it set aside after failovers.
-func (n *Node) onPeerState(state cluster.NodeState, diverged map[string][]records.DivergedDisks) {
+func (n *Node) onPeerState(state cluster.NodeAdminState, diverged map[string][]records.DivergedDisks) {
 	n.peer.SetState(state)
 	n.peer.SetDivergedDisks(diverged)
 }
@@ -213,7 +213,7 @@ func (n *Node) notifyPeer(ctx context.Context) {
 	if !paired {
 		return
 	}
-	if err := n.exchange.Sync(ctx, other.Name); err != nil {
+	if err := n.exchange.SyncWith(ctx, other.Name); err != nil {
 		n.log.Info("cannot send this node's state to the peer; it will be sent when the peer is reachable again", "error", err)
 	}
 }

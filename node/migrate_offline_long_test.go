@@ -40,7 +40,7 @@ func (a *agent) wantDisks(t *testing.T, v api.VM, image string) {
 		if _, err := os.Stat(path); err != nil {
 			path = filepath.Join(a.diskDir(v.UUID), name+".qcow2")
 		}
-		info, err := (disk.Tool{}).Info(t.Context(), path)
+		info, err := (disk.QEMUImg{}).Info(t.Context(), path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +57,7 @@ func (a *agent) wantDisks(t *testing.T, v api.VM, image string) {
 func diskContent(t *testing.T, path, format string) []byte {
 	t.Helper()
 	raw := filepath.Join(t.TempDir(), "raw")
-	if err := (disk.Tool{}).Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: path, ImageFormat: format}); err != nil {
+	if err := (disk.QEMUImg{}).Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: path, ImageFormat: format}); err != nil {
 		t.Fatal(err)
 	}
 	data, err := os.ReadFile(raw)

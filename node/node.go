@@ -37,12 +37,12 @@ type Node struct {
 	log         *slog.Logger
 	host        vm.Host
 	platform    vm.Platform
-	starts      *vm.StartChecker
+	starts      *vm.HardwareStartChecker
 	memory      vm.Size             // total host memory
 	qemuVersion string              // version, for display
 	accel       *host.AccelDetector // nil if the user chose the accelerator
 	started     time.Time
-	self        *cluster.Self
+	self        *cluster.LocalNode
 
 	db             *store.DB
 	notifier       *events.Notifier
@@ -50,29 +50,29 @@ type Node struct {
 	trail          *audit.Trail
 	alarms         *events.Alarms
 	delayedAlarms  delayedAlarms
-	peer           *cluster.Peer
+	peer           *cluster.PeerMonitor
 	members        *cluster.Members
-	exchange       *cluster.Exchange
+	exchange       *cluster.RecordExchange
 	core           *lease.Driver
-	links          *lease.Links
+	links          *lease.VoterLinks
 	planner        *guest.StartPlanner
 	guests         *guest.Manager
-	budget         *host.MemoryBudget
-	contact        cluster.Contact
+	budget         *host.RAMCopyBudget
+	contact        cluster.PeerContact
 	watchdog       *cluster.Watchdog
-	commands       *service.Commands
+	commands       *service.GuestCommands
 	register       *service.Registrar
 	migration      *service.Migrator
 	cluster        *service.Cluster
-	divergedPolicy replication.DivergedPolicy
+	divergedPolicy replication.DivergedRetentionPolicy
 	snapshots      *snapshot.LocalStore
 
 	console     *web.Server
 	balancing   *service.Balancer
-	networks    *cluster.Networks
-	history     *metrics.HistoryRecorder
-	snapshotter *backup.Snapshots
-	backups     *backup.Backups
+	networks    *cluster.PrivateNetworks
+	history     *metrics.LoadHistoryRecorder
+	snapshotter *backup.SnapshotManager
+	backups     *backup.Manager
 
 	tasks         sync.WaitGroup
 	drain         drainProgress
@@ -86,7 +86,7 @@ type Node struct {
 // Run runs the agent until ctx is done or the node is shut down. It calls the callback once the API
 // is being served. Guests keep running after Run returns, unless the node or its host is shutting
 // down.
-func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
+func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
 	if config.Name == "" { // prefer the stored name, so that renaming the host does not rename the node
 		config.Name = cluster.ReadNodeName(filepath.Join(config.StateDir, "vmctl.db"))
 	}
@@ -128,7 +128,7 @@ func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 	if err := n.load(ctx); err != nil {
 		return err
 	}
-	return n.serve(ctx, ready)
+	return n.serve(ctx, onReady)
 }
 
 // load reads the persisted state and builds the agent's components in dependency order.
@@ -150,10 +150,10 @@ func (n *Node) load(ctx context.Context) (err error) {
 	if err := n.alarms.Load(); err != nil {
 		return err
 	}
-	if err := n.journal.Resume(n.notifier, n.alarms); err != nil {
+	if err := n.journal.ResumeNotifications(n.notifier, n.alarms); err != nil {
 		return err
 	}
-	n.peer = cluster.NewPeer(n.db, n.journal, n.alarms, n.log)
+	n.peer = cluster.NewPeerMonitor(n.db, n.journal, n.alarms, n.log)
 	n.members = cluster.NewMembers(n.db, n.config.Name, n.config.Advertise)
 	if err := n.members.Load(); err != nil {
 		return err
@@ -164,21 +164,21 @@ func (n *Node) load(ctx context.Context) (err error) {
 		}
 	}
 	n.core = lease.NewDriver(n.db, n.log)
-	n.exchange = cluster.NewExchange(n.db, n.members, n.log)
+	n.exchange = cluster.NewRecordExchange(n.db, n.members, n.log)
 	n.planner = guest.NewStartPlanner(n.config.Name)
 	if err := n.wireGuests(ctx); err != nil {
 		return err
 	}
 	n.core.Guests, n.core.OnNotice = n.guests, n.onCoreNotice
-	n.core.OnClusterChange = func(ha.Cluster) { n.exchange.Trigger() }
+	n.core.OnClusterChange = func(ha.ClusterConfig) { n.exchange.TriggerSync() }
 	n.exchange.OnGuestRecord, n.exchange.LocalInfo, n.exchange.OnPeerState = n.guests.MergeRecord, n.advertisedInfo, n.onPeerState
-	n.exchange.LocalState = func() (cluster.NodeState, map[string][]records.DivergedDisks) {
+	n.exchange.LocalState = func() (cluster.NodeAdminState, map[string][]records.DivergedDisks) {
 		return n.advertisedState(), n.commands.LocalDivergedDisks()
 	}
 	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.Exchange = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
 	n.wireServices()
-	if err := errors.Join(vm.RemovePartialDirs(n.config.StateDir), backup.Sweep(n.config.StateDir)); err != nil {
+	if err := errors.Join(vm.RemovePartialStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir)); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
 	if err := n.guests.Load(); err != nil {
@@ -187,22 +187,22 @@ func (n *Node) load(ctx context.Context) (err error) {
 	return n.loadCore()
 }
 
-// loadCore builds the lease state machine (ha.Core) from the stored lease records.
+// loadCore builds the lease state machine (ha.LeaseCore) from the stored lease records.
 func (n *Node) loadCore() error {
-	owned, err := n.core.Load(n.config.Name, n.self.Current().Boot)
+	owned, err := n.core.Load(n.config.Name, n.self.Record().Boot)
 	if err != nil {
 		return err
 	}
 	n.delayedAlarms.reset()
 	for _, record := range owned {
-		n.guests.KillTransferred(record)
+		n.guests.KillIfSwitchedOver(record)
 		n.guests.SetOwner(record)
 		if err := n.guests.FinishRemoval(record); err != nil {
 			return err
 		}
 	}
 	for _, g := range n.guests.List() {
-		g.Wake() // trigger each guest's reconcile loop only after all guests are loaded
+		g.WakeWaiters() // trigger each guest's reconcile loop only after all guests are loaded
 	}
 	return nil
 }
@@ -225,7 +225,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 
 	// The notifier and the event log must outlive everything that records events.
 	callerCtx, ctx := ctx, context.WithoutCancel(ctx)
-	defer n.journal.FlushCursors()
+	defer n.journal.FlushWithDeliveryCursors()
 	defer task.Start(ctx, n.notifier.Run)()
 	defer n.flushNotifications()
 	defer task.Start(ctx, n.journal.Run)()
@@ -233,7 +233,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	defer n.tasks.Wait()
 	defer cancel()
 	n.runTasks(ctx, peerListener)
-	server := &http.Server{Handler: n.trail.Local(n.backend().Handler()), ConnContext: audit.ConnContext, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
+	server := &http.Server{Handler: n.trail.WrapSocketHandler(n.backend().Handler()), ConnContext: audit.WithSocketCredentials, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	served, limited := make(chan error, 1), api.LimitSocket(server, socket)
 	go func() { served <- server.Serve(limited) }()
 	n.journal.Record(events.Info, "agent-started", "", fmt.Sprintf("agent %s started, QEMU %s, %s", n.config.Version, n.qemuVersion, n.accelerator().Accel))
@@ -252,7 +252,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 		stopMessage = "the agent stops, because this node was shut down"
 		n.stopService()
 		finishRequests(server)
-	case err = <-n.core.Fatal():
+	case err = <-n.core.FatalErrors():
 	case err = <-served:
 		served <- nil
 	}
@@ -265,34 +265,34 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 
 // runTasks starts the background goroutines, which run until ctx is done.
 func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
-	n.links = lease.NewLinks(ctx, n.members.DialVoter, n.deliver, n.linkChanged, n.log)
-	n.links.LeaseTime = n.core.LeaseTime
+	n.links = lease.NewVoterLinks(ctx, n.members.DialVoter, n.deliver, n.linkChanged, n.log)
+	n.links.LeaseDuration = n.core.LeaseDuration
 	n.core.Send = n.links.Send
 	n.core.Fence = func(order ha.Fence) { n.tasks.Go(func() { n.cluster.FencePeer(ctx, order) }) }
-	n.tasks.Go(n.links.Wait)
+	n.tasks.Go(n.links.WaitClosed)
 	n.tasks.Go(func() { n.core.Run(ctx) })
 	n.tasks.Go(func() { n.exchange.Run(ctx) })
 	n.tasks.Go(func() { n.watchdog.Run(ctx) })
 	n.tasks.Go(func() { n.watchAccelerator(ctx) })
-	n.tasks.Go(func() { n.host.Capabilities.Run(ctx) })
+	n.tasks.Go(func() { n.host.Capabilities.RefreshPeriodically(ctx) })
 	n.tasks.Go(func() { n.guests.Run(ctx) })
-	n.tasks.Go(func() { n.cluster.WatchFence(ctx) })
+	n.tasks.Go(func() { n.cluster.WatchFenceDevice(ctx) })
 	n.tasks.Go(func() { n.planner.Run(ctx) })
 	n.tasks.Go(func() { n.commands.Autostart(ctx, n.config.BootID) })
-	n.tasks.Go(func() { n.alarms.ExpireInherited(ctx, n.coreStatus, n.guests.NameOf) })
+	n.tasks.Go(func() { n.alarms.ExpireFromPreviousAgent(ctx, n.coreStatus, n.guests.NameOf) })
 	n.tasks.Go(func() { n.watchFailoverCapacity(ctx) })
 	n.tasks.Go(func() { n.watchMemory(ctx) })
 	n.tasks.Go(func() { n.watchSpace(ctx) })
 	n.tasks.Go(func() { n.trimGuestLogs(ctx) })
 	n.tasks.Go(func() { n.watchBridges(ctx) })
-	n.tasks.Go(func() { n.commands.RunDivergedPruning(ctx) })
+	n.tasks.Go(func() { n.commands.RunDivergedDiskPruning(ctx) })
 	n.tasks.Go(func() { n.register.Run(ctx) })
-	n.tasks.Go(func() { n.migration.Run(ctx) })
+	n.tasks.Go(func() { n.migration.RunFinalizer(ctx) })
 	n.tasks.Go(func() { n.guests.ExpirePostCopyMemory(ctx) })
 	n.tasks.Go(func() { n.snapshotter.Run(ctx) })
 	n.tasks.Go(func() { n.backups.Run(ctx) })
-	n.tasks.Go(func() { n.backups.RunStreaming(ctx) })
-	n.tasks.Go(func() { n.commands.RunVerification(ctx) })
+	n.tasks.Go(func() { n.backups.RunInstantRestores(ctx) })
+	n.tasks.Go(func() { n.commands.RunReplicaVerification(ctx) })
 	n.tasks.Go(func() { n.networks.Run(ctx) })
 	n.tasks.Go(func() { n.console.Run(ctx) })
 	n.tasks.Go(func() { n.trail.Run(ctx) })
@@ -303,7 +303,7 @@ func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
 		n.tasks.Go(func() { n.servePeer(ctx, peerListener) })
 	}
 	if n.config.Metrics != "" {
-		server := &metrics.Server{Addr: n.config.Metrics, Source: newMeasures(n).Cached(), Alarm: func(on bool, text string) { n.alarms.Set("metrics", "", on, text) }, Log: n.log}
+		server := &metrics.Server{Addr: n.config.Metrics, Source: newMeasures(n).WithCachedStats(), Alarm: func(on bool, text string) { n.alarms.Set("metrics", "", on, text) }, Log: n.log}
 		n.tasks.Go(func() { server.Run(ctx) })
 	}
 }
@@ -317,7 +317,7 @@ const adoptTimeout = 3 * time.Second
 func (n *Node) linkChanged(to ha.NodeID, up bool) {
 	if other, ok := n.members.Peer(); ok && other.Name == string(to) {
 		if up {
-			n.exchange.Trigger()
+			n.exchange.TriggerSync()
 		}
 		n.core.Submit(ha.PeerLink{Up: up})
 		return
@@ -325,14 +325,14 @@ func (n *Node) linkChanged(to ha.NodeID, up bool) {
 	n.core.Submit(ha.WitnessLink{Up: up})
 }
 
-// Socket returns the path of the API socket.
-func (n *Node) Socket() string { return n.config.Socket() }
+// APISocketPath returns the path of the API socket.
+func (n *Node) APISocketPath() string { return n.config.APISocketPath() }
 
-// IsHealthy reports whether the goroutine of the lease state machine responds within timeout.
-func (n *Node) IsHealthy(ctx context.Context, timeout time.Duration) bool {
+// IsLeaseProtocolResponsive reports whether the goroutine of the lease state machine responds within timeout.
+func (n *Node) IsLeaseProtocolResponsive(ctx context.Context, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return n.core.Inspect(ctx, func(*ha.Core) {}) == nil
+	return n.core.WithCore(ctx, func(*ha.LeaseCore) {}) == nil
 }
 
 // Name returns the node's name.

@@ -89,7 +89,7 @@ func TestAddAndRemoveWitness(t *testing.T) {
 		}
 	}()
 	token := func() string {
-		text, err := witness.ReadToken(dir)
+		text, err := witness.ReadEnrolToken(dir)
 		if err != nil {
 			t.Fatal(err)
 		}

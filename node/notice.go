@@ -15,38 +15,38 @@ import (
 func (n *Node) onCoreNotice(action ha.Action) {
 	switch a := action.(type) {
 	case ha.Alarm:
-		a.Text = n.members.ReplaceWitnessIDs(a.Text)
+		a.Text = n.members.ReplaceWitnessIDsWithNames(a.Text)
 		n.delayedAlarms.submit(a, time.Now(), shouldDelayAlarm(n), n.raiseCoreAlarm)
 	case ha.Note:
-		a.Reason = n.members.ReplaceWitnessIDs(a.Reason)
+		a.Reason = n.members.ReplaceWitnessIDsWithNames(a.Reason)
 		n.journal.Record(events.Info, "decision", n.guests.NameOf(a.Guest), a.Reason, "verdict", string(a.Verdict))
-		n.guests.Explain(a)
+		n.guests.SetLeaseVerdict(a)
 	case ha.GuestRemoved:
-		n.guests.Forgotten(a.Guest)
+		n.guests.MarkRemoved(a.Guest)
 	}
 }
 
 // raiseCoreAlarm raises or clears an alarm of the lease state machine. It passes the alarm about an
-// unreachable peer to [cluster.Peer] instead, which knows whether the peer announced a planned
+// unreachable peer to [cluster.PeerMonitor] instead, which knows whether the peer announced a planned
 // absence.
 func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 	if a.Kind == ha.AlarmPeerLost {
-		n.peer.SetLost(a.On, a.Text)
+		n.peer.SetContactLost(a.On, a.Text)
 		return
 	}
 	text := a.Text
-	if state := n.peer.DescribeState(); a.Kind == ha.AlarmUnprotected && a.On && state != "" {
+	if state := n.peer.DescribeMaintenanceOrShutdown(); a.Kind == ha.AlarmUnprotected && a.On && state != "" {
 		text += ": " + state
 	}
 	name := n.guests.NameOf(a.Guest)
 	var advice []string
-	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.IsPersistentVerdict(g.State().Verdict().Verdict) {
-		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), n.config.Name, service.PromoteCommand(name)))
+	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
+		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), n.config.Name, service.PromoteCommandLine(name)))
 	}
 	n.alarms.Set(string(a.Kind), name, a.On, text, advice...)
 }
 
-func (n *Node) coreStatus(ctx context.Context) (core ha.Status, err error) {
-	err = n.core.Inspect(ctx, func(c *ha.Core) { core = c.Status() })
+func (n *Node) coreStatus(ctx context.Context) (core ha.CoreStatus, err error) {
+	err = n.core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() })
 	return core, err
 }

@@ -17,12 +17,12 @@ func TestUnprotectedAlarmIncludesPeerState(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := eventstest.NewFixture(t, db)
-	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: cluster.NewPeer(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: cluster.NewMembers(db, "a", "")}
-	n.guests = guest.NewManager(&guest.Host{})
-	n.peer.SetState(cluster.NodeState{Node: "b", Maintenance: true, Version: 1})
+	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: cluster.NewPeerMonitor(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: cluster.NewMembers(db, "a", "")}
+	n.guests = guest.NewManager(&guest.NodeDeps{})
+	n.peer.SetState(cluster.NodeAdminState{Node: "b", Maintenance: true, Version: 1})
 	n.onCoreNotice(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: "u", On: true, Text: "not in sync"})
 	n.onCoreNotice(ha.Alarm{Kind: ha.AlarmPeerLost, On: true, Text: "silent"})
-	d.Want(t, "unprotected", []string{"peer-maintenance", "u/unprotected"}, []string{"peer-maintenanceon", "u/unprotectedon", "peer-away"})
+	d.WantAlarmsAndNotifications(t, "unprotected", []string{"peer-maintenance", "u/unprotected"}, []string{"peer-maintenanceon", "u/unprotectedon", "peer-away"})
 	if text := d.Alarms.List()[1].Text; text != "not in sync: b is in maintenance" {
 		t.Error(text)
 	}
@@ -30,6 +30,6 @@ func TestUnprotectedAlarmIncludesPeerState(t *testing.T) {
 		n.onCoreNotice(ha.Alarm{Kind: kind, On: true, Text: "x"})
 		n.onCoreNotice(ha.Alarm{Kind: kind})
 		d.Notified = d.Notified[max(0, len(d.Notified)-2):]
-		d.Want(t, string(kind), []string{"peer-maintenance", "u/unprotected"}, []string{string(kind) + "on", string(kind) + "off"})
+		d.WantAlarmsAndNotifications(t, string(kind), []string{"peer-maintenance", "u/unprotected"}, []string{string(kind) + "on", string(kind) + "off"})
 	}
 }

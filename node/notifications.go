@@ -10,7 +10,7 @@ import (
 // notifyTargets returns the delivery status of each notification target.
 func (n *Node) notifyTargets() []api.NotifyTarget {
 	var list []api.NotifyTarget
-	for _, s := range n.notifier.Status() {
+	for _, s := range n.notifier.TargetStatuses() {
 		t := api.NotifyTarget{Target: s.Target, Delivered: s.Delivered, Waiting: s.Waiting, Lost: s.Lost}
 		if !s.Failing.IsZero() {
 			t.Failing = &api.Time{Time: s.Failing}

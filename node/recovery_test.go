@@ -38,7 +38,7 @@ func TestAdmissionChecksPeerCapacity(t *testing.T) {
 	if v := a.createGuest(t, "{name: plain, memory: 256M}"); len(v.Warnings) != 0 {
 		t.Errorf("a guest that stays here is warned of: %q", v.Warnings)
 	}
-	forced := api.NewClient(a.config.Socket())
+	forced := api.NewClient(a.config.APISocketPath())
 	defer forced.Close()
 	forced.Force = true
 	v, err := forced.Create(ctx, []byte(web))

@@ -24,8 +24,8 @@ const ownerWaitTimeout = 2 * time.Second
 
 // Route implements api.Router. It returns a transport to the peer if the peer owns the named guest,
 // or nil if this node should handle the request.
-func (n *Node) Route(name string) (toOwner http.RoundTripper, _ error) {
-	g, err := n.guests.Lookup(name)
+func (n *Node) Route(guestName string) (toOwner http.RoundTripper, _ error) {
+	g, err := n.guests.Lookup(guestName)
 	if err != nil {
 		return nil, nil // the local handler reports "not found"
 	}
@@ -38,8 +38,8 @@ func (n *Node) Route(name string) (toOwner http.RoundTripper, _ error) {
 		return nil, nil
 	}
 	if !n.core.IsPeerReachable() {
-		return nil, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", name, owner).
-			WithHint("See `vmctl ha why %s`.", name)
+		return nil, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", guestName, owner).
+			WithHint("See `vmctl ha why %s`.", guestName)
 	}
 	return n.peerTransport(owner), nil
 }
@@ -57,17 +57,17 @@ func peerDialer(members *cluster.Members, node, purpose string) func(ctx context
 		if err != nil {
 			return nil, err
 		}
-		return conn.Raw(), nil
+		return conn.UnframedConn(), nil
 	}
 }
 
 // serveAPI serves the API requests that the peer forwards on one connection.
 func (n *Node) serveAPI(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-	serveHTTP(service.FromPeer(ctx), conn, n.trail.Forwarded(hello.Node, n.backend().Handler()), n.log)
+	serveHTTP(service.MarkRequestFromPeer(ctx), conn, n.trail.WrapForwardedHandler(hello.Node, n.backend().Handler()), n.log)
 }
 
 func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *slog.Logger) {
-	raw := conn.Raw()
+	raw := conn.UnframedConn()
 	listener := &singleConnListener{conn: raw, done: make(chan struct{}), addr: raw.LocalAddr()}
 	server := &http.Server{
 		Handler:           handler,

@@ -60,7 +60,7 @@ func TestResizeStopped(t *testing.T) {
 		case step.force != (len(v.Warnings) > 0):
 			t.Errorf("%s: warnings %q", what, v.Warnings)
 		}
-		info, err := (disk.Tool{}).Info(ctx, paths[step.disk])
+		info, err := (disk.QEMUImg{}).Info(ctx, paths[step.disk])
 		if err != nil || info.VirtualSize != int64(step.is) {
 			t.Errorf("%s: it has %d bytes, want %d, %v", what, info.VirtualSize, step.is, err)
 		}
@@ -70,7 +70,7 @@ func TestResizeStopped(t *testing.T) {
 			}
 		}
 	}
-	if info, err := (disk.Tool{}).Info(ctx, paths["p"]); err != nil || info.ActualSize < 4<<20 {
+	if info, err := (disk.QEMUImg{}).Info(ctx, paths["p"]); err != nil || info.ActualSize < 4<<20 {
 		t.Errorf("the preallocated one takes %d bytes, %v", info.ActualSize, err)
 	}
 	wantError(t, "no such disk", errOf(a.ResizeDisk(ctx, "web", "x", "1G")), api.NotFound, "r, q, o, p")

@@ -103,7 +103,7 @@ func (a *benchAgent) cloneGuests(b *testing.B, count int) {
 		leases, err := records.Leases.List(tx, "")
 		mustSucceed(b, err)
 		known := len(leases)
-		leases = slices.DeleteFunc(leases, func(row store.Row[ha.Record]) bool { return string(row.Value.Owner) != a.config.Name })
+		leases = slices.DeleteFunc(leases, func(row store.Row[ha.GuestRecord]) bool { return string(row.Value.Owner) != a.config.Name })
 		for i := range count {
 			lease := leases[i%len(leases)].Value
 			row, err := records.Guests.Get(tx, string(lease.Guest))
@@ -111,8 +111,8 @@ func (a *benchAgent) cloneGuests(b *testing.B, count int) {
 			id := fmt.Sprintf("%s%07x-0000-4000-8000-000000000000", a.config.Name, known+i)
 			lease.Guest, row.Value.Spec.UUID, row.Value.Spec.Name = ha.GuestID(id), id, "g"+id[:8]
 			mustSucceed(b, errOf(records.Guests.Create(tx, id, row.Value)))
-			mustSucceed(b, errOf(records.Leases.PutEpoch(tx, id, lease, lease.Epoch)))
-			mustSucceed(b, os.MkdirAll(vm.NewLayout(a.config.StateDir, "", "", id).Disks(), 0o700))
+			mustSucceed(b, errOf(records.Leases.PutWithEpoch(tx, id, lease, lease.Epoch)))
+			mustSucceed(b, os.MkdirAll(vm.NewLayout(a.config.StateDir, "", "", id).DisksDir(), 0o700))
 		}
 		return nil
 	}))
@@ -141,7 +141,7 @@ func newBenchAgent(b *testing.B, name string) *benchAgent {
 
 // start starts the agent and returns when it is ready.
 func (a *benchAgent) start(b *testing.B) {
-	a.Client = api.NewClient(a.config.Socket())
+	a.Client = api.NewClient(a.config.APISocketPath())
 	stop := serveUntilStopped(b, func(ctx context.Context, ready func()) error {
 		return node.Run(ctx, a.config, func(*node.Node) { ready() })
 	})
@@ -176,7 +176,7 @@ func formPair(b *testing.B, first, second *benchAgent) {
 		cluster, err := first.Cluster(ctx)
 		return err == nil && len(cluster.Members) == 2 && cluster.Members[0].Reachable && cluster.Members[1].Reachable
 	})
-	secret, err := witness.ReadToken(dir)
+	secret, err := witness.ReadEnrolToken(dir)
 	mustSucceed(b, err)
 	mustSucceed(b, errOf(first.AddWitness(ctx, addr, secret)))
 }

@@ -19,35 +19,35 @@ import (
 // backend returns the implementations behind the API's routes.
 func (n *Node) backend() *api.Backend {
 	return &api.Backend{
-		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.FTBenchmark{Commands: n.commands},
+		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.FTBenchmark{GuestCommands: n.commands},
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: newMeasures(n), Historian: n.history,
-		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.Forecaster{Commands: n.commands},
+		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.FailureForecaster{Commands: n.commands},
 		Adopted:  n.adopted,
-		Alarmer:  service.Alarms{Commands: n.commands},
-		Fitter:   &service.Hardware{Commands: service.InternalAPI{Commands: n.commands}},
-		Images:   &service.Images{Library: &disk.Library{Dir: filepath.Join(n.config.StateDir, "images")}},
-		Exporter: &backup.Exports{Commands: service.InternalAPI{Commands: n.commands}, Snapshots: n.snapshotter},
+		Alarmer:  service.AlarmCollector{Commands: n.commands},
+		Fitter:   &service.HardwareEditor{Commands: service.InternalAPI{GuestCommands: n.commands}},
+		Images:   &service.ImageCache{Library: &disk.ImageLibrary{Dir: filepath.Join(n.config.StateDir, "images")}},
+		Exporter: &backup.ImportExporter{Commands: service.InternalAPI{GuestCommands: n.commands}, Snapshots: n.snapshotter},
 	}
 }
 
 // newMeasures returns the source of metrics for this node and its guests.
 func newMeasures(n *Node) *service.Monitor {
-	return &service.Monitor{Commands: service.InternalAPI{Commands: n.commands}}
+	return &service.Monitor{Commands: service.InternalAPI{GuestCommands: n.commands}}
 }
 
 // advertisedInfo returns the capabilities, resources and guest states that this node advertises to
 // the peer.
 func (n *Node) advertisedInfo() cluster.NodeInfo {
-	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.Standby{}, Fallbacks: map[string]records.Fallback{}, Lacks: map[string]string{}}
+	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.StandbyStatus{}, Fallbacks: map[string]records.ReplicaFallback{}, Lacks: map[string]string{}}
 	info.Alarm, _ = n.alarms.MigrationBlockers()
 	info.Lists = true
-	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.NewSpecFields
+	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.FieldsSinceLastRelease
 	info.Buckets = true
 	info.Ledgers = true
 	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.Cached(), true, int64(n.commands.RAMDirSize()), n.config.Advertise
-	if free, err := n.commands.Space.Free(n.config.StateDir); err == nil {
-		info.Room, info.Short = free, n.commands.Space.Shortfall()
+	if free, err := n.commands.Space.UnreservedBytes(n.config.StateDir); err == nil {
+		info.Room, info.Short = free, n.commands.Space.OverreservedBytes()
 	}
 	if bridges, err := network.BridgesWithUplink(); err == nil {
 		info.Leading = bridges
@@ -63,7 +63,7 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 		if s, ok := replication.StandbyStatus(&now); ok {
 			info.Standbys[g.ID] = s
 		}
-		if f, ok := replication.Fallback(&now); ok {
+		if f, ok := replication.LastConsistentState(&now); ok {
 			info.Fallbacks[g.ID] = f
 		}
 	}
@@ -82,6 +82,6 @@ func (n *Node) describe() api.Node {
 		Name: n.config.Name, Version: n.config.Version, PID: os.Getpid(), Started: api.Time{Time: n.started}, Listen: n.config.Listen,
 		Accel: n.accelerator().Accel, QEMU: n.qemuVersion, CPUs: n.host.CPUs, MemoryBytes: int64(n.host.Memory),
 		Maintenance: n.self.InMaintenance(), Guests: own, Alarms: n.alarms.List(),
-		Notify: n.notifyTargets(), Watchdog: n.watchdog.Device(context.Background()), WatchdogLeaseSeconds: n.watchdog.ShortestLease().Seconds(),
+		Notify: n.notifyTargets(), Watchdog: n.watchdog.DevicePath(context.Background()), WatchdogLeaseSeconds: n.watchdog.MinSafeLeaseDuration().Seconds(),
 	}
 }

@@ -30,7 +30,7 @@ type webhookRecorder struct {
 func newWebhookRecorder(t *testing.T) *webhookRecorder {
 	e := &webhookRecorder{}
 	e.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var d events.Delivery
+		var d events.DeliveryPayload
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil {
 			t.Error(err)
 		}
@@ -332,13 +332,13 @@ type fakeServiceManager struct {
 	extended int
 }
 
-func (p *fakeServiceManager) IsStopping(context.Context) bool { return p.stopping }
-func (p *fakeServiceManager) ExtendTimeout(time.Duration) {
+func (p *fakeServiceManager) IsHostShuttingDown(context.Context) bool { return p.stopping }
+func (p *fakeServiceManager) ExtendStopTimeout(time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.extended++
 }
-func (p *fakeServiceManager) StopService(context.Context) (bool, error) { return false, nil }
+func (p *fakeServiceManager) StopOwnService(context.Context) (bool, error) { return false, nil }
 
 // TestHostShutdownIsAnnounced checks that the agent notifies the peer when its host shuts down, but
 // not when only the agent stops.

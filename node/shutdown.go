@@ -32,13 +32,13 @@ const (
 
 // ServiceManager is the agent's interface to the init system.
 type ServiceManager interface {
-	// IsStopping reports whether the host is shutting down.
-	IsStopping(ctx context.Context) bool
-	// ExtendTimeout asks the service manager to wait d longer for this process to exit.
-	ExtendTimeout(d time.Duration)
-	// StopService asks the service manager to stop this process and not restart it. It returns
+	// IsHostShuttingDown reports whether the host is shutting down.
+	IsHostShuttingDown(ctx context.Context) bool
+	// ExtendStopTimeout asks the service manager to wait d longer for this process to exit.
+	ExtendStopTimeout(d time.Duration)
+	// StopOwnService asks the service manager to stop this process and not restart it. It returns
 	// false if the process is not a managed service.
-	StopService(ctx context.Context) (isService bool, err error)
+	StopOwnService(ctx context.Context) (isService bool, err error)
 }
 
 // Shutdown implements api.Hosts. It migrates running guests to the peer, stops those that cannot be
@@ -71,7 +71,7 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 	}
 	defer n.drain.reset()
 	for _, g := range n.guests.List() { // lift the bandwidth limits of migrations, because the host's shutdown will not wait
-		g.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { p.Rate = 0 })
+		g.Primary.Pacer.ChangePace(func(p *checkpoint.MigrationPace) { p.Rate = 0 })
 	}
 	refusal := n.checkPeerAcceptsGuests(ctx)
 	copyDeadline := time.Now().Add(timeout / 2)
@@ -109,7 +109,7 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 			// a paused guest with disk-only protection, which a plain switchover would have to
 			// unpause and reboot.
 			copied := isReplicated(g)
-			if switchoverErr == nil && (!copied || service.RebootsOnSwitchover(g) && service.IsPaused(g)) {
+			if switchoverErr == nil && (!copied || service.RebootsOnSwitchover(g) && service.IsPausedByUser(g)) {
 				copies <- struct{}{}
 				if err := n.migrateBefore(ctx, g, copyDeadline); !copied {
 					switchoverErr = err
@@ -213,7 +213,7 @@ func (n *Node) extendStopTimeout(ctx context.Context) {
 	ticker := time.NewTicker(stopTimeoutExtension / 4)
 	defer ticker.Stop()
 	for {
-		n.config.Host.ExtendTimeout(stopTimeoutExtension)
+		n.config.Host.ExtendStopTimeout(stopTimeoutExtension)
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
@@ -224,14 +224,14 @@ func (n *Node) extendStopTimeout(ctx context.Context) {
 
 // isShuttingDown reports whether this node is shutting down, in which case no guest may start on
 // it.
-func (n *Node) isShuttingDown() bool { return n.self.Current().Down }
+func (n *Node) isShuttingDown() bool { return n.self.Record().Down }
 
 // drainIfHostStopping drains the node if the node or its host is shutting down, and reports whether
 // that is the case. Stopping only the agent leaves the guests running.
 func (n *Node) drainIfHostStopping() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownStepTimeout)
 	defer cancel()
-	if !n.isShuttingDown() && !n.config.Host.IsStopping(ctx) {
+	if !n.isShuttingDown() && !n.config.Host.IsHostShuttingDown(ctx) {
 		return false
 	}
 	if _, err := n.drainForShutdown(context.Background(), "together with its host"); err != nil {
@@ -244,7 +244,7 @@ func (n *Node) drainIfHostStopping() bool {
 func (n *Node) stopService() {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownStepTimeout)
 	defer cancel()
-	if _, err := n.config.Host.StopService(ctx); err != nil {
+	if _, err := n.config.Host.StopOwnService(ctx); err != nil {
 		n.log.Warn("cannot tell the service manager to leave the agent stopped", "error", err)
 	}
 }

@@ -21,8 +21,8 @@ const snapshotIdleTimeout = 30 * time.Second
 type snapshotSharing struct{ *Node }
 
 // peer returns a client for the peer's snapshot store.
-func (n snapshotSharing) peer() *backup.Peer {
-	return &backup.Peer{Name: n.peerName, Transport: func(node string) http.RoundTripper {
+func (n snapshotSharing) peer() *backup.PeerSnapshotStore {
+	return &backup.PeerSnapshotStore{Name: n.peerName, Transport: func(node string) http.RoundTripper {
 		return &http.Transport{DialContext: peerDialer(n.members, node, purposeSnapshots), IdleConnTimeout: snapshotIdleTimeout}
 	}}
 }

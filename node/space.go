@@ -37,7 +37,7 @@ func (n *Node) watchSpace(ctx context.Context) {
 	task.Every(ctx, spaceCheckInterval, func() {
 		var texts []string
 		for _, dir := range n.diskDirectories() {
-			free, total, err := disk.Space(dir)
+			free, total, err := disk.FileSystemSpace(dir)
 			if err != nil {
 				continue // writers to the directory report the error
 			}
@@ -54,9 +54,9 @@ func (n *Node) watchSpace(ctx context.Context) {
 func (n *Node) diskDirectories() []string {
 	dirs := []string{n.config.StateDir}
 	for _, g := range n.guests.List() {
-		for _, d := range g.State().Local().DiskFiles() {
+		for _, d := range g.State().LocalState().DiskFiles() {
 			dirs = append(dirs, filepath.Dir(d.Path))
 		}
 	}
-	return disk.OnePerFileSystem(dirs)
+	return disk.OneDirPerFileSystem(dirs)
 }

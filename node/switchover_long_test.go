@@ -46,14 +46,14 @@ func TestUncertainSwitchoverKillsLocalGuest(t *testing.T) {
 		if err == nil {
 			r := row.Value
 			r.Epoch, r.Rev, r.Owner, r.Standby, r.Handed = r.Epoch+1, 0, "b", "a", true
-			_, err = records.Leases.PutEpoch(tx, v.UUID, r, r.Epoch)
+			_, err = records.Leases.PutWithEpoch(tx, v.UUID, r, r.Epoch)
 		}
 		return err
 	})
 	served := make(chan []int)
 	go func() { // the agent contacts no peer before it opens its API socket
 		for ; t.Context().Err() == nil; time.Sleep(time.Millisecond) {
-			if conn, err := net.Dial("unix", a.config.Socket()); err == nil {
+			if conn, err := net.Dial("unix", a.config.APISocketPath()); err == nil {
 				conn.Close()
 				break
 			}

@@ -20,9 +20,9 @@ type systemdConn interface {
 	Close()
 }
 
-// Systemd implements [ServiceManager] for systemd. It is also usable on a host without systemd, and
+// systemdManager implements [ServiceManager] for systemd. It is also usable on a host without systemd, and
 // is safe for concurrent use.
-type Systemd struct {
+type systemdManager struct {
 	log       *slog.Logger
 	dial      func(context.Context) (systemdConn, error)
 	notify    func(state string)
@@ -30,10 +30,10 @@ type Systemd struct {
 	isService bool // this process runs as a systemd service
 }
 
-// NewSystemd detects whether systemd manages this host and this process.
-func NewSystemd(log *slog.Logger) *Systemd {
+// newSystemdManager detects whether systemd manages this host and this process.
+func newSystemdManager(log *slog.Logger) *systemdManager {
 	info, err := os.Lstat("/run/systemd/system") // the same check as sd_booted(3)
-	return &Systemd{
+	return &systemdManager{
 		log: log, booted: err == nil && info.IsDir(), isService: os.Getenv("NOTIFY_SOCKET") != "",
 		dial:   dialSystemd,
 		notify: func(state string) { _, _ = daemon.SdNotify(false, state) },
@@ -50,8 +50,8 @@ func dialSystemd(ctx context.Context) (systemdConn, error) {
 	return dbus.NewWithContext(ctx)
 }
 
-// IsStopping reports whether the host is shutting down or rebooting.
-func (h *Systemd) IsStopping(ctx context.Context) bool {
+// IsHostShuttingDown reports whether the host is shutting down or rebooting.
+func (h *systemdManager) IsHostShuttingDown(ctx context.Context) bool {
 	if !h.booted {
 		return false
 	}
@@ -71,17 +71,17 @@ func (h *Systemd) IsStopping(ctx context.Context) bool {
 	return strings.Trim(value, `"`) == "stopping"
 }
 
-// ExtendTimeout asks systemd to wait for the given time, counted from now, before it kills this
+// ExtendStopTimeout asks systemd to wait for the given time, counted from now, before it kills this
 // stopping process. It may be called repeatedly.
-func (h *Systemd) ExtendTimeout(d time.Duration) {
+func (h *systemdManager) ExtendStopTimeout(extension time.Duration) {
 	if h.isService {
-		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=moving guests to the peer", d.Microseconds()))
+		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=moving guests to the peer", extension.Microseconds()))
 	}
 }
 
-// StopService asks systemd to stop this process's service, so that it is not restarted, and does
+// StopOwnService asks systemd to stop this process's service, so that it is not restarted, and does
 // not wait for the result. It reports whether the process runs as a service.
-func (h *Systemd) StopService(ctx context.Context) (isService bool, _ error) {
+func (h *systemdManager) StopOwnService(ctx context.Context) (isService bool, _ error) {
 	if !h.booted || !h.isService {
 		return false, nil
 	}

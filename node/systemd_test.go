@@ -42,9 +42,9 @@ func (f *fakeSystemdConn) StopUnitContext(_ context.Context, name, mode string, 
 
 func (f *fakeSystemdConn) Close() { f.open-- }
 
-func newTestSystemd(f *fakeSystemdConn) (*Systemd, *[]string) {
+func newTestSystemd(f *fakeSystemdConn) (*systemdManager, *[]string) {
 	notified := &[]string{}
-	return &Systemd{
+	return &systemdManager{
 		log: slog.New(slog.DiscardHandler), booted: true, isService: true,
 		dial: func(context.Context) (systemdConn, error) {
 			if f == nil {
@@ -71,7 +71,7 @@ func TestIsStopping(t *testing.T) {
 		{nil, false},
 	} {
 		h, _ := newTestSystemd(c.fake)
-		if got := h.IsStopping(t.Context()); got != c.want {
+		if got := h.IsHostShuttingDown(t.Context()); got != c.want {
 			t.Errorf("%+v: %v", c.fake, got)
 		}
 		if c.fake != nil && c.fake.open != 0 {
@@ -80,19 +80,19 @@ func TestIsStopping(t *testing.T) {
 	}
 	h, _ := newTestSystemd(&fakeSystemdConn{state: "stopping"})
 	h.booted = false
-	if h.IsStopping(t.Context()) {
+	if h.IsHostShuttingDown(t.Context()) {
 		t.Error("a host without systemd is going down")
 	}
 }
 
 func TestExtendTimeout(t *testing.T) {
 	h, notified := newTestSystemd(nil)
-	h.ExtendTimeout(20 * time.Second)
+	h.ExtendStopTimeout(20 * time.Second)
 	if len(*notified) != 1 || !strings.HasPrefix((*notified)[0], "EXTEND_TIMEOUT_USEC=20000000\n") {
 		t.Errorf("said %q", *notified)
 	}
 	h.isService = false
-	if h.ExtendTimeout(time.Second); len(*notified) != 1 {
+	if h.ExtendStopTimeout(time.Second); len(*notified) != 1 {
 		t.Errorf("said %q where nobody listens", *notified)
 	}
 }
@@ -100,20 +100,20 @@ func TestExtendTimeout(t *testing.T) {
 func TestStopService(t *testing.T) {
 	f := &fakeSystemdConn{unit: "vmctl.service"}
 	h, _ := newTestSystemd(f)
-	if managed, err := h.StopService(t.Context()); !managed || err != nil || f.stopped != "vmctl.service replace" || f.open != 0 {
+	if managed, err := h.StopOwnService(t.Context()); !managed || err != nil || f.stopped != "vmctl.service replace" || f.open != 0 {
 		t.Errorf("%v, %v: %+v", managed, err, f)
 	}
 	f = &fakeSystemdConn{unit: "session-3.scope"}
 	h, _ = newTestSystemd(f)
-	if managed, err := h.StopService(t.Context()); managed || err != nil || f.stopped != "" {
+	if managed, err := h.StopOwnService(t.Context()); managed || err != nil || f.stopped != "" {
 		t.Errorf("in a session: %v, %v: %+v", managed, err, f)
 	}
 	h, _ = newTestSystemd(nil)
-	if managed, err := h.StopService(t.Context()); !managed || err == nil {
+	if managed, err := h.StopOwnService(t.Context()); !managed || err == nil {
 		t.Errorf("without an answer: %v, %v", managed, err)
 	}
 	h.isService = false
-	if managed, err := h.StopService(t.Context()); managed || err != nil {
+	if managed, err := h.StopOwnService(t.Context()); managed || err != nil {
 		t.Errorf("by hand: %v, %v", managed, err)
 	}
 }

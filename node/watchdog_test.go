@@ -38,7 +38,7 @@ func (f fakeWatchdog) Disarm() error          { return f.write("V") }
 
 // runFakeWatchdogDaemon runs the watchdog daemon on a fakeWatchdog and exits the process.
 func runFakeWatchdogDaemon(device, socket string) {
-	err := watchdog.Main(context.Background(), watchdog.Config{
+	err := watchdog.RunDaemon(context.Background(), watchdog.DaemonConfig{
 		Device: device, Socket: socket, StopTimeout: ha.DefaultTiming().Stop, Log: slog.New(slog.DiscardHandler),
 		Open: func(path string) (watchdog.Device, error) { return fakeWatchdog{path}, fakeWatchdog{path}.write("O") },
 	})
@@ -50,11 +50,11 @@ func runFakeWatchdogDaemon(device, socket string) {
 }
 
 // watchdogState queries the agent's watchdog daemon.
-func (a *agent) watchdogState(t *testing.T) (watchdog.State, error) {
+func (a *agent) watchdogState(t *testing.T) (watchdog.DaemonState, error) {
 	t.Helper()
 	client, err := watchdog.Dial(t.Context(), filepath.Join(a.config.RuntimeDir, "watchdog.sock"))
 	if err != nil {
-		return watchdog.State{}, err
+		return watchdog.DaemonState{}, err
 	}
 	defer client.Close()
 	return client.State(t.Context())

@@ -37,14 +37,14 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	}
 	n.watchdog = cluster.NewWatchdog(cluster.WatchdogConfig{
 		Device: n.config.Watchdog, Socket: filepath.Join(n.config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(n.config.StateDir, "watchdog.log"),
-		Program: program, Alarm: func(on bool, text string) { n.alarms.Set("watchdog", "", on, text) }, Lease: n.core.LeaseTime, Log: n.log,
+		Program: program, Alarm: func(on bool, text string) { n.alarms.Set("watchdog", "", on, text) }, Lease: n.core.LeaseDuration, Log: n.log,
 	})
-	place := vm.CompatEnv{Host: n.host, Runtime: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
+	place := vm.CompatCheckEnv{Host: n.host, Runtime: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
 	if err := vm.RemoveStaleCompatFiles(place); err != nil {
 		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
 	}
 	installed := vm.NewInstalledQEMU(n.host.QEMU)
-	n.starts = vm.NewStartChecker(place, installed)
+	n.starts = vm.NewHardwareStartChecker(place, installed)
 	n.platform = vm.NewPlatform(program, guard.DetectLauncher(ctx), n.log)
 	if n.platform.DirtyPageMode, err = dirtyTrackingSelector(n.config.DirtyTracking); err != nil {
 		return err
@@ -53,31 +53,33 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	n.snapshots = snapshot.NewLocalStore(filepath.Join(n.config.StateDir, "snapshots"))
 	runner := &run.Runner{
 		Host: n.host, Platform: n.platform, Core: n.core, Journal: n.journal, Log: n.log,
-		WatchGuard: n.watchdog.WatchGuard, UsedDisks: func(except string) []string { return n.guests.UsedDisks(except) },
+		WatchGuard: n.watchdog.WatchGuard, UsedDisks: func(except string) []string { return n.guests.UsedDiskPaths(except) },
 	}
-	host := &guest.Host{
+	host := &guest.NodeDeps{
 		Name: n.config.Name, RAMDir: n.config.RAMDir, DB: n.db, Core: n.core, Planner: n.planner, Journal: n.journal, Alarms: n.alarms, Runner: runner,
 		IsShuttingDown: n.isShuttingDown, CheckPeerAccepts: n.peer.CheckAcceptsGuests, Snapshots: n.snapshots,
-		OpenBackupStore: func(ctx context.Context, place string) (*snapshot.Store, error) { return n.backups.Store(ctx, place) },
+		OpenBackupStore: func(ctx context.Context, place string) (*snapshot.Store, error) {
+			return n.backups.OpenTargetStore(ctx, place)
+		},
 		RollBack: func(id string, before time.Time) {
 			n.tasks.Go(func() { n.snapshotter.RollBackAfterCrash(ctx, id, before) })
 		},
-		State: state.Host{
-			Name: n.config.Name, Layout: n.layout, DB: n.db, Log: n.log, OnRecordWritten: n.exchange.Trigger,
+		State: state.NodeDeps{
+			Name: n.config.Name, Layout: n.layout, DB: n.db, Log: n.log, OnRecordWritten: n.exchange.TriggerSync,
 		},
-		Secondary: &replication.SecondaryHost{
-			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewCompatLoader(place, installed), NotifyPeer: n.exchange.Trigger,
-			PeerSilentAt: func() time.Time { return n.contact.SilentSince(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
+		Secondary: &replication.SecondaryService{
+			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
+			PeerSilentAt: func() time.Time { return n.contact.LatestSilenceStart(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
 			PeerUplinkedBridges: func() []string { peerInfo, _ := n.exchange.PeerInfo(); return peerInfo.Leading },
-			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareMemoryForImage(n.budget, g) },
-			Find:                func(id string) *replication.Secondary { return n.guests.Secondary(id) },
+			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareMemoryForReplica(n.budget, g) },
+			Find:                func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
 			PartnerOf:           n.members.PartnerOf,
-			Dial:                n.members.Dial, Unmounted: disk.MissingMount, Inspect: n.core.Inspect,
+			Dial:                n.members.Dial, Unmounted: disk.MissingFstabMount, Inspect: n.core.WithCore,
 		},
-		Primary: &replication.PrimaryHost{
-			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.Link{Members: n.members, Exchange: n.exchange, Core: n.core},
-			Compat: replication.NewCompatChecker(installed), Place: place, Share: replica.NewLinkShare(), Turns: checkpoint.NewPauseScheduler(),
-			SpareMemory: func(g *state.Guest) int64 { return guest.SpareMemory(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
+		Primary: &replication.PrimaryDeps{
+			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, Exchange: n.exchange, Core: n.core},
+			Compat: replication.NewQEMUCompatChecker(installed), Place: place, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewPauseScheduler(),
+			SpareMemory: func(g *state.Guest) int64 { return guest.SpareMemoryForCopy(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsAgentStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
 		},
 	}
 	n.guests = guest.NewManager(host)
@@ -91,27 +93,27 @@ func (n *Node) layout(id string) vm.Layout {
 
 // wireServices builds the services behind the API.
 func (n *Node) wireServices() {
-	space := &service.DiskSpace{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, PeerLastSeen: n.contact.LastSeen}
-	n.commands = &service.Commands{
+	space := &service.DiskSpaceTracker{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, PeerLastSeen: n.contact.LastSeen}
+	n.commands = &service.GuestCommands{
 		Space: space,
 		Node:  n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.waitForAccelerator, Memory: n.memory, Budget: n.budget, DivergedPolicy: n.divergedPolicy,
 		StartProbe: n.starts, CheckHost: n.platform.CheckPrerequisites,
 		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
 		Planner: n.planner, Guests: n.guests, NodeStatus: n.describe, PeerClient: n.peerClient,
 	}
-	n.snapshotter = &backup.Snapshots{Commands: service.InternalAPI{Commands: n.commands}, Local: n.snapshots, QEMU: n.qemuVersion,
+	n.snapshotter = &backup.SnapshotManager{Commands: service.InternalAPI{GuestCommands: n.commands}, Local: n.snapshots, QEMU: n.qemuVersion,
 		Peer: snapshotSharing{n}.peer(), Alarms: n.alarms,
 	}
-	n.backups = &backup.Backups{Commands: service.InternalAPI{Commands: n.commands}, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, SyncSoon: n.exchange.Trigger}}
-	n.commands.Backup = n.backups.GuestStatus
+	n.backups = &backup.Manager{Commands: service.InternalAPI{GuestCommands: n.commands}, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, SyncSoon: n.exchange.TriggerSync}}
+	n.commands.Backup = n.backups.GuestBackupStatus
 	n.migration = &service.Migrator{Commands: n.commands}
 	n.register = &service.Registrar{Commands: n.commands, Alarms: n.alarms}
 	n.cluster = &service.Cluster{
 		Node: n.config.Name, Log: n.log, Journal: n.journal, Alarms: n.alarms, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self,
-		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.Device, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionState, LoadCore: n.loadCore, PeerClient: n.peerClient,
+		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.DevicePath, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionInput, LoadCore: n.loadCore, PeerClient: n.peerClient,
 	}
 	n.commands.Cluster = n.cluster
-	n.networks = &cluster.Networks{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
+	n.networks = &cluster.PrivateNetworks{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
 				specs = append(specs, spec)
@@ -121,15 +123,15 @@ func (n *Node) wireServices() {
 	}}
 	n.trail = newAuditTrail(n)
 	n.console = newWebConsole(n)
-	n.balancing = &service.Balancer{Commands: n.commands, Agent: api.NewClient(n.Socket()), Alarms: n.alarms, Thresholds: n.config.Thresholds.Balance()}
-	n.history = &metrics.HistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: newMeasures(n), Log: n.log}
+	n.balancing = &service.Balancer{Commands: n.commands, Agent: api.NewClient(n.APISocketPath()), Alarms: n.alarms, Thresholds: n.config.Thresholds.BalancerThresholds()}
+	n.history = &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: newMeasures(n), Log: n.log}
 }
 
 func newWebConsole(n *Node) *web.Server {
-	record := n.trail.Console
+	record := n.trail.RecordWebConsoleEvent
 	host, _, _ := net.SplitHostPort(cmp.Or(n.config.Advertise, n.config.Listen))
 	return &web.Server{
-		Authenticator: web.NewAuthenticator(n.db, n.exchange.Trigger, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
-		Socket: n.Socket(), Dir: n.config.StateDir, Host: host, Record: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.Set("console", "", on, text) }, Log: n.log,
+		Authenticator: web.NewAuthenticator(n.db, n.exchange.TriggerSync, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
+		Socket: n.APISocketPath(), Dir: n.config.StateDir, Host: host, Record: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.Set("console", "", on, text) }, Log: n.log,
 	}
 }

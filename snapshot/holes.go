@@ -9,18 +9,18 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Holes returns the large all-zero ranges of a snapshot's disk. It needs only a few reads.
-func (s *Store) Holes(ctx context.Context, key, disk string) (repository.Extents, error) {
-	stream, err := s.repository.OpenStream(ctx, key, diskPart+disk)
+// DiskHoles returns the large all-zero ranges of a snapshot's disk. It needs only a few reads.
+func (s *Store) DiskHoles(ctx context.Context, snapshotKey, diskName string) (repository.Extents, error) {
+	stream, err := s.repository.OpenStream(ctx, snapshotKey, diskPart+diskName)
 	if err != nil {
 		return nil, err
 	}
 	return stream.Holes()
 }
 
-// DataSize returns how many bytes of a disk are not holes. A restore or an export reads that many.
-func (s *Store) DataSize(ctx context.Context, key, disk string) (int64, error) {
-	stream, err := s.OpenDisk(ctx, key, disk)
+// DiskDataSize returns how many bytes of a disk are not holes. A restore or an export reads that many.
+func (s *Store) DiskDataSize(ctx context.Context, snapshotKey, diskName string) (int64, error) {
+	stream, err := s.OpenDisk(ctx, snapshotKey, diskName)
 	if err != nil {
 		return 0, err
 	}
@@ -35,8 +35,8 @@ type scannedSource struct {
 	runs repository.Extents
 }
 
-// Data implements repository.Source.
-func (s scannedSource) Data(from int64) (repository.Extent, error) {
+// NextDataRange implements repository.Source.
+func (s scannedSource) NextDataRange(from int64) (repository.Extent, error) {
 	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].End > from })
 	if i == len(s.runs) {
 		return repository.Extent{}, io.EOF
@@ -48,7 +48,7 @@ func (s scannedSource) Data(from int64) (repository.Extent, error) {
 func scan(source repository.Source) (scanned scannedSource, bytes int64, err error) {
 	scanned.ReaderAt = source
 	for at := int64(0); ; {
-		run, err := source.Data(at)
+		run, err := source.NextDataRange(at)
 		if errors.Is(err, io.EOF) {
 			return scanned, bytes, nil
 		}

@@ -47,7 +47,7 @@ type allocated struct {
 
 func (*allocated) Size() int64 { return 64 << 30 }
 
-func (a *allocated) Data(from int64) (start, end int64, err error) {
+func (a *allocated) NextDataRange(from int64) (start, end int64, err error) {
 	a.queries.Add(1)
 	for _, run := range a.runs {
 		if from < run.End {
@@ -64,12 +64,12 @@ func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	for i := range int64(32) {
 		now.runs = append(now.runs, repository.Extent{Start: i << 31, End: i<<31 + 4096})
 	}
-	shown := DiskView{Live: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
+	shown := PointInTimeView{Live: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
 	shown.View = shown.Live
 	disk := &viewSource{ctx: t.Context(), view: shown}
 	var found repository.Extents
-	run, err := disk.Data(0)
-	for ; err == nil; run, err = disk.Data(run.End) {
+	run, err := disk.NextDataRange(0)
+	for ; err == nil; run, err = disk.NextDataRange(run.End) {
 		found = append(found, run)
 	}
 	if want := now.runs.Union(old.runs); !errors.Is(err, io.EOF) || !slices.Equal(found, want) {
@@ -86,13 +86,13 @@ func TestDiskExportReportsHoles(t *testing.T) {
 	store, err := NewLocalStore(l.storeDir).Open(t.Context())
 	l.must(err)
 	l.createSnapshotIn(store.repository)
-	export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(context.Context) (*Store, error) { return store, nil }}
-	have, err := dialExport(t, export.NBDExport(t.Context())).Extents(0, size)
+	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(context.Context) (*Store, error) { return store, nil }}
+	have, err := dialExport(t, export.NBDExport(t.Context())).BlockStatus(0, size)
 	want := []nbd.Extent{{Length: 20 << 20, Zero: true}, {Length: 64 << 10}, {Length: size - 20<<20 - 64<<10, Zero: true}}
 	if err != nil || !slices.Equal(have, want) {
 		t.Errorf("the block status is %v, want %v: %v", have, want, err)
 	}
-	if data, err := store.DataSize(t.Context(), l.key, "disk0"); err != nil || data != 64<<10 {
+	if data, err := store.DiskDataSize(t.Context(), l.key, "disk0"); err != nil || data != 64<<10 {
 		t.Errorf("the disk has %d bytes of data: %v", data, err)
 	}
 }

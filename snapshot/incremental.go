@@ -12,8 +12,8 @@ import (
 )
 
 // HasMemory reports whether the guest has a snapshot with this ID that includes its memory.
-func (s *Store) HasMemory(ctx context.Context, vm, id string) bool {
-	stored := s.find(ctx, vm, id)
+func (s *Store) HasMemory(ctx context.Context, guestUUID, snapshotID string) bool {
+	stored := s.find(ctx, guestUUID, snapshotID)
 	if stored == nil {
 		return false
 	}
@@ -24,20 +24,20 @@ func (s *Store) HasMemory(ctx context.Context, vm, id string) bool {
 // errMaybeModified means that a disk's file cannot be shown to be unchanged.
 var errMaybeModified = errors.New("the disk may have been modified")
 
-// OfflineChanges returns empty extents if a disk of a stopped guest is unchanged since the base
+// StoppedDiskChanges returns empty extents if a disk of a stopped guest is unchanged since the base
 // snapshot, judging by the file fingerprints in Record.Files. It fails if the disk may have
 // changed.
-func (s *Store) OfflineChanges(ctx context.Context, current Record, disk int, id string) (repository.Extents, error) {
-	stored := s.find(ctx, current.VM, id)
-	if stored == nil || current.Files[disk] == "" {
+func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskIndex int, baseSnapshotID string) (repository.Extents, error) {
+	stored := s.find(ctx, current.VM, baseSnapshotID)
+	if stored == nil || current.Files[diskIndex] == "" {
 		return nil, errMaybeModified
 	}
-	earlier, err := Parse(*stored)
+	earlier, err := ParseRecord(*stored)
 	if err != nil {
 		return nil, err
 	}
-	i := slices.Index(earlier.Disks, current.Disks[disk])
-	if i < 0 || i >= len(earlier.Files) || earlier.Files[i] != current.Files[disk] {
+	i := slices.Index(earlier.Disks, current.Disks[diskIndex])
+	if i < 0 || i >= len(earlier.Files) || earlier.Files[i] != current.Files[diskIndex] {
 		return nil, errMaybeModified
 	}
 	return repository.Extents{}, nil
@@ -45,8 +45,8 @@ func (s *Store) OfflineChanges(ctx context.Context, current Record, disk int, id
 
 // copiedExtents returns the extents that a partial copy of memory contains, or nil if the copy is
 // complete.
-func copiedExtents(content *memory.Content) repository.Extents {
-	runs, partial := content.Runs()
+func copiedExtents(content *memory.CapturedRAM) repository.Extents {
+	runs, partial := content.CopiedRuns()
 	if !partial {
 		return nil
 	}
@@ -54,7 +54,7 @@ func copiedExtents(content *memory.Content) repository.Extents {
 }
 
 // PageExtents converts runs of pages to byte extents.
-func PageExtents(runs iter.Seq[memory.Run]) repository.Extents {
+func PageExtents(runs iter.Seq[memory.PageRun]) repository.Extents {
 	extents := repository.Extents{}
 	for run := range runs {
 		start := int64(run.First * memory.PageSize)

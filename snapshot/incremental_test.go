@@ -29,14 +29,14 @@ func (s *denseReader) ReadAt(p []byte, off int64) (int, error) {
 	return bytes.NewReader(s.data).ReadAt(p, off)
 }
 
-func (s *denseReader) Data(from int64) (start, end int64, err error) {
+func (s *denseReader) NextDataRange(from int64) (start, end int64, err error) {
 	if from >= int64(len(s.data)) {
 		return 0, 0, io.EOF
 	}
 	return from, int64(len(s.data)), nil
 }
 
-// bufferTarget is a Target in memory.
+// bufferTarget is a RestoreTarget in memory.
 type bufferTarget []byte
 
 func (b bufferTarget) WriteAt(p []byte, off int64) (int, error) { return copy(b[off:], p), nil }
@@ -67,7 +67,7 @@ func TestUnchangedDiskIsNotRead(t *testing.T) {
 			Bases: []string{last}, CheckConsistent: func() error { return nil }, StaticDisk: func(int) SparseReader { return source },
 		}
 		request.Changed = func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
-			return store.OfflineChanges(ctx, request.Record, disk, earlier)
+			return store.StoppedDiskChanges(ctx, request.Record, disk, earlier)
 		}
 		made, err := store.Put(t.Context(), request, func(int64) {})
 		if err != nil {
@@ -92,7 +92,7 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 		t.Fatal(err)
 	}
 	const size = 1 << 20
-	put := func(id, since string, content *memory.Content) (Snapshot, error) {
+	put := func(id, since string, content *memory.CapturedRAM) (Snapshot, error) {
 		return store.Put(t.Context(), PutRequest{
 			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Memory: true}, CheckConsistent: func() error { return nil }, Memory: content, MemoryBase: since,
 		}, func(int64) {})
@@ -101,13 +101,13 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 	if err := os.WriteFile(path, make([]byte, size), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	image, err := memory.Open(path, size)
+	image, err := memory.OpenImage(path, size)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer image.Close()
-	take := func(id string, since *memory.Baseline) (*memory.Content, *memory.Baseline) {
-		spool, err := memory.NewSpool(image, memory.NewUntrackedLog(image.Pages()), memory.SpoolOptions{Baseline: since})
+	take := func(id string, since *memory.SnapshotBaseline) (*memory.CapturedRAM, *memory.SnapshotBaseline) {
+		spool, err := memory.NewSpool(image, memory.NewAlwaysDirtyLog(image.PageCount()), memory.SpoolOptions{Baseline: since})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -30,19 +30,19 @@ func (l *LocalStore) Exists() bool {
 	return err == nil
 }
 
-// reservedSpaceAt returns ReservedSpace for the file system that holds dir, or 0 if its size is
+// reservedSpaceAt returns ReservedFreeBytes for the file system that holds dir, or 0 if its size is
 // unknown.
 func reservedSpaceAt(dir string) int64 {
-	_, total, err := disk.Space(filepath.Dir(dir))
+	_, total, err := disk.FileSystemSpace(filepath.Dir(dir))
 	if err != nil {
 		return 0
 	}
-	return ReservedSpace(total)
+	return ReservedFreeBytes(total)
 }
 
-// ReservedSpace returns how many bytes snapshots must leave free for guests on a file system of the
+// ReservedFreeBytes returns how many bytes snapshots must leave free for guests on a file system of the
 // given size.
-func ReservedSpace(total int64) int64 { return min(total/50, int64(2*vm.GiB)) }
+func ReservedFreeBytes(fileSystemBytes int64) int64 { return min(fileSystemBytes/50, int64(2*vm.GiB)) }
 
 // Backend returns the store's files as a storage backend. The agent serves the backend to the other
 // node, which may also write to it.
@@ -54,9 +54,9 @@ func (l *LocalStore) Backend() repository.Backend {
 // the local store. The other node's locks in that store have no name.
 const localWriter = "local"
 
-// WriterID returns the name that this host's agent puts on its locks in other repositories
+// LockOwnerID returns the name that this host's agent puts on its locks in other repositories
 // (repository.Options.Writer). The name is the ID of the local repository, which no other host has.
-func (l *LocalStore) WriterID(ctx context.Context) (string, error) {
+func (l *LocalStore) LockOwnerID(ctx context.Context) (string, error) {
 	store, err := l.Open(ctx)
 	if err != nil {
 		return "", err

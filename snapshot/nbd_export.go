@@ -12,13 +12,13 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// DiskExport is an nbd.Device that serves a snapshot's disk to a running guest, for instant
+// InstantRestoreDisk is an nbd.Device that serves a snapshot's disk to a running guest, for instant
 // restore.
 //
 // Reads never fail, because the guest would take an error for a broken disk. A read blocks until
 // the snapshot is readable again. If the agent exits first, the request stays unanswered for the
 // next agent to serve.
-type DiskExport struct {
+type InstantRestoreDisk struct {
 	Disk Disk
 	Key  string // the snapshot's key in its store
 	// OpenStore returns the store that holds the snapshot. It is called again after each failure.
@@ -46,21 +46,21 @@ const (
 	maxReadTimeout     = 16 * time.Minute
 )
 
-var _ nbd.Sparse = (*DiskExport)(nil)
+var _ nbd.SparseDevice = (*InstantRestoreDisk)(nil)
 
 var errNoResponse = errors.New("the storage backend does not answer")
 
 // NBDExport returns the disk as a read-only export that can be served until ctx is done.
-func (l *DiskExport) NBDExport(ctx context.Context) nbd.Export {
+func (l *InstantRestoreDisk) NBDExport(ctx context.Context) nbd.Export {
 	l.ctx, l.lastErr = ctx, errNoResponse
 	return nbd.Export{Device: l, ReadOnly: true}
 }
 
 // Size implements nbd.Device.
-func (l *DiskExport) Size() int64 { return l.Disk.Size }
+func (l *InstantRestoreDisk) Size() int64 { return l.Disk.Size }
 
 // ReadAt implements nbd.Device.
-func (l *DiskExport) ReadAt(p []byte, off int64) (int, error) {
+func (l *InstantRestoreDisk) ReadAt(p []byte, off int64) (int, error) {
 	err := l.retry(func(stream *repository.Stream) error {
 		n, err := stream.ReadAt(p, off)
 		if errors.Is(err, io.EOF) { // reads past the end return zeroes
@@ -75,11 +75,11 @@ func (l *DiskExport) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// Data implements nbd.Sparse. Like ReadAt, it blocks until the snapshot is readable.
-func (l *DiskExport) Data(from int64) (start, end int64, err error) {
+// NextDataRange implements nbd.SparseDevice. Like ReadAt, it blocks until the snapshot is readable.
+func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err error) {
 	var run repository.Extent
 	err = l.retry(func(stream *repository.Stream) (err error) {
-		if run, err = stream.Data(from); errors.Is(err, io.EOF) {
+		if run, err = stream.NextDataRange(from); errors.Is(err, io.EOF) {
 			return nil
 		}
 		return err
@@ -92,7 +92,7 @@ func (l *DiskExport) Data(from int64) (start, end int64, err error) {
 
 // retry calls read until it succeeds. It returns nbd.ErrHangup if the context passed to NBDExport
 // is done first.
-func (l *DiskExport) retry(read func(*repository.Stream) error) error {
+func (l *InstantRestoreDisk) retry(read func(*repository.Stream) error) error {
 	answered, counted := false, false // guarded by l.mu
 	stallTimer := time.AfterFunc(stallThreshold, func() {
 		l.mu.Lock()
@@ -129,7 +129,7 @@ func (l *DiskExport) retry(read func(*repository.Stream) error) error {
 	}
 }
 
-func (l *DiskExport) readOnce(read func(*repository.Stream) error, timeout time.Duration) error {
+func (l *InstantRestoreDisk) readOnce(read func(*repository.Stream) error, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(l.ctx, timeout, errNoResponse)
 	defer cancel()
 	l.mu.Lock()
@@ -152,7 +152,7 @@ func (l *DiskExport) readOnce(read func(*repository.Stream) error, timeout time.
 
 // addStalled adjusts the number of stalled reads and calls OnStall when a stall begins or ends. The
 // caller must hold l.mu.
-func (l *DiskExport) addStalled(delta int) {
+func (l *InstantRestoreDisk) addStalled(delta int) {
 	was := l.stalled
 	if l.stalled += delta; l.ctx.Err() != nil { // the agent is exiting; the next agent serves the stalled reads
 		return
@@ -166,10 +166,10 @@ func (l *DiskExport) addStalled(delta int) {
 }
 
 // WriteAt implements nbd.Device. The server refuses writes.
-func (l *DiskExport) WriteAt([]byte, int64) (int, error) { return 0, syscall.EPERM }
+func (l *InstantRestoreDisk) WriteAt([]byte, int64) (int, error) { return 0, syscall.EPERM }
 
 // Discard implements nbd.Device.
-func (l *DiskExport) Discard(int64, int64, bool) error { return syscall.EPERM }
+func (l *InstantRestoreDisk) Discard(int64, int64, bool) error { return syscall.EPERM }
 
 // Flush implements nbd.Device.
-func (l *DiskExport) Flush() error { return nil }
+func (l *InstantRestoreDisk) Flush() error { return nil }

@@ -64,12 +64,12 @@ func (l *exportFixture) createSnapshot() {
 
 func (l *exportFixture) createSnapshotIn(r *repository.Repository) {
 	l.t.Helper()
-	w, err := r.Begin(l.t.Context(), nil)
+	w, err := r.BeginSnapshot(l.t.Context(), nil)
 	l.must(err)
 	l.must(w.AddStream(l.t.Context(), diskPart+"disk0", size, repository.BytesSource(l.content), nil))
 	record, err := json.Marshal(Record{ID: "one", VM: "guest", Name: "one", Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}}})
 	l.must(err)
-	stored, err := w.Commit(l.t.Context(), repository.Description{Guest: "guest", Name: "one", Time: time.Now(), More: map[string]string{recordKey: string(record)}})
+	stored, err := w.Commit(l.t.Context(), repository.SnapshotDescription{Guest: "guest", Name: "one", Time: time.Now(), More: map[string]string{recordKey: string(record)}})
 	l.must(err)
 	l.key = stored.ID
 }
@@ -78,7 +78,7 @@ func (l *exportFixture) createSnapshotIn(r *repository.Repository) {
 func (l *exportFixture) serve() {
 	l.t.Helper()
 	ctx, cancel := context.WithCancel(l.t.Context())
-	export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(ctx context.Context) (*Store, error) {
+	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(ctx context.Context) (*Store, error) {
 		opened, err := repository.Open(ctx, &repository.Directory{Path: l.storeDir}, repository.Options{})
 		return NewStore(opened), err
 	}}
@@ -101,31 +101,31 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	l.storeDir = filepath.Join(l.dir, "place")
 	l.createSnapshot()
 	image := filepath.Join(l.dir, "disk.qcow2")
-	l.must(disk.Tool{}.Create(t.Context(), disk.CreateOptions{Path: image, Format: "qcow2", Size: size}))
-	l.must(disk.Tool{}.SetNBDBacking(t.Context(), image, filepath.Join(l.dir, "backing"), "disk0"))
+	l.must(disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: image, Format: "qcow2", Size: size}))
+	l.must(disk.QEMUImg{}.SetNBDBacking(t.Context(), image, filepath.Join(l.dir, "backing"), "disk0"))
 	store, err := NewLocalStore(l.storeDir).Open(t.Context())
 	l.must(err)
-	holes, err := store.Holes(t.Context(), l.key, "disk0")
+	holes, err := store.DiskHoles(t.Context(), l.key, "disk0")
 	if err != nil || !slices.Contains(holes, emptyRange) {
 		t.Errorf("the holes are %v, without %v: %v", holes, emptyRange, err)
 	}
 	for _, hole := range holes {
-		l.must(disk.Tool{}.ZeroRanges(t.Context(), image, [][2]int64{{hole.Start, hole.End - hole.Start}}))
+		l.must(disk.QEMUImg{}.ZeroRanges(t.Context(), image, [][2]int64{{hole.Start, hole.End - hole.Start}}))
 	}
 	l.must(os.Rename(l.storeDir, l.storeDir+"-away"))
 	l.serve()
 	back := time.AfterFunc(500*time.Millisecond, func() { _ = os.Rename(l.storeDir+"-away", l.storeDir) })
 	defer back.Stop()
-	qemu := qmptest.StartQEMU(t, l.dir, image)
+	qemu := qmptest.StartRealQEMU(t, l.dir, image)
 	write := func(at int) {
-		qemu.IO(t, fmt.Sprintf("write -P 7 %d 5000", at))
+		qemu.RunQEMUIO(t, fmt.Sprintf("write -P 7 %d 5000", at))
 		copy(l.content[at:], bytes.Repeat([]byte{7}, 5000))
 	}
 	write(3 << 20)
 	write(size - 5000)
 
 	reports, cut := 0, false
-	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.Stream(t.Context(), func(done, total int64) {
+	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(done, total int64) {
 		if reports++; !cut && done < total {
 			cut = true
 			l.stop()
@@ -141,14 +141,14 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	l.stop()
 	write(9 << 20)
 	write(20 << 20)
-	qemu.IO(t, "flush")
-	if info, err := (disk.Tool{}).Info(t.Context(), image); err != nil || info.Backing != "" {
+	qemu.RunQEMUIO(t, "flush")
+	if info, err := (disk.QEMUImg{}).Info(t.Context(), image); err != nil || info.Backing != "" {
 		t.Errorf("the disk is based on %q: %v", info.Backing, err)
 	}
-	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.Stream(t.Context(), func(int64, int64) { t.Error("it is filled twice") }))
+	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(int64, int64) { t.Error("it is filled twice") }))
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
 	raw := filepath.Join(l.dir, "disk.raw")
-	l.must(disk.Tool{}.Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", ImageShared: true}))
+	l.must(disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", ImageShared: true}))
 	got, err := os.ReadFile(raw)
 	if err != nil || !bytes.Equal(got, l.content) {
 		t.Errorf("the disk has another content than the snapshot with what was written since: %v", err)
@@ -165,7 +165,7 @@ func TestReadsWaitForBackend(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		began, outage := time.Now(), 3*time.Second
 		var reports []string
-		export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key}
+		export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key}
 		export.OnStall = func(why error) { reports = append(reports, fmt.Sprint(time.Since(began).Round(time.Second), " ", why)) }
 		export.OpenStore = func(ctx context.Context) (*Store, error) {
 			if time.Since(began) < outage {

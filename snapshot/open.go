@@ -7,6 +7,6 @@ import (
 )
 
 // OpenDisk opens a disk of a snapshot for reading.
-func (s *Store) OpenDisk(ctx context.Context, key, disk string) (*repository.Stream, error) {
-	return s.repository.OpenStream(ctx, key, diskPart+disk)
+func (s *Store) OpenDisk(ctx context.Context, snapshotKey, diskName string) (*repository.Stream, error) {
+	return s.repository.OpenStream(ctx, snapshotKey, diskPart+diskName)
 }

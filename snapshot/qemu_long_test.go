@@ -28,8 +28,8 @@ type qemuFixture struct {
 	t      *testing.T
 	dir    string
 	image  string
-	qemu   qmptest.QEMU
-	views  vm.DiskViews
+	qemu   qmptest.RealQEMU
+	views  vm.PointInTimeViews
 	store  *Store
 	wrote  int
 	opened int
@@ -40,8 +40,8 @@ func newQEMUFixture(t *testing.T) *qemuFixture {
 	b := &qemuFixture{t: t, dir: dir, image: filepath.Join(dir, "disk.raw")}
 	b.must(os.WriteFile(b.image, nil, 0o600))
 	b.must(os.Truncate(b.image, size))
-	b.qemu = qmptest.StartQEMU(t, dir, b.image)
-	b.views = vm.DiskViews{{Monitor: b.qemu, Name: "disk0"}}
+	b.qemu = qmptest.StartRealQEMU(t, dir, b.image)
+	b.views = vm.PointInTimeViews{{Monitor: b.qemu, Name: "disk0"}}
 	var err error
 	b.store, err = NewLocalStore(filepath.Join(dir, "snapshots")).Open(t.Context())
 	b.must(err)
@@ -62,17 +62,17 @@ func (b *qemuFixture) write() {
 	length = min(length, size-at)
 	switch qemuRandom.IntN(4) {
 	case 0:
-		b.qemu.IO(b.t, fmt.Sprintf("write -z -u %d %d", at, length))
+		b.qemu.RunQEMUIO(b.t, fmt.Sprintf("write -z -u %d %d", at, length))
 	case 1:
-		b.qemu.IO(b.t, fmt.Sprintf("discard %d %d", at, length))
+		b.qemu.RunQEMUIO(b.t, fmt.Sprintf("discard %d %d", at, length))
 	default:
-		b.qemu.IO(b.t, fmt.Sprintf("write -P %d %d %d", b.wrote%250+1, at, length))
+		b.qemu.RunQEMUIO(b.t, fmt.Sprintf("write -P %d %d %d", b.wrote%250+1, at, length))
 	}
 }
 
 // open opens the disk's point-in-time view. The second call first stops QEMU's NBD server, as the
 // start of replication does.
-func (b *qemuFixture) open(ctx context.Context, _ int) (view DiskView, err error) {
+func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeView, err error) {
 	if b.opened++; b.opened == 2 {
 		b.must(b.qemu.Execute(ctx, "nbd-server-stop", nil, nil))
 	}
@@ -108,13 +108,13 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		for range 60 {
 			b.write()
 		}
-		b.qemu.IO(t, "flush")
+		b.qemu.RunQEMUIO(t, "flush")
 		was, err := os.ReadFile(b.image)
 		b.must(err)
 		id := fmt.Sprint(n)
 		scratch := filepath.Join(b.dir, "scratch"+id)
 		b.must(os.Mkdir(scratch, 0o700))
-		b.must(errors.Join(b.views.Prepare(t.Context(), disk.Tool{}, scratch), b.views.Begin(t.Context(), id)))
+		b.must(errors.Join(b.views.Prepare(t.Context(), disk.QEMUImg{}, scratch), b.views.Begin(t.Context(), id)))
 		writing, done := make(chan struct{}), make(chan struct{})
 		go func() {
 			defer close(done)

@@ -58,9 +58,9 @@ type Snapshot struct {
 // maxAncestors limits the length of Record.Before.
 const maxAncestors = 64
 
-// Lineage returns the IDs of s and its ancestors, nearest first. A guest that continues from s
+// LineageIDs returns the IDs of s and its ancestors, nearest first. A guest that continues from s
 // records this list as the ancestors of its next snapshot.
-func (s Snapshot) Lineage() []string {
+func (s Snapshot) LineageIDs() []string {
 	before := append([]string{s.ID}, s.Before...)
 	return before[:min(len(before), maxAncestors)]
 }
@@ -79,9 +79,9 @@ func (r Record) check() error {
 	return nil
 }
 
-// CheckComplete fails unless the snapshot contains exactly the disks that its guest spec lists. A
+// CheckDisksMatchSpec fails unless the snapshot contains exactly the disks that its guest spec lists. A
 // guest can be created only from such a snapshot.
-func (r Record) CheckComplete() error {
+func (r Record) CheckDisksMatchSpec() error {
 	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants vm.Disk) bool { return has.Name == wants.Name })
 	if !same {
 		return fmt.Errorf("snapshot %s is damaged: its disks do not match its guest's spec", r.Name)
@@ -99,9 +99,9 @@ func CheckName(name string) error {
 	return fmt.Errorf("%q is not a valid snapshot name: use up to 63 letters, digits, dots, dashes and underscores, and begin with a letter or a digit", name)
 }
 
-// NewName generates a snapshot name from prefix and a time, and appends a number if that name is
+// GenerateName generates a snapshot name from prefix and a time, and appends a number if that name is
 // taken.
-func NewName(prefix string, at time.Time, taken func(name string) bool) string {
+func GenerateName(prefix string, at time.Time, taken func(name string) bool) string {
 	name := prefix + at.Format("20060102-150405")
 	for n := 2; ; n++ {
 		if !taken(name) {
@@ -111,11 +111,11 @@ func NewName(prefix string, at time.Time, taken func(name string) bool) string {
 	}
 }
 
-// Parent returns the first of the ancestor IDs, which are ordered nearest first, whose snapshot
+// NearestAncestorID returns the first of the ancestor IDs, which are ordered nearest first, whose snapshot
 // still exists. It returns "" if none exists.
-func Parent(list []Snapshot, before []string) string {
-	for _, id := range before {
-		if slices.ContainsFunc(list, func(s Snapshot) bool { return s.ID == id }) {
+func NearestAncestorID(existing []Snapshot, ancestorIDs []string) string {
+	for _, id := range ancestorIDs {
+		if slices.ContainsFunc(existing, func(s Snapshot) bool { return s.ID == id }) {
 			return id
 		}
 	}

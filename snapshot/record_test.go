@@ -26,7 +26,7 @@ func TestNames(t *testing.T) {
 	var list []string
 	taken := func(name string) bool { return slices.Contains(list, name) }
 	for _, want := range []string{"20261224-103015", "20261224-103015-2", "20261224-103015-3"} {
-		name := NewName("", at, taken)
+		name := GenerateName("", at, taken)
 		if name != want || CheckName(name) != nil {
 			t.Errorf("%q, not %q", name, want)
 		}
@@ -47,12 +47,12 @@ func TestHostileRecords(t *testing.T) {
 	lacks, other := record("a", "disk0", "disk1"), record("a", "disk0")
 	lacks.Spec.Disks, other.Spec.Disks[0].Name = lacks.Spec.Disks[:1], "disk1"
 	for _, bad := range []Record{record("a/b"), record("a", ".."), record("a", "../x"), record("a", "/x"), record("a", "x/y"), record("a", ""), lacks, other} {
-		if errors.Join(bad.check(), bad.CheckComplete()) == nil {
+		if errors.Join(bad.check(), bad.CheckDisksMatchSpec()) == nil {
 			t.Errorf("it passed: %+v", bad)
 		}
 	}
-	if good := record("a", "disk0", "data"); errors.Join(good.check(), good.CheckComplete()) != nil {
-		t.Error(good.check(), good.CheckComplete())
+	if good := record("a", "disk0", "data"); errors.Join(good.check(), good.CheckDisksMatchSpec()) != nil {
+		t.Error(good.check(), good.CheckDisksMatchSpec())
 	}
 }
 
@@ -63,24 +63,24 @@ func TestUnderstatedDiskSize(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, err := store.repository.Begin(t.Context(), nil)
+	w, err := store.repository.BeginSnapshot(t.Context(), nil)
 	if err == nil {
 		err = w.AddStream(t.Context(), diskPart+"disk0", 64<<20, repository.BytesSource(bytes.Repeat([]byte("bomb"), 16<<20)), nil)
 	}
-	stored, failed := w.Commit(t.Context(), repository.Description{})
+	stored, failed := w.Commit(t.Context(), repository.SnapshotDescription{})
 	if err = errors.Join(err, failed); err != nil {
 		t.Fatal(err)
 	}
 	for _, declared := range []int64{64 << 20, 1 << 20} {
 		var end atomic.Int64
-		err := store.RestoreDisk(t.Context(), stored.ID, "disk0", LimitTarget(highWaterMark{&end}, declared), func(int) {})
+		err := store.RestoreDisk(t.Context(), stored.ID, "disk0", LimitTargetSize(highWaterMark{&end}, declared), func(int) {})
 		if (err == nil) != (declared == 64<<20) || end.Load() > declared {
 			t.Errorf("of a disk that says %d bytes, those until %d were written: %v", declared, end.Load(), err)
 		}
 	}
 }
 
-// highWaterMark is a Target that records the end of the furthest write.
+// highWaterMark is a RestoreTarget that records the end of the furthest write.
 type highWaterMark struct{ *atomic.Int64 }
 
 func (f highWaterMark) WriteAt(p []byte, off int64) (int, error) {
@@ -96,24 +96,24 @@ func TestTree(t *testing.T) {
 	for i, id := range []string{"a", "b", "c", "d"} {
 		s := Snapshot{Record: Record{ID: id, VM: "guest", Time: time.Unix(int64(i), 0)}}
 		if i > 0 {
-			s.Before = all[i-1].Lineage()
+			s.Before = all[i-1].LineageIDs()
 		}
 		all = append(all, s)
 	}
 	last := all[3]
-	if got := Parent(all, last.Before); got != "c" {
+	if got := NearestAncestorID(all, last.Before); got != "c" {
 		t.Errorf("d came from %q", got)
 	}
 	left := slices.DeleteFunc(slices.Clone(all), func(s Snapshot) bool { return s.ID == "b" || s.ID == "c" })
-	if got := Parent(left, last.Before); got != "a" {
+	if got := NearestAncestorID(left, last.Before); got != "a" {
 		t.Errorf("without b and c, d came from %q", got)
 	}
-	if got := Parent(nil, last.Before); got != "" {
+	if got := NearestAncestorID(nil, last.Before); got != "" {
 		t.Errorf("alone, d came from %q", got)
 	}
 	long := last
 	for range 2 * maxAncestors {
-		long.Before = long.Lineage()
+		long.Before = long.LineageIDs()
 	}
 	if len(long.Before) != maxAncestors {
 		t.Errorf("it comes from %d", len(long.Before))

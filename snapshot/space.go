@@ -5,13 +5,13 @@ import "vmctl/vm"
 // growthSamples is how many of a guest's latest snapshots predict the size of its next snapshot.
 const growthSamples = 3
 
-// EstimateGrowth estimates how many bytes a repository grows by if every guest takes one more
+// EstimateRepositoryGrowth estimates how many bytes a repository grows by if every guest takes one more
 // snapshot. The argument lists the repository's snapshots, oldest first. Each guest's first
 // snapshot is ignored, because its size does not predict that of the incremental ones.
-func EstimateGrowth(all []Snapshot) (bytes int64) {
+func EstimateRepositoryGrowth(snapshots []Snapshot) (bytes int64) {
 	later := map[string][]int64{}
 	seen := map[string]bool{}
-	for _, s := range all {
+	for _, s := range snapshots {
 		if seen[s.VM] {
 			later[s.VM] = append(later[s.VM], s.Stored)
 		}

@@ -16,7 +16,7 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Names of a snapshot's parts and of the keys in repository.Description.More. A disk's part is
+// Names of a snapshot's parts and of the keys in repository.SnapshotDescription.More. A disk's part is
 // named diskPart followed by the disk's name.
 const (
 	diskPart   = "disk."
@@ -44,7 +44,7 @@ type PutRequest struct {
 	Record
 	// Open opens the point-in-time view of the disk with that index in Record.Disks. It may be
 	// called again after a failure.
-	Open func(ctx context.Context, disk int) (DiskView, error)
+	Open func(ctx context.Context, disk int) (PointInTimeView, error)
 	// StaticDisk, if set, provides the disks instead of Open.
 	StaticDisk func(disk int) SparseReader
 	// Bases lists the IDs of earlier snapshots that the new snapshot can be incremental to, in
@@ -55,7 +55,7 @@ type PutRequest struct {
 	// CheckConsistent is called after all content has been read. It fails unless the content
 	// belongs to a single point in time.
 	CheckConsistent func() error
-	Memory          *memory.Content // nil for a snapshot without memory
+	Memory          *memory.CapturedRAM // nil for a snapshot without memory
 	// MemoryBase is set if Memory holds only the pages that may have changed since an earlier
 	// snapshot. It is the ID of that snapshot.
 	MemoryBase string
@@ -68,36 +68,36 @@ const progressInterval = 200 * time.Millisecond
 
 // Put stores a snapshot and calls progress with the number of bytes read so far. If Put fails, no
 // snapshot is stored.
-func (s *Store) Put(ctx context.Context, t PutRequest, progress func(read int64)) (created Snapshot, err error) {
-	base, id := s.findBase(ctx, t)
-	w, err := s.repository.Begin(ctx, base)
+func (s *Store) Put(ctx context.Context, request PutRequest, progress func(read int64)) (created Snapshot, err error) {
+	base, id := s.findBase(ctx, request)
+	w, err := s.repository.BeginSnapshot(ctx, base)
 	if err != nil {
 		return created, err
 	}
 	defer func() { err = errors.Join(err, w.Abort()) }()
 	defer startProgress(func() { progress(w.BytesRead()) })()
-	if err := s.setMemoryBase(ctx, w, t); err != nil {
+	if err := s.setMemoryBase(ctx, w, request); err != nil {
 		return created, err
 	}
-	t.Bytes, err = s.putContent(ctx, w, t, id)
-	if err = errors.Join(err, t.CheckConsistent()); err != nil {
+	request.Bytes, err = s.putContent(ctx, w, request, id)
+	if err = errors.Join(err, request.CheckConsistent()); err != nil {
 		return created, err
 	}
-	record, err := json.Marshal(t.Record)
+	record, err := json.Marshal(request.Record)
 	if err != nil {
 		return created, err
 	}
-	description := repository.Description{
-		Guest: t.VM, Name: t.Name, Text: t.Description, Time: t.Time, More: map[string]string{recordKey: string(record)},
+	description := repository.SnapshotDescription{
+		Guest: request.VM, Name: request.Name, Text: request.Description, Time: request.Time, More: map[string]string{recordKey: string(record)},
 	}
-	if len(t.Before) > 0 {
-		description.Parent = t.Before[0]
+	if len(request.Before) > 0 {
+		description.Parent = request.Before[0]
 	}
 	stored, err := w.Commit(ctx, description)
 	if err != nil {
 		return created, err
 	}
-	return Parse(stored)
+	return ParseRecord(stored)
 }
 
 // startProgress calls report every progressInterval until stop is called.
@@ -134,7 +134,7 @@ func (s *Store) findBase(ctx context.Context, t PutRequest) (*repository.Snapsho
 func (s *Store) find(ctx context.Context, vm, id string) *repository.Snapshot {
 	all, _ := s.repository.Snapshots(ctx) // an unreadable snapshot is no use as a base
 	for i, stored := range all {
-		if snap, err := Parse(stored); err == nil && snap.ID == id && snap.VM == vm {
+		if snap, err := ParseRecord(stored); err == nil && snap.ID == id && snap.VM == vm {
 			return &all[i]
 		}
 	}
@@ -166,7 +166,7 @@ func (s *Store) putContent(ctx context.Context, w *repository.Writer, t PutReque
 		}
 	}
 	for i, d := range t.Disks {
-		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (DiskView, error) { return t.Open(ctx, i) }}
+		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (PointInTimeView, error) { return t.Open(ctx, i) }}
 		disk := repository.Source(view)
 		if t.StaticDisk != nil {
 			disk = sparseSource{t.StaticDisk(i)}
@@ -216,19 +216,19 @@ func putFile(ctx context.Context, w *repository.Writer, name, path string) error
 // io.EOF if there is none.
 type SparseReader interface {
 	io.ReaderAt
-	Data(from int64) (start, end int64, err error)
+	NextDataRange(from int64) (start, end int64, err error)
 }
 
 // sparseSource adapts a SparseReader to repository.Source.
 type sparseSource struct{ SparseReader }
 
-func (p sparseSource) Data(from int64) (repository.Extent, error) {
-	start, end, err := p.SparseReader.Data(from)
+func (p sparseSource) NextDataRange(from int64) (repository.Extent, error) {
+	start, end, err := p.SparseReader.NextDataRange(from)
 	return repository.Extent{Start: start, End: end}, err
 }
 
-// Parse decodes and validates the Record that is stored in a repository snapshot.
-func Parse(stored repository.Snapshot) (s Snapshot, err error) {
+// ParseRecord decodes and validates the Record that is stored in a repository snapshot.
+func ParseRecord(stored repository.Snapshot) (s Snapshot, err error) {
 	if err := json.Unmarshal([]byte(stored.More[recordKey]), &s.Record); err != nil {
 		return s, fmt.Errorf("snapshot %s has no valid guest record: %w", stored.ID, err)
 	}
@@ -240,13 +240,13 @@ func Parse(stored repository.Snapshot) (s Snapshot, err error) {
 }
 
 // List returns all snapshots, oldest first. If some records are unreadable, it returns the other
-// snapshots together with an error; see UnreadableKeys.
+// snapshots together with an error; see UnreadableSnapshotKeys.
 func (s *Store) List(ctx context.Context) (list []Snapshot, err error) {
 	all, err := s.repository.Snapshots(ctx)
 	for _, stored := range all {
-		snap, bad := Parse(stored)
+		snap, bad := ParseRecord(stored)
 		if bad != nil {
-			err = errors.Join(err, repository.RecordError{ID: stored.ID, Err: bad})
+			err = errors.Join(err, repository.UnreadableSnapshotError{ID: stored.ID, Err: bad})
 			continue
 		}
 		list = append(list, snap)
@@ -254,34 +254,34 @@ func (s *Store) List(ctx context.Context) (list []Snapshot, err error) {
 	return list, err
 }
 
-// UnreadableKeys returns the keys of the snapshots that an error from Store.List reports as
+// UnreadableSnapshotKeys returns the keys of the snapshots that an error from Store.List reports as
 // unreadable. If there are any such keys, the result of that List call contains all other
 // snapshots.
-func UnreadableKeys(err error) (keys []string) {
-	switch err := err.(type) {
-	case repository.RecordError:
-		return []string{err.ID}
+func UnreadableSnapshotKeys(listErr error) (keys []string) {
+	switch listErr := listErr.(type) {
+	case repository.UnreadableSnapshotError:
+		return []string{listErr.ID}
 	case interface{ Unwrap() error }:
-		return UnreadableKeys(err.Unwrap())
+		return UnreadableSnapshotKeys(listErr.Unwrap())
 	case interface{ Unwrap() []error }:
-		for _, one := range err.Unwrap() {
-			keys = append(keys, UnreadableKeys(one)...)
+		for _, one := range listErr.Unwrap() {
+			keys = append(keys, UnreadableSnapshotKeys(one)...)
 		}
 	}
 	return keys
 }
 
-// Target is a new, all-zero file that restored content is written to.
-type Target interface{ io.WriterAt }
+// RestoreTarget is a new, all-zero file that restored content is written to.
+type RestoreTarget interface{ io.WriterAt }
 
-// zeroedTarget adapts a Target to repository.Target. Punch does nothing, because the file starts
+// zeroedTarget adapts a RestoreTarget to repository.WriteTarget. PunchHole does nothing, because the file starts
 // out as zeroes.
 type zeroedTarget struct {
 	io.WriterAt
 	wrote func(int)
 }
 
-func (w zeroedTarget) Punch(int64, int64) error { return nil }
+func (w zeroedTarget) PunchHole(int64, int64) error { return nil }
 
 func (w zeroedTarget) WriteAt(p []byte, off int64) (int, error) {
 	n, err := w.WriterAt.WriteAt(p, off)
@@ -289,8 +289,8 @@ func (w zeroedTarget) WriteAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-func (s *Store) write(ctx context.Context, key, part string, to Target, wrote func(int)) error {
-	stream, err := s.repository.OpenStream(ctx, key, part)
+func (s *Store) write(ctx context.Context, snapshotKey, part string, to RestoreTarget, wrote func(int)) error {
+	stream, err := s.repository.OpenStream(ctx, snapshotKey, part)
 	if err != nil {
 		return err
 	}
@@ -299,13 +299,13 @@ func (s *Store) write(ctx context.Context, key, part string, to Target, wrote fu
 
 // RestoreDisk writes a disk to a new, all-zero file of the disk's size. The callback is called with
 // the length of each write, from several goroutines.
-func (s *Store) RestoreDisk(ctx context.Context, key, disk string, to Target, wrote func(int)) error {
-	return s.write(ctx, key, diskPart+disk, to, wrote)
+func (s *Store) RestoreDisk(ctx context.Context, snapshotKey, diskName string, to RestoreTarget, onWrite func(int)) error {
+	return s.write(ctx, snapshotKey, diskPart+diskName, to, onWrite)
 }
 
 // RestoreBootFile writes a kernel or initrd to a new file.
-func (s *Store) RestoreBootFile(ctx context.Context, key, name string, to Target) error {
-	return s.write(ctx, key, name, to, func(int) {})
+func (s *Store) RestoreBootFile(ctx context.Context, snapshotKey, name string, to RestoreTarget) error {
+	return s.write(ctx, snapshotKey, name, to, func(int) {})
 }
 
 // MemoryFile is the file that backs a guest's RAM. It may already hold much of the content to be
@@ -321,38 +321,38 @@ type MemoryFile interface {
 // memoryTarget adapts a MemoryFile to repository.SyncTarget.
 type memoryTarget struct{ MemoryFile }
 
-func (r memoryTarget) Punch(off, length int64) error { return r.Zero(off, length) }
+func (r memoryTarget) PunchHole(off, length int64) error { return r.Zero(off, length) }
 
-// KnownMemory describes what a MemoryFile contains before a restore: the file equals the memory of
+// MemoryBaseline describes what a MemoryFile contains before a restore: the file equals the memory of
 // the snapshot with this ID, except in the Changed extents.
-type KnownMemory struct {
+type MemoryBaseline struct {
 	ID      string
 	Changed repository.Extents
 }
 
 // RestoreMemory restores a snapshot's memory into a file of size bytes and returns the device
 // state. known may be nil.
-func (s *Store) RestoreMemory(ctx context.Context, key string, to MemoryFile, size int64, known *KnownMemory) (devices []byte, err error) {
-	if devices, err = s.repository.Blob(ctx, key, devicePart); err != nil {
+func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to MemoryFile, size int64, known *MemoryBaseline) (deviceState []byte, err error) {
+	if deviceState, err = s.repository.ReadBlob(ctx, snapshotKey, devicePart); err != nil {
 		return nil, err
 	}
-	stream, err := s.repository.OpenStream(ctx, key, memoryPart)
+	stream, err := s.repository.OpenStream(ctx, snapshotKey, memoryPart)
 	if err != nil {
 		return nil, err
 	}
 	if stream.Size() != size {
 		return nil, fmt.Errorf("the snapshot has %d bytes of memory, but its guest has %d: the snapshot is damaged, or was not created by vmctl", stream.Size(), size)
 	}
-	return devices, stream.SyncTo(memoryTarget{to}, s.memoryDiff(ctx, key, stream, known))
+	return deviceState, stream.SyncTo(memoryTarget{to}, s.memoryDiff(ctx, snapshotKey, stream, known))
 }
 
 // memoryDiff returns the extents in which the memory file may differ from the snapshot's memory, or
 // nil if they are unknown.
-func (s *Store) memoryDiff(ctx context.Context, key string, stream *repository.Stream, known *KnownMemory) repository.Extents {
+func (s *Store) memoryDiff(ctx context.Context, snapshotKey string, stream *repository.Stream, known *MemoryBaseline) repository.Extents {
 	if known == nil {
 		return nil
 	}
-	snap, err := s.Get(ctx, key)
+	snap, err := s.Get(ctx, snapshotKey)
 	if err != nil {
 		return nil
 	}
@@ -364,7 +364,7 @@ func (s *Store) memoryDiff(ctx context.Context, key string, stream *repository.S
 	if err != nil || other.Size() != stream.Size() {
 		return nil
 	}
-	changed, err := stream.Changed(other)
+	changed, err := stream.DiffExtents(other)
 	if err != nil {
 		return nil
 	}
@@ -388,12 +388,12 @@ func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, prov
 	if delete(stored.More, provenanceKey); provenance != "" && stored.More != nil {
 		stored.More[provenanceKey] = provenance
 	}
-	w, err := to.repository.Begin(ctx, nil)
+	w, err := to.repository.BeginSnapshot(ctx, nil)
 	if err != nil {
 		return created, err
 	}
 	defer func() {
-		end := w.Suspend
+		end := w.AbortKeepingPacks
 		if errors.Is(err, repository.ErrFull) { // remove the partial copy, because other writers may need the space
 			end = w.Abort
 		}
@@ -408,7 +408,7 @@ func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, prov
 		}
 		if !part.Blob {
 			err = w.AddStream(ctx, part.Name, part.Size, stream, nil)
-		} else if blob, failed := s.repository.Blob(ctx, snap.Key, part.Name); failed != nil {
+		} else if blob, failed := s.repository.ReadBlob(ctx, snap.Key, part.Name); failed != nil {
 			err = failed
 		} else {
 			err = w.AddBlob(part.Name, blob)
@@ -419,49 +419,51 @@ func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, prov
 	}
 	stopProgress()
 	progress(w.BytesRead()) // the commit may be slow and reports no progress
-	if stored, err = w.Commit(ctx, stored.Description); err != nil {
+	if stored, err = w.Commit(ctx, stored.SnapshotDescription); err != nil {
 		return created, err
 	}
-	return Parse(stored)
+	return ParseRecord(stored)
 }
 
 // Get returns the snapshot with that key.
-func (s *Store) Get(ctx context.Context, key string) (Snapshot, error) {
-	stored, err := s.repository.Get(ctx, key)
+func (s *Store) Get(ctx context.Context, snapshotKey string) (Snapshot, error) {
+	stored, err := s.repository.Get(ctx, snapshotKey)
 	if err != nil {
 		return Snapshot{}, err
 	}
-	return Parse(stored)
+	return ParseRecord(stored)
 }
 
 // Remove removes a snapshot without affecting any other. The next Prune frees its space.
-func (s *Store) Remove(ctx context.Context, key string) error { return s.repository.Remove(ctx, key) }
+func (s *Store) Remove(ctx context.Context, snapshotKey string) error {
+	return s.repository.Remove(ctx, snapshotKey)
+}
 
 // Prune frees the space that no snapshot needs and returns the number of bytes freed.
-func (s *Store) Prune(ctx context.Context) (freed int64, err error) {
+func (s *Store) Prune(ctx context.Context) (freedBytes int64, err error) {
 	done, err := s.repository.Prune(ctx)
 	return done.Freed, err
 }
 
 // Verify reads and checks all data of a snapshot and returns the number of bytes read.
-func (s *Store) Verify(ctx context.Context, key string) (read int64, err error) {
-	return s.VerifyWithProgress(ctx, key, func(int64) {})
+func (s *Store) Verify(ctx context.Context, snapshotKey string) (bytesRead int64, err error) {
+	return s.VerifyWithProgress(ctx, snapshotKey, func(int64) {})
 }
 
 // VerifyWithProgress is like Verify, and calls progress with the number of bytes read so far.
-func (s *Store) VerifyWithProgress(ctx context.Context, key string, progress func(read int64)) (read int64, err error) {
+func (s *Store) VerifyWithProgress(ctx context.Context, snapshotKey string, progress func(read int64)) (read int64, err error) {
 	s.repository.DropCache()
-	stored, err := s.repository.Get(ctx, key)
+	stored, err := s.repository.Get(ctx, snapshotKey)
 	if err != nil {
 		return 0, err
 	}
-	if _, err := Parse(stored); err != nil {
+	if _, err := ParseRecord(stored); err != nil {
 		return 0, err
 	}
 	var total atomic.Int64
 	defer startProgress(func() { progress(total.Load()) })()
 	for _, part := range stored.Parts {
-		if bad := s.write(ctx, key, part.Name, discardWriter{}, func(n int) { total.Add(int64(n)) }); bad != nil {
+		if bad := s.write(ctx, snapshotKey, part.Name, discardWriter{}, func(n int) { total.Add(int64(n)) }); bad != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", part.Name, bad))
 		}
 	}

@@ -44,7 +44,7 @@ func crashChild(path string) {
 
 var (
 	crashLog    = NewLog[string]("crash")
-	crashSchema = []Migration{{"first", func(tx *Tx) error { _, err := crashWrite(tx); return err }}}
+	crashSchema = []SchemaMigration{{"first", func(tx *Tx) error { _, err := crashWrite(tx); return err }}}
 )
 
 // crashWrite appends one log entry and writes the same number to two table rows.
@@ -78,7 +78,7 @@ func TestCommitsSurviveKill(t *testing.T) {
 		}
 		db := openTest(t, path, crashSchema...)
 		view(t, db, func(tx *Tx) error {
-			entries, err := crashLog.Since(tx, 0, 0)
+			entries, err := crashLog.EntriesAfter(tx, 0, 0)
 			if err != nil {
 				return err
 			}

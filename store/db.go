@@ -31,7 +31,7 @@ type Options struct {
 	LockTimeout time.Duration
 	// Schema lists every migration, oldest first; its length is the schema version. Append only,
 	// never reorder.
-	Schema []Migration
+	Schema []SchemaMigration
 	// Log may be nil.
 	Log *slog.Logger
 }

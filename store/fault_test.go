@@ -15,13 +15,13 @@ func contents(t *testing.T, db *DB) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	view(t, db, func(tx *Tx) error {
-		for row, err := range guests.Prefix(tx, "") {
+		for row, err := range guests.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
 			}
 			all[row.Key] = fmt.Sprint(row.Revision, row.Epoch, row.Value.Name) + string(row.Value.Blob)
 		}
-		entries, err := NewLog[string]("events").Since(tx, 0, 0)
+		entries, err := NewLog[string]("events").EntriesAfter(tx, 0, 0)
 		for _, e := range entries {
 			all[fmt.Sprint("event ", e.Seq)] = e.Value
 		}

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 }
 
 // openTest opens a store and runs a full consistency check when the test ends.
-func openTest(t *testing.T, path string, schema ...Migration) *DB {
+func openTest(t *testing.T, path string, schema ...SchemaMigration) *DB {
 	t.Helper()
 	db, err := Open(path, Options{Schema: schema, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	if err != nil {

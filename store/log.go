@@ -45,9 +45,9 @@ func (l Log[T]) Append(tx *Tx, value T) (sequence uint64, _ error) {
 	return seq, nil
 }
 
-// Since returns up to limit entries after seq, oldest first, or all of them if limit <= 0. If the
+// EntriesAfter returns up to limit entries after seq, oldest first, or all of them if limit <= 0. If the
 // first entry is beyond seq+1, the entries in between were trimmed or removed.
-func (l Log[T]) Since(tx *Tx, seq uint64, limit int) ([]Entry[T], error) {
+func (l Log[T]) EntriesAfter(tx *Tx, seq uint64, limit int) ([]Entry[T], error) {
 	var entries []Entry[T]
 	if seq+1 == 0 {
 		return nil, nil
@@ -87,7 +87,7 @@ func (l Log[T]) Backward(tx *Tx) iter.Seq2[Entry[T], error] {
 
 // Trim removes the oldest entries until at most the given number remain, and returns the number
 // removed.
-func (l Log[T]) Trim(tx *Tx, keep int) (removed int, _ error) {
+func (l Log[T]) Trim(tx *Tx, keepNewest int) (removed int, _ error) {
 	b, err := tx.write(l.bucket)
 	if err != nil {
 		return 0, err
@@ -99,7 +99,7 @@ func (l Log[T]) Trim(tx *Tx, keep int) (removed int, _ error) {
 	}
 	var old [][]byte
 	for key := range tx.ascend(l.bucket, nil) {
-		if count-len(old) <= keep {
+		if count-len(old) <= keepNewest {
 			break
 		}
 		old = append(old, key)

@@ -12,7 +12,7 @@ func TestLog(t *testing.T) {
 	seqs := func(db *DB, since uint64, limit int) string {
 		var out []string
 		view(t, db, func(tx *Tx) error {
-			entries, err := events.Since(tx, since, limit)
+			entries, err := events.EntriesAfter(tx, since, limit)
 			for _, e := range entries {
 				if want := fmt.Sprint("event ", e.Seq); e.Value != want {
 					t.Errorf("entry %d is %q", e.Seq, e.Value)

@@ -9,9 +9,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Migration upgrades the file by one schema version. It runs once per file, including new files, in
+// SchemaMigration upgrades the file by one schema version. It runs once per file, including new files, in
 // the same transaction that stores the new version number.
-type Migration struct {
+type SchemaMigration struct {
 	Name string // for the log, such as "split node out of guest"
 	Run  func(*Tx) error
 }
@@ -27,7 +27,7 @@ var (
 
 // upgrade rejects a file of a newer version before anything is written. For an older file, it takes
 // a backup and then runs the pending migrations.
-func (db *DB) upgrade(schema []Migration, current meta) error {
+func (db *DB) upgrade(schema []SchemaMigration, current meta) error {
 	version, empty, err := db.version()
 	if err != nil {
 		return err

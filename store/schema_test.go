@@ -10,8 +10,8 @@ import (
 )
 
 // step returns a migration that adds a row with the migration's name.
-func step(name string) Migration {
-	return Migration{name, func(tx *Tx) error {
+func step(name string) SchemaMigration {
+	return SchemaMigration{name, func(tx *Tx) error {
 		_, err := guests.Create(tx, name, guest{Name: name})
 		return err
 	}}
@@ -69,8 +69,8 @@ func TestAFailedMigrationChangesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "test.db")
 	closeTest(t, openTest(t, path, step("1")))
 	boom := errors.New("boom")
-	bad := Migration{"spoil", func(tx *Tx) error { return errors.Join(guests.Delete(tx, "1"), boom) }}
-	_, err := Open(path, Options{Schema: []Migration{step("1"), step("2"), bad}})
+	bad := SchemaMigration{"spoil", func(tx *Tx) error { return errors.Join(guests.Delete(tx, "1"), boom) }}
+	_, err := Open(path, Options{Schema: []SchemaMigration{step("1"), step("2"), bad}})
 	wantErr(t, err, boom, "migration 3", "spoil", "version 2", path)
 	// The file is unlocked and at the version of the last successful migration.
 	db := openTest(t, path, step("1"), step("2"))
@@ -96,7 +96,7 @@ func TestNewerFileIsNotModified(t *testing.T) {
 		t.Fatal(err)
 	}
 	stat, _ := os.Stat(path)
-	_, err = Open(path, Options{Schema: []Migration{step("1")}})
+	_, err = Open(path, Options{Schema: []SchemaMigration{step("1")}})
 	wantErr(t, err, ErrSchema, path, "version 3", "up to 1", "test.db.v1.bak")
 	after, err := os.ReadFile(path)
 	if err != nil || !bytes.Equal(before, after) {

@@ -18,7 +18,7 @@ type Table[T any] struct {
 const SingletonKey = "this"
 
 // Row is one record of a table. Revision changes with every write and is never reused in the life
-// of the file. Epoch is the highest value passed to PutEpoch since the row was created.
+// of the file. Epoch is the highest value passed to PutWithEpoch since the row was created.
 type Row[T any] struct {
 	Key      string
 	Value    T
@@ -65,9 +65,9 @@ func (t Table[T]) Put(tx *Tx, key string, value T) (revision uint64, err error) 
 	return tx.put(t.bucket, key, value, func(stamp, bool, *uint64) error { return nil })
 }
 
-// PutEpoch is like Put, but also sets the row's epoch. It fails with ErrStaleEpoch if the row has a
+// PutWithEpoch is like Put, but also sets the row's epoch. It fails with ErrStaleEpoch if the row has a
 // higher one.
-func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (revision uint64, err error) {
+func (t Table[T]) PutWithEpoch(tx *Tx, key string, value T, epoch uint64) (revision uint64, err error) {
 	return tx.put(t.bucket, key, value, func(old stamp, _ bool, newEpoch *uint64) error {
 		if old.epoch > epoch {
 			return fmt.Errorf("epoch %d is lower than the row's epoch %d: %w", epoch, old.epoch, ErrStaleEpoch)
@@ -87,8 +87,8 @@ func (t Table[T]) Create(tx *Tx, key string, value T) (revision uint64, err erro
 	})
 }
 
-// Remove is like Delete, but a missing row is not an error.
-func (t Table[T]) Remove(tx *Tx, key string) error {
+// DeleteIfExists is like Delete, but a missing row is not an error.
+func (t Table[T]) DeleteIfExists(tx *Tx, key string) error {
 	err := t.Delete(tx, key)
 	if errors.Is(err, ErrNotFound) {
 		return nil
@@ -96,7 +96,7 @@ func (t Table[T]) Remove(tx *Tx, key string) error {
 	return err
 }
 
-// Delete removes a row, or returns ErrNotFound. The row's epoch is lost with it, so PutEpoch then
+// Delete removes a row, or returns ErrNotFound. The row's epoch is lost with it, so PutWithEpoch then
 // accepts any epoch. If a writer with an old epoch must still be rejected, keep the row as a
 // tombstone instead.
 func (t Table[T]) Delete(tx *Tx, key string) error {
@@ -115,7 +115,7 @@ func (t Table[T]) Delete(tx *Tx, key string) error {
 // row; iterate over the rows instead to skip damaged ones.
 func (t Table[T]) List(tx *Tx, prefix string) ([]Row[T], error) {
 	var rows []Row[T]
-	for row, err := range t.Prefix(tx, prefix) {
+	for row, err := range t.ScanPrefix(tx, prefix) {
 		if err != nil {
 			return nil, err
 		}
@@ -124,9 +124,9 @@ func (t Table[T]) List(tx *Tx, prefix string) ([]Row[T], error) {
 	return rows, nil
 }
 
-// Prefix yields the rows whose key begins with prefix. A damaged row is yielded with its key and an
+// ScanPrefix yields the rows whose key begins with prefix. A damaged row is yielded with its key and an
 // error, and iteration continues.
-func (t Table[T]) Prefix(tx *Tx, prefix string) iter.Seq2[Row[T], error] {
+func (t Table[T]) ScanPrefix(tx *Tx, prefix string) iter.Seq2[Row[T], error] {
 	return func(yield func(Row[T], error) bool) {
 		for key, raw := range tx.ascend(t.bucket, []byte(prefix)) {
 			if key == nil {

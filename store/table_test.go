@@ -34,9 +34,9 @@ func TestWrites(t *testing.T) {
 		epoch uint64
 	}{
 		{"put replaces and keeps the epoch", func(tx *Tx, r uint64) error { _, err := table.Put(tx, "x", 2); return err }, nil, 2, 5},
-		{"lower epoch", func(tx *Tx, r uint64) error { _, err := table.PutEpoch(tx, "x", 2, 4); return err }, ErrStaleEpoch, 1, 5},
-		{"equal epoch", func(tx *Tx, r uint64) error { _, err := table.PutEpoch(tx, "x", 2, 5); return err }, nil, 2, 5},
-		{"higher epoch", func(tx *Tx, r uint64) error { _, err := table.PutEpoch(tx, "x", 2, math.MaxUint64); return err }, nil, 2, math.MaxUint64},
+		{"lower epoch", func(tx *Tx, r uint64) error { _, err := table.PutWithEpoch(tx, "x", 2, 4); return err }, ErrStaleEpoch, 1, 5},
+		{"equal epoch", func(tx *Tx, r uint64) error { _, err := table.PutWithEpoch(tx, "x", 2, 5); return err }, nil, 2, 5},
+		{"higher epoch", func(tx *Tx, r uint64) error { _, err := table.PutWithEpoch(tx, "x", 2, math.MaxUint64); return err }, nil, 2, math.MaxUint64},
 		{"create of an existing row", func(tx *Tx, r uint64) error { _, err := table.Create(tx, "x", 2); return err }, ErrConflict, 1, 5},
 		{"delete", func(tx *Tx, r uint64) error { return table.Delete(tx, "x") }, nil, 0, 0},
 		{"delete of a missing row", func(tx *Tx, r uint64) error { return table.Delete(tx, "y") }, ErrNotFound, 1, 5},
@@ -58,7 +58,7 @@ func TestWrites(t *testing.T) {
 				for _, key := range []string{"x", "y", "z"} {
 					_ = table.Delete(tx, key)
 				}
-				revision, err = table.PutEpoch(tx, "x", 1, 5)
+				revision, err = table.PutWithEpoch(tx, "x", 1, 5)
 				return err
 			})
 			if err := db.Update(func(tx *Tx) error { return c.write(tx, revision) }); !errors.Is(err, c.want) {
@@ -177,7 +177,7 @@ func TestWritesDuringIteration(t *testing.T) {
 	})
 	var seen []string
 	update(t, db, func(tx *Tx) error {
-		for row, err := range table.Prefix(tx, "") {
+		for row, err := range table.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
 			}
@@ -214,7 +214,7 @@ func TestDamagedRowDoesNotAffectOthers(t *testing.T) {
 		_, err = guests.List(tx, "")
 		wantErr(t, err, ErrCorrupt)
 		var seen []string
-		for row, err := range guests.Prefix(tx, "") {
+		for row, err := range guests.ScanPrefix(tx, "") {
 			seen = append(seen, fmt.Sprint(row.Key, row.Value.Name, err != nil))
 		}
 		if got := strings.Join(seen, " "); got != "aafalse btrue ccfalse" {

@@ -66,12 +66,12 @@ func tryDamaged(t *testing.T, path string, data []byte) {
 	defer func() { _ = db.Close() }()
 	_ = db.check()
 	if err := db.View(func(tx *Tx) error {
-		for row, err := range guests.Prefix(tx, "") {
+		for row, err := range guests.ScanPrefix(tx, "") {
 			if err == nil && row.Key != row.Value.Name {
 				t.Fatalf("row %q holds %q", row.Key, row.Value.Name)
 			}
 		}
-		_, err := NewLog[string]("inline").Since(tx, 0, 0)
+		_, err := NewLog[string]("inline").EntriesAfter(tx, 0, 0)
 		return err
 	}); err != nil && !errors.Is(err, ErrCorrupt) {
 		t.Fatal(err)

@@ -64,7 +64,7 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 		return nil, a, errAnnex
 	}
 	for name, page := range a.SynIC {
-		if !host.IsSynICBlock(name) || len(page) != 4096 {
+		if !host.IsSynICRAMBlock(name) || len(page) != 4096 {
 			return nil, a, errAnnex
 		}
 	}
@@ -80,8 +80,8 @@ func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err 
 		}
 	}
 	a.CPU = m.devices.cpuid
-	if host.HasHyperV(m.Spec().CPU) {
-		a.SynIC, err = m.devices.synic.Read(ctx, m.monitor, m.guard.PID(), state)
+	if host.HasHyperVFlags(m.Spec().CPU) {
+		a.SynIC, err = m.devices.synic.ReadPages(ctx, m.monitor, m.guard.PID(), state)
 	}
 	return a, err
 }

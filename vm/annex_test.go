@@ -11,7 +11,7 @@ import (
 const bareState = "QEVM\x00\x00\x00\x03\x00"
 
 var someAnnex = annex{
-	CPU:   host.CPUID{Vendor: "GenuineIntel", Words: []host.FeatureWord{{EAX: 1, Register: "ECX", Features: 5}}},
+	CPU:   host.CPUID{Vendor: "GenuineIntel", Words: []host.CPUIDFeatureWord{{EAX: 1, Register: "ECX", Features: 5}}},
 	SynIC: map[string][]byte{"synic-0-msg-page": bytes.Repeat([]byte{7}, 4096)},
 }
 

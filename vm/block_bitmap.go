@@ -25,14 +25,14 @@ type WriteTracker struct {
 // every write since the oldest was added.
 const writtenPrefix = "written-"
 
-// Rotate adds an empty dirty bitmap to every disk and returns its name. QEMU drains in-flight
+// RotateBitmaps adds an empty dirty bitmap to every disk and returns its name. QEMU drains in-flight
 // writes first. Every write that is missing from the new bitmap has therefore already been
 // mirrored.
-func (t *WriteTracker) Rotate(ctx context.Context) (name string, err error) {
+func (t *WriteTracker) RotateBitmaps(ctx context.Context) (name string, err error) {
 	name = writtenPrefix + rand.Text()
 	var actions []qmpObject
 	for _, d := range t.Disks {
-		bitmap := qmpObject{"node": InitialNodes(d.Number).Top, "name": name, "granularity": dirtyChunk}
+		bitmap := qmpObject{"node": InitialBlockNodes(d.Number).Top, "name": name, "granularity": dirtyChunk}
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
 	if err := t.Monitor.Execute(ctx, "transaction", qmpObject{"actions": actions}, nil); err != nil {
@@ -48,7 +48,7 @@ func (t *WriteTracker) DropBitmaps(ctx context.Context, keep string) error {
 		return err
 	}
 	for _, d := range t.Disks {
-		top := InitialNodes(d.Number).Top
+		top := InitialBlockNodes(d.Number).Top
 		names, _ := writtenBitmaps(graph[top])
 		for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == keep }) {
 			if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": name}); err != nil {
@@ -71,18 +71,18 @@ func writtenBitmaps(top blockNodeInfo) (names []string, bytes int64) {
 // ReadBitmaps merges the tracker's bitmaps of each disk that has any, and calls read for that disk.
 // export is the name of an NBD export and of the merged bitmap in it, or "" if nothing was written.
 // Export names start with exportPrefix, so concurrent callers must use different prefixes.
-func (t *WriteTracker) ReadBitmaps(ctx context.Context, label string, read func(disk, export string) error) error {
+func (t *WriteTracker) ReadBitmaps(ctx context.Context, exportPrefix string, read func(disk, export string) error) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return err
 	}
 	for _, d := range t.Disks {
-		switch names, bytes := writtenBitmaps(graph[InitialNodes(d.Number).Top]); {
+		switch names, bytes := writtenBitmaps(graph[InitialBlockNodes(d.Number).Top]); {
 		case len(names) == 0:
 		case bytes == 0:
 			err = read(d.Name, "")
 		default:
-			err = t.readBitmap(ctx, d, fmt.Sprint(label, d.Number), names, read)
+			err = t.readBitmap(ctx, d, fmt.Sprint(exportPrefix, d.Number), names, read)
 		}
 		if err != nil {
 			return fmt.Errorf("read the dirty bitmap of disk %s: %w", d.Name, err)
@@ -94,7 +94,7 @@ func (t *WriteTracker) ReadBitmaps(ctx context.Context, label string, read func(
 // readBitmap merges the bitmaps into a disabled copy and exports the copy, because QEMU does not
 // export a bitmap that is still recording.
 func (t *WriteTracker) readBitmap(ctx context.Context, d BlockDevice, name string, from []string, read func(disk, export string) error) (err error) {
-	top := InitialNodes(d.Number).Top
+	top := InitialBlockNodes(d.Number).Top
 	remove := func() error {
 		_, err := d.removeExports(ctx, func(id, _ string) bool { return id == name })
 		if err == nil {

@@ -28,18 +28,18 @@ import (
 // the log by then, so nobody relies on an incomplete log.
 const ActivityLogReconnectSeconds = 4
 
-// ErrNoFilter means that the activity log filter can never be installed in this QEMU process.
-var ErrNoFilter = errors.New("QEMU lacks the copy-before-write filter")
+// ErrNoActivityLogFilter means that the activity log filter can never be installed in this QEMU process.
+var ErrNoActivityLogFilter = errors.New("QEMU lacks the copy-before-write filter")
 
 func (d BlockDevice) intentPrefix() string { return fmt.Sprintf("intent%d-", d.Number) }
 func (d BlockDevice) logPrefix() string    { return fmt.Sprintf("log%d-", d.Number) }
 func (d BlockDevice) unlockNode() string   { return fmt.Sprintf("unlock%d", d.Number) }
 
-// InstallFilters gives every disk a new activity log filter, which reports the first write to each
+// InstallActivityLogFilters gives every disk a new activity log filter, which reports the first write to each
 // range to the agent. It returns one NBD export per disk; discarding a range there exempts the
-// range from being reported. InstallFilters waits for the writes that have passed the previous
+// range from being reported. InstallActivityLogFilters waits for the writes that have passed the previous
 // filters.
-func (t *WriteTracker) InstallFilters(ctx context.Context) (exports []string, err error) {
+func (t *WriteTracker) InstallActivityLogFilters(ctx context.Context) (unlockExports []string, err error) {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return nil, err
@@ -56,13 +56,13 @@ func (t *WriteTracker) InstallFilters(ctx context.Context) (exports []string, er
 	}()
 	var options []qmpObject
 	for _, d := range t.Disks {
-		if graph[InitialNodes(d.Number).Low].Name == "" {
-			return nil, fmt.Errorf("%w: the guest was started by an earlier version of vmctl", ErrNoFilter)
+		if graph[InitialBlockNodes(d.Number).Low].Name == "" {
+			return nil, fmt.Errorf("%w: the guest was started by an earlier version of vmctl", ErrNoActivityLogFilter)
 		}
 		if err := errors.Join(d.removeUnlock(ctx, graph), t.addFilter(ctx, d, suffix)); err != nil {
 			return nil, fmt.Errorf("add the activity log filter of disk %s: %w", d.Name, err)
 		}
-		options = append(options, d.rawNode(InitialNodes(d.Number).Top, d.intentPrefix()+suffix))
+		options = append(options, d.rawNode(InitialBlockNodes(d.Number).Top, d.intentPrefix()+suffix))
 	}
 	if err := t.Monitor.Execute(ctx, "blockdev-reopen", qmpObject{"options": options}, nil); err != nil {
 		return nil, fmt.Errorf("insert the activity log filters: %w", err)
@@ -72,9 +72,9 @@ func (t *WriteTracker) InstallFilters(ctx context.Context) (exports []string, er
 		if err := errors.Join(d.removeFilters(ctx, graph), t.addUnlock(ctx, d, suffix)); err != nil {
 			return nil, fmt.Errorf("replace the activity log filter of disk %s: %w", d.Name, err)
 		}
-		exports = append(exports, d.unlockNode())
+		unlockExports = append(unlockExports, d.unlockNode())
 	}
-	return exports, nil
+	return unlockExports, nil
 }
 
 func (t *WriteTracker) addFilter(ctx context.Context, d BlockDevice, suffix string) error {
@@ -86,7 +86,7 @@ func (t *WriteTracker) addFilter(ctx context.Context, d BlockDevice, suffix stri
 		return err
 	}
 	err = d.execute(ctx, "blockdev-add", d.withCommonOptions(qmpObject{
-		"driver": "copy-before-write", "node-name": d.intentPrefix() + suffix, "file": InitialNodes(d.Number).Low,
+		"driver": "copy-before-write", "node-name": d.intentPrefix() + suffix, "file": InitialBlockNodes(d.Number).Low,
 		"target": d.logPrefix() + suffix, "on-cbw-error": "break-snapshot",
 	}))
 	return wrapUnsupported(err)
@@ -103,17 +103,17 @@ func (t *WriteTracker) addUnlock(ctx context.Context, d BlockDevice, suffix stri
 	return d.execute(ctx, "block-export-add", qmpObject{"type": "nbd", "id": d.unlockNode(), "node-name": d.unlockNode(), "name": d.unlockNode(), "writable": true})
 }
 
-// wrapUnsupported wraps err in ErrNoFilter if QEMU was built without the driver or option, as on
+// wrapUnsupported wraps err in ErrNoActivityLogFilter if QEMU was built without the driver or option, as on
 // RHEL.
 func wrapUnsupported(err error) error {
 	if err != nil && slices.ContainsFunc([]string{"is not whitelisted", "does not accept value", "is unexpected"}, func(text string) bool { return strings.Contains(err.Error(), text) }) {
-		return fmt.Errorf("%w: %w", ErrNoFilter, err)
+		return fmt.Errorf("%w: %w", ErrNoActivityLogFilter, err)
 	}
 	return err
 }
 
-// RemoveFilters removes all activity log filters, including those left by an earlier agent.
-func (t *WriteTracker) RemoveFilters(ctx context.Context) error {
+// RemoveActivityLogFilters removes all activity log filters, including those left by an earlier agent.
+func (t *WriteTracker) RemoveActivityLogFilters(ctx context.Context) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return err
@@ -122,7 +122,7 @@ func (t *WriteTracker) RemoveFilters(ctx context.Context) error {
 		if len(nodesWithPrefix(graph, d.logPrefix())) == 0 {
 			continue
 		}
-		nodes := InitialNodes(d.Number)
+		nodes := InitialBlockNodes(d.Number)
 		err := d.removeUnlock(ctx, graph)
 		if err == nil {
 			err = d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(nodes.Top, nodes.Low)}})

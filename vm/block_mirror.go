@@ -38,7 +38,7 @@ func (m *DiskMirror) execute(ctx context.Context, command string, args qmpObject
 
 func targetNode(i int) string   { return fmt.Sprintf("t%d", i) }
 func mirrorJobID(i int) string  { return fmt.Sprintf("m%d", i) }
-func diskExportID(i int) string { return "ex-" + InitialNodes(i).Base }
+func diskExportID(i int) string { return "ex-" + InitialBlockNodes(i).Base }
 
 // Start creates the mirror jobs and exports, after removing any left by an earlier agent. A server
 // must already be listening on TargetSocket.
@@ -62,7 +62,7 @@ func (m *DiskMirror) Start(ctx context.Context) error {
 	return nil
 }
 
-func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk BlockNodes) error {
+func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk BlockNodeNames) error {
 	target := qmpObject{
 		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": MirrorReconnectSeconds,
 		// Written zeroes become holes in the replica too. The target must also honour any discard

@@ -11,23 +11,23 @@ import (
 
 type qmpObject = map[string]any
 
-// BlockNodes holds the names of the nodes in a disk's block graph.
-type BlockNodes struct {
+// BlockNodeNames holds the names of the nodes in a disk's block graph.
+type BlockNodeNames struct {
 	Top  string // used by the device and the mirror job
 	Low  string // below the activity log filter; captures and relocations replace its child
 	Base string // the format node
 	File string
 }
 
-// InitialNodes returns the node names that a disk has when QEMU starts.
-func InitialNodes(disk int) BlockNodes { return nodesWithSuffix(disk, "") }
+// InitialBlockNodes returns the node names that a disk has when QEMU starts.
+func InitialBlockNodes(diskNumber int) BlockNodeNames { return nodesWithSuffix(diskNumber, "") }
 
 // alternateNodes returns the node names of a relocated disk. The next relocation switches back to
 // the initial names.
-func alternateNodes(disk int) BlockNodes { return nodesWithSuffix(disk, "b") }
+func alternateNodes(disk int) BlockNodeNames { return nodesWithSuffix(disk, "b") }
 
-func nodesWithSuffix(disk int, suffix string) BlockNodes {
-	return BlockNodes{fmt.Sprintf("top%d", disk), fmt.Sprintf("low%d", disk), fmt.Sprintf("d%d%s", disk, suffix), fmt.Sprintf("f%d%s", disk, suffix)}
+func nodesWithSuffix(disk int, suffix string) BlockNodeNames {
+	return BlockNodeNames{fmt.Sprintf("top%d", disk), fmt.Sprintf("low%d", disk), fmt.Sprintf("d%d%s", disk, suffix), fmt.Sprintf("f%d%s", disk, suffix)}
 }
 
 // blockNodeInfo is an entry of query-named-block-nodes.
@@ -87,15 +87,15 @@ func queryBlockNodes(ctx context.Context, monitor qmp.Executor) (map[string]bloc
 // relocate a disk. That is the Low node, or Top in a QEMU that an earlier release started without a
 // Low node.
 func reopenParent(graph map[string]blockNodeInfo, disk int) string {
-	if nodes := InitialNodes(disk); graph[nodes.Low].Name == "" {
+	if nodes := InitialBlockNodes(disk); graph[nodes.Low].Name == "" {
 		return nodes.Top
 	}
-	return InitialNodes(disk).Low
+	return InitialBlockNodes(disk).Low
 }
 
 // activeNodes returns the set of node names that a disk currently uses, and the other set.
-func activeNodes(graph map[string]blockNodeInfo, disk int) (used, unused BlockNodes) {
-	used, unused = InitialNodes(disk), alternateNodes(disk)
+func activeNodes(graph map[string]blockNodeInfo, disk int) (used, unused BlockNodeNames) {
+	used, unused = InitialBlockNodes(disk), alternateNodes(disk)
 	if other, ok := graph[unused.File]; ok && other.File == graph[reopenParent(graph, disk)].path() {
 		return unused, used
 	}
@@ -104,12 +104,12 @@ func activeNodes(graph map[string]blockNodeInfo, disk int) (used, unused BlockNo
 
 // queryDiskNodes returns the active nodes and the virtual size of each of the given disks. The size
 // is 0 if QEMU does not know the disk.
-func queryDiskNodes(ctx context.Context, monitor qmp.Executor, disks ...int) ([]BlockNodes, []int64, error) {
+func queryDiskNodes(ctx context.Context, monitor qmp.Executor, disks ...int) ([]BlockNodeNames, []int64, error) {
 	graph, err := queryBlockNodes(ctx, monitor)
 	if err != nil {
 		return nil, nil, err
 	}
-	nodes, sizes := make([]BlockNodes, len(disks)), make([]int64, len(disks))
+	nodes, sizes := make([]BlockNodeNames, len(disks)), make([]int64, len(disks))
 	for i := range nodes {
 		nodes[i], _ = activeNodes(graph, disks[i])
 		sizes[i] = graph[nodes[i].Top].Image.Size

@@ -40,18 +40,18 @@ func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject
 	return d.Monitor.Execute(ctx, command, args, nil)
 }
 
-// Copy starts to relocate the disk to targetPath, an existing empty image of the same size. It
+// StartRelocation starts to relocate the disk to targetPath, an existing empty image of the same size. It
 // copies while the guest runs, until at most maxFinalCopy bytes differ. The caller must follow with
-// FinishCopy or SettleRelocation. progress receives the bytes copied and the total.
-func (d BlockDevice) Copy(ctx context.Context, path, format string, progress func(done, total int64)) error {
+// FinishRelocationCopy or CommitOrAbortRelocation. progress receives the bytes copied and the total.
+func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format string, progress func(done, total int64)) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return err
 	}
 	used, target := activeNodes(graph, d.Number)
-	for _, add := range d.fileNodes(target, path, format, true) {
+	for _, add := range d.fileNodes(target, targetPath, format, true) {
 		if err := d.execute(ctx, "blockdev-add", add); err != nil {
-			return fmt.Errorf("open %s: %w", path, err)
+			return fmt.Errorf("open %s: %w", targetPath, err)
 		}
 	}
 	// The bitmap records writes from now on, to be copied again. The extra source node is needed
@@ -70,7 +70,7 @@ func (d BlockDevice) Copy(ctx context.Context, path, format string, progress fun
 	copying := qmpObject{"device": d.sourceNode(), "target": target.Base, "sync": "full", "buf-size": 1 << 20}
 	syncErr := error(nil)
 	err = d.runJob(ctx, copyPollInterval, "blockdev-mirror", copying, func(done, total int64) {
-		copied, syncErr = total, disk.Sync(path)
+		copied, syncErr = total, disk.Sync(targetPath)
 		progress(done, total)
 	})
 	err = errors.Join(err, syncErr)
@@ -78,10 +78,10 @@ func (d BlockDevice) Copy(ctx context.Context, path, format string, progress fun
 		err = d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.sourceNode()})
 	}
 	if err != nil {
-		return fmt.Errorf("copy to %s: %w", path, err)
+		return fmt.Errorf("copy to %s: %w", targetPath, err)
 	}
 	for throttle := writeThrottle(0); ; {
-		if err := disk.Sync(path); err != nil { // sync now to keep the final pause short
+		if err := disk.Sync(targetPath); err != nil { // sync now to keep the final pause short
 			return err
 		}
 		dirty, err := d.dirtyBytes(ctx, used)
@@ -90,18 +90,18 @@ func (d BlockDevice) Copy(ctx context.Context, path, format string, progress fun
 		}
 		if next := throttle.afterPass(copied, dirty, time.Since(began)); next != throttle {
 			if throttle = next; d.throttleWrites(ctx, int64(throttle)) != nil {
-				return fmt.Errorf("copy to %s: the guest writes faster than the disk is copied, and cannot be throttled", path)
+				return fmt.Errorf("copy to %s: the guest writes faster than the disk is copied, and cannot be throttled", targetPath)
 			}
 		}
 		began, copied = time.Now(), dirty
 		if err := d.copyDirty(ctx, copyPollInterval, used, target); err != nil {
-			return fmt.Errorf("copy to %s: %w", path, err)
+			return fmt.Errorf("copy to %s: %w", targetPath, err)
 		}
 	}
 }
 
-// FinishCopy copies the remaining data and makes the new file durable. The guest must be paused.
-func (d BlockDevice) FinishCopy(ctx context.Context) error {
+// FinishRelocationCopy copies the remaining data and makes the new file durable. The guest must be paused.
+func (d BlockDevice) FinishRelocationCopy(ctx context.Context) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (d BlockDevice) FinishCopy(ctx context.Context) error {
 }
 
 // dirtyBytes returns the number of bytes written to the disk since they were last copied.
-func (d BlockDevice) dirtyBytes(ctx context.Context, used BlockNodes) (int64, error) {
+func (d BlockDevice) dirtyBytes(ctx context.Context, used BlockNodeNames) (int64, error) {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return 0, err
@@ -135,7 +135,7 @@ func (d BlockDevice) dirtyBytes(ctx context.Context, used BlockNodes) (int64, er
 }
 
 // copyDirty copies the data written since the previous pass.
-func (d BlockDevice) copyDirty(ctx context.Context, pollInterval time.Duration, used, target BlockNodes) error {
+func (d BlockDevice) copyDirty(ctx context.Context, pollInterval time.Duration, used, target BlockNodeNames) error {
 	return d.runJob(ctx, pollInterval, "blockdev-backup", qmpObject{
 		"device": used.Base, "target": target.Base, "sync": "bitmap", "bitmap": relocationBitmap, "bitmap-mode": "on-success",
 	}, func(int64, int64) {})
@@ -180,7 +180,7 @@ func (d BlockDevice) runJob(ctx context.Context, pollInterval time.Duration, com
 // fileNodes returns the blockdev-add options of the file and format nodes for path, matching those
 // on the command line. If copying is set, the nodes ignore flushes, so that checkpoint pauses do
 // not wait for the new file.
-func (d BlockDevice) fileNodes(n BlockNodes, path, format string, copying bool) []qmpObject {
+func (d BlockDevice) fileNodes(n BlockNodeNames, path, format string, copying bool) []qmpObject {
 	file := qmpObject{"driver": "file", "node-name": n.File, "filename": path, "aio": "threads"}
 	base := qmpObject{"driver": format, "node-name": n.Base, "file": n.File, "detect-zeroes": "unmap"}
 	if d.Preallocated {
@@ -208,7 +208,7 @@ func (d BlockDevice) throttleWrites(ctx context.Context, rate int64) error {
 	if d.ThrottleID == "" {
 		return nil
 	}
-	throttle := d.Limits.ThrottleArguments(d.ThrottleID)
+	throttle := d.Limits.IOThrottleArguments(d.ThrottleID)
 	throttle["iops_wr"] = rate
 	if rate != 0 {
 		throttle["iops_size"] = dirtyChunk // a larger write counts as several

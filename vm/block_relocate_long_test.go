@@ -42,7 +42,7 @@ func TestRelocationInterruptedAnywhere(t *testing.T) {
 		if err != nil && !errors.Is(err, errDead) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
-		if current, _, err := (BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}).SettleRelocation(t.Context(), b.record); err != nil || current != b.record {
+		if current, _, err := (BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}).CommitOrAbortRelocation(t.Context(), b.record); err != nil || current != b.record {
 			t.Fatalf("cut after %d commands: in %s, not %s: %v", commands, current, b.record, err)
 		}
 		b.write()

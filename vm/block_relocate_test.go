@@ -21,7 +21,7 @@ const testDiskSize = 64 << 20
 type diskFixture struct {
 	t      *testing.T
 	dir    string
-	qemu   qmptest.QEMU
+	qemu   qmptest.RealQEMU
 	record string // the disk's file according to the record
 	wrote  int
 }
@@ -30,13 +30,13 @@ func newDiskFixture(t *testing.T) *diskFixture {
 	dir := t.TempDir()
 	b := &diskFixture{t: t, dir: dir, record: filepath.Join(dir, "first.raw")}
 	b.createImage(b.record, "raw")
-	b.qemu = qmptest.StartQEMU(t, dir, b.record)
+	b.qemu = qmptest.StartRealQEMU(t, dir, b.record)
 	return b
 }
 
 func (b *diskFixture) createImage(path, format string) {
 	b.t.Helper()
-	if err := (disk.Tool{}).Create(b.t.Context(), disk.CreateOptions{Path: path, Format: format, Size: testDiskSize}); err != nil {
+	if err := (disk.QEMUImg{}).Create(b.t.Context(), disk.CreateOptions{Path: path, Format: format, Size: testDiskSize}); err != nil {
 		b.t.Fatal(err)
 	}
 }
@@ -45,7 +45,7 @@ func (b *diskFixture) createImage(path, format string) {
 func (b *diskFixture) write() {
 	b.t.Helper()
 	b.wrote++
-	b.qemu.IO(b.t, fmt.Sprintf("write -P %d %dM 64k", b.wrote%250+1, b.wrote%32))
+	b.qemu.RunQEMUIO(b.t, fmt.Sprintf("write -P %d %dM 64k", b.wrote%250+1, b.wrote%32))
 }
 
 // checkDisk verifies that QEMU uses the recorded file, that all writes can be read back, and that
@@ -53,7 +53,7 @@ func (b *diskFixture) write() {
 func (b *diskFixture) checkDisk(what string) {
 	b.t.Helper()
 	for i := max(1, b.wrote-31); i <= b.wrote; i++ {
-		b.qemu.IO(b.t, fmt.Sprintf("read -P %d %dM 64k", i%250+1, i%32))
+		b.qemu.RunQEMUIO(b.t, fmt.Sprintf("read -P %d %dM 64k", i%250+1, i%32))
 	}
 	nodes, err := queryBlockNodes(b.t.Context(), b.qemu)
 	if err != nil {
@@ -73,13 +73,13 @@ func (b *diskFixture) checkDisk(what string) {
 
 // relocate relocates the disk as the agent does, updating the record before the pivot.
 func (b *diskFixture) relocate(d BlockDevice, to, format string) (reported int64, err error) {
-	err = d.Copy(b.t.Context(), to, format, func(done, _ int64) { reported = done })
+	err = d.StartRelocation(b.t.Context(), to, format, func(done, _ int64) { reported = done })
 	if err == nil {
-		err = d.FinishCopy(b.t.Context())
+		err = d.FinishRelocationCopy(b.t.Context())
 	}
 	if err == nil {
 		b.record = to
-		_, _, err = d.SettleRelocation(b.t.Context(), to)
+		_, _, err = d.CommitOrAbortRelocation(b.t.Context(), to)
 	}
 	return reported, err
 }
@@ -114,7 +114,7 @@ func TestRelocate(t *testing.T) {
 		}
 		b.write()
 		b.checkDisk(to)
-		b.qemu.IO(t, "flush") // without a flush, other programs cannot see the write in a qcow2 image
+		b.qemu.RunQEMUIO(t, "flush") // without a flush, other programs cannot see the write in a qcow2 image
 		var stat syscall.Stat_t
 		if err := syscall.Stat(to, &stat); err != nil || stat.Blocks*512 > 4<<20 {
 			t.Errorf("%s takes %d bytes: %v", to, stat.Blocks*512, err)
@@ -142,13 +142,13 @@ func TestRunningGuestKeepsItsFile(t *testing.T) {
 	to := filepath.Join(b.dir, "to.raw")
 	b.createImage(to, "raw")
 	d := BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}
-	if err := errors.Join(d.Copy(t.Context(), to, "raw", func(int64, int64) {}), d.FinishCopy(t.Context()), d.throttleWrites(t.Context(), minWriteRate)); err != nil {
+	if err := errors.Join(d.StartRelocation(t.Context(), to, "raw", func(int64, int64) {}), d.FinishRelocationCopy(t.Context()), d.throttleWrites(t.Context(), minWriteRate)); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.qemu.Execute(t.Context(), "cont", nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	if current, format, err := d.SettleRelocation(t.Context(), to); err != nil || current != b.record || format != "raw" {
+	if current, format, err := d.CommitOrAbortRelocation(t.Context(), to); err != nil || current != b.record || format != "raw" {
 		t.Fatalf("in %s, %s: %v", current, format, err)
 	}
 	for range minWriteRate * 4 {

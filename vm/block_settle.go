@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// SettleRelocation completes or rolls back a relocation, wherever it was interrupted. If the guest
+// CommitOrAbortRelocation completes or rolls back a relocation, wherever it was interrupted. If the guest
 // is paused and QEMU has the image at wantedPath open, the disk switches to that image; otherwise
 // the disk keeps its image.
 //
 // currentPath and format describe the image in use, and are empty if that is unknown. An error that
 // comes with a nonempty currentPath concerns only the cleanup, such as closing the other image.
-func (d BlockDevice) SettleRelocation(ctx context.Context, path string) (current, format string, err error) {
+func (d BlockDevice) CommitOrAbortRelocation(ctx context.Context, wantedPath string) (currentPath, format string, err error) {
 	if err := d.cancelRelocationJob(ctx); err != nil {
 		return "", "", err
 	}
@@ -23,7 +23,7 @@ func (d BlockDevice) SettleRelocation(ctx context.Context, path string) (current
 		return "", "", err
 	}
 	used, unused := activeNodes(graph, d.Number)
-	if graph[used.File].File != path && graph[unused.File].File == path && graph[unused.Base].Name != "" {
+	if graph[used.File].File != wantedPath && graph[unused.File].File == wantedPath && graph[unused.Base].Name != "" {
 		if used, unused, err = d.pivot(ctx, reopenParent(graph, d.Number), used, unused); used.Top == "" {
 			return "", "", err
 		}
@@ -34,7 +34,7 @@ func (d BlockDevice) SettleRelocation(ctx context.Context, path string) (current
 
 // pivot switches the disk from one set of nodes to the other, unless the guest is running. It
 // returns the nodes that are in use and unused afterwards, or zero values if that is unknown.
-func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNodes) (used, unused BlockNodes, err error) {
+func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNodeNames) (used, unused BlockNodeNames, err error) {
 	var guest struct {
 		Running bool `json:"running"`
 	}
@@ -68,7 +68,7 @@ func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNod
 }
 
 // unexport removes the exports of a disk's format node and returns their IDs.
-func (d BlockDevice) unexport(ctx context.Context, nodes BlockNodes) (ids []string, err error) {
+func (d BlockDevice) unexport(ctx context.Context, nodes BlockNodeNames) (ids []string, err error) {
 	return d.removeExports(ctx, func(_, node string) bool { return node == nodes.Base })
 }
 
@@ -108,7 +108,7 @@ func (d BlockDevice) removeExports(ctx context.Context, match func(id, node stri
 }
 
 // removeUnused removes the relocation's bitmap and the nodes that the disk does not use.
-func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNodeInfo, used, unused BlockNodes) error {
+func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNodeInfo, used, unused BlockNodeNames) error {
 	for _, bitmap := range graph[used.Base].Bitmaps {
 		if bitmap.Name != relocationBitmap {
 			continue

@@ -12,10 +12,10 @@ const streamRate = 256 << 20
 // streamPollInterval is the time between two queries of a stream job.
 const streamPollInterval = 100 * time.Millisecond
 
-// Stream copies all missing data from the disk's backing image while the guest runs, and then drops
+// StreamFromBacking copies all missing data from the disk's backing image while the guest runs, and then drops
 // the backing image. Concurrent guest writes are preserved. It continues a job that an earlier
 // agent started.
-func (d BlockDevice) Stream(ctx context.Context, progress func(done, total int64)) error {
+func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, total int64)) error {
 	status, err := d.streamJob(ctx)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func (d BlockDevice) streamJob(ctx context.Context) (*jobInfo, error) {
 
 // checkStreamed returns an error if the disk still has a backing file after its stream job has
 // ended.
-func (d BlockDevice) checkStreamed(ctx context.Context, used BlockNodes) error {
+func (d BlockDevice) checkStreamed(ctx context.Context, used BlockNodeNames) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err == nil && graph[used.Base].Backing != "" {
 		err = fmt.Errorf("stream disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)

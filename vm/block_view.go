@@ -27,10 +27,10 @@ import (
 // before 8.0 returns the live data. For the same reason a view must not be queried for holes.
 const ViewReadSize = 64 << 10
 
-// ViewExports holds the NBD export names for one disk: View is its point-in-time view, Live the
+// ViewExportNames holds the NBD export names for one disk: View is its point-in-time view, Live the
 // live disk, and Old the scratch file with the overwritten data. To find the view's allocated
 // clusters, query Live first and then Old; each such cluster is allocated in at least one of them.
-type ViewExports struct {
+type ViewExportNames struct {
 	View, Live, Old string
 	// Changed is the export that has the dirty bitmap ChangesBitmap, which marks what the guest may
 	// have written since an earlier view. Changed is empty if those writes are unknown.
@@ -53,9 +53,9 @@ func (d BlockDevice) oldDataNode() string { return fmt.Sprintf("o%d", d.Number) 
 func (d BlockDevice) scratchNode() string { return fmt.Sprintf("s%d", d.Number) }
 func (d BlockDevice) viewNode() string    { return fmt.Sprintf("v%d", d.Number) }
 
-func (d BlockDevice) viewExports() ViewExports {
+func (d BlockDevice) viewExports() ViewExportNames {
 	n := d.Number
-	return ViewExports{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
+	return ViewExportNames{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
 }
 
 // errNoViews means that QEMU's driver whitelist excludes the block drivers that a point-in-time
@@ -63,7 +63,7 @@ func (d BlockDevice) viewExports() ViewExports {
 var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest (the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
 
 // prepareView creates an empty scratch file and adds the scratch and filter nodes to QEMU.
-func (d BlockDevice) prepareView(ctx context.Context, tool disk.Tool, scratch string) error {
+func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch string) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return err
@@ -92,14 +92,14 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.Tool, scratch st
 	return nil
 }
 
-// DiskViews manages the point-in-time views of all disks of a running guest.
-type DiskViews []BlockDevice
+// PointInTimeViews manages the point-in-time views of all disks of a running guest.
+type PointInTimeViews []BlockDevice
 
 // Prepare creates the scratch files and block nodes of the point-in-time views. scratchDir is an
 // existing empty directory. The caller must call End, even after an error.
-func (v DiskViews) Prepare(ctx context.Context, tool disk.Tool, scratch string) error {
+func (v PointInTimeViews) Prepare(ctx context.Context, tool disk.QEMUImg, scratchDir string) error {
 	for _, d := range v {
-		if err := d.prepareView(ctx, tool, filepath.Join(scratch, d.Name)); err != nil {
+		if err := d.prepareView(ctx, tool, filepath.Join(scratchDir, d.Name)); err != nil {
 			return err
 		}
 	}
@@ -108,7 +108,7 @@ func (v DiskViews) Prepare(ctx context.Context, tool disk.Tool, scratch string) 
 
 // Begin activates the prepared views atomically, so that all show the same point in time. It also
 // starts to record the guest's writes in dirty bitmaps named after viewName.
-func (v DiskViews) Begin(ctx context.Context, name string) error {
+func (v PointInTimeViews) Begin(ctx context.Context, viewName string) error {
 	if len(v) == 0 {
 		return nil
 	}
@@ -125,7 +125,7 @@ func (v DiskViews) Begin(ctx context.Context, name string) error {
 	}
 	var actions []qmpObject
 	for _, d := range v { // the bitmap is on the top node, which survives a relocation
-		bitmap := qmpObject{"node": InitialNodes(d.Number).Top, "name": sincePrefix + name, "granularity": dirtyChunk}
+		bitmap := qmpObject{"node": InitialBlockNodes(d.Number).Top, "name": sincePrefix + viewName, "granularity": dirtyChunk}
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
 	if err := v[0].execute(ctx, "transaction", qmpObject{"actions": actions}); err != nil {
@@ -137,7 +137,7 @@ func (v DiskViews) Begin(ctx context.Context, name string) error {
 // IncrementalBases returns the names of the earlier views on which an incremental capture can be
 // based: those that have a dirty bitmap on every disk. The view with the fewest bytes written since
 // comes first.
-func (v DiskViews) IncrementalBases(ctx context.Context) (names []string, err error) {
+func (v PointInTimeViews) IncrementalBases(ctx context.Context) (viewNames []string, err error) {
 	if len(v) == 0 {
 		return nil, nil
 	}
@@ -147,7 +147,7 @@ func (v DiskViews) IncrementalBases(ctx context.Context) (names []string, err er
 	}
 	written, diskCount := map[string]int64{}, map[string]int{}
 	for _, d := range v {
-		for _, b := range graph[InitialNodes(d.Number).Top].Bitmaps {
+		for _, b := range graph[InitialBlockNodes(d.Number).Top].Bitmaps {
 			if name, ok := strings.CutPrefix(b.Name, sincePrefix); ok {
 				written[name] += b.Count
 				diskCount[name]++
@@ -156,21 +156,21 @@ func (v DiskViews) IncrementalBases(ctx context.Context) (names []string, err er
 	}
 	for name := range written {
 		if diskCount[name] == len(v) {
-			names = append(names, name)
+			viewNames = append(viewNames, name)
 		}
 	}
-	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(written[a], written[b]), cmp.Compare(a, b)) })
-	return names, nil
+	slices.SortFunc(viewNames, func(a, b string) int { return cmp.Or(cmp.Compare(written[a], written[b]), cmp.Compare(a, b)) })
+	return viewNames, nil
 }
 
 // DropBitmaps removes the dirty bitmaps of the views for which drop returns true.
-func (v DiskViews) DropBitmaps(ctx context.Context, drop func(name string) bool) error {
+func (v PointInTimeViews) DropBitmaps(ctx context.Context, drop func(name string) bool) error {
 	for _, d := range v {
 		graph, err := queryBlockNodes(ctx, d.Monitor)
 		if err != nil {
 			return err
 		}
-		top := InitialNodes(d.Number).Top
+		top := InitialBlockNodes(d.Number).Top
 		for _, b := range graph[top].Bitmaps {
 			name, ok := strings.CutPrefix(b.Name, sincePrefix)
 			if !ok || !drop(name) {
@@ -192,23 +192,23 @@ func (d BlockDevice) rawNode(name, child string) qmpObject {
 // Export exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If baseView
 // names an earlier view, a bitmap of the writes since that view is exported too. DiskMirror.Start
 // restarts the NBD server, after which Export must be called again.
-func (v DiskViews) Export(ctx context.Context, i int, socket, earlier string) (ViewExports, error) {
-	names := v[i].viewExports()
-	if earlier == "" {
+func (v PointInTimeViews) Export(ctx context.Context, diskIndex int, nbdSocket, baseView string) (ViewExportNames, error) {
+	names := v[diskIndex].viewExports()
+	if baseView == "" {
 		names.Changed = ""
 	}
-	return names, v[i].exportView(ctx, socket, names, earlier)
+	return names, v[diskIndex].exportView(ctx, nbdSocket, names, baseView)
 }
 
 // End removes all views, including those left by an earlier agent. The guest may be running.
-func (v DiskViews) End(ctx context.Context) (err error) {
+func (v PointInTimeViews) End(ctx context.Context) (err error) {
 	for _, d := range v {
 		err = errors.Join(err, d.endView(ctx))
 	}
 	return err
 }
 
-func (d BlockDevice) exportView(ctx context.Context, socket string, names ViewExports, earlier string) error {
+func (d BlockDevice) exportView(ctx context.Context, socket string, names ViewExportNames, earlier string) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return err
@@ -224,7 +224,7 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names ViewEx
 	}
 	nodeByExport := map[string]string{names.View: d.viewNode(), names.Live: used.Base, names.Old: d.oldDataNode()}
 	if names.Changed != "" {
-		top := InitialNodes(d.Number).Top
+		top := InitialBlockNodes(d.Number).Top
 		if nodeByExport[names.Changed] = top; !slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangesBitmap }) {
 			if err := d.copyBitmap(ctx, top, sincePrefix+earlier); err != nil {
 				return err
@@ -271,7 +271,7 @@ func (d BlockDevice) endView(ctx context.Context) error {
 			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 		}
 	}
-	top := InitialNodes(d.Number).Top
+	top := InitialBlockNodes(d.Number).Top
 	if slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangesBitmap }) {
 		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": ChangesBitmap}); err != nil {
 			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)

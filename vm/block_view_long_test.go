@@ -17,8 +17,8 @@ func TestViewInterruptedAnywhere(t *testing.T) {
 	b := newDiskFixture(t)
 	for commands := 0; ; commands++ {
 		b.write()
-		views := DiskViews{{Monitor: &dyingMonitor{b.qemu, commands}, Name: "disk"}}
-		err := views.Prepare(t.Context(), disk.Tool{}, b.scratch())
+		views := PointInTimeViews{{Monitor: &dyingMonitor{b.qemu, commands}, Name: "disk"}}
+		err := views.Prepare(t.Context(), disk.QEMUImg{}, b.scratch())
 		if err == nil {
 			err = views.Begin(t.Context(), "x")
 		}
@@ -32,7 +32,7 @@ func TestViewInterruptedAnywhere(t *testing.T) {
 		if err != nil && !errors.Is(err, errDead) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
-		leftover := DiskViews{{Monitor: b.qemu}}
+		leftover := PointInTimeViews{{Monitor: b.qemu}}
 		if err := errors.Join(leftover.End(t.Context()), leftover.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
 			t.Fatalf("cut after %d commands: %v", commands, err)
 		}

@@ -17,7 +17,7 @@ import (
 )
 
 // readView reads a view in requests of ViewReadSize.
-func (b *diskFixture) readView(socket string, exports ViewExports) []byte {
+func (b *diskFixture) readView(socket string, exports ViewExportNames) []byte {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "seen.raw")
 	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", ViewReadSize), "if=nbd+unix:///"+exports.View+"?socket="+socket, "of="+path).CombinedOutput()
@@ -56,7 +56,7 @@ func (b *diskFixture) nodeNames() (names []string) {
 // leave no nodes behind.
 func TestView(t *testing.T) {
 	b := newDiskFixture(t)
-	views, socket := DiskViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	views, socket := PointInTimeViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
 	for n, mirrored := range []bool{false, true, true} {
 		if mirrored && n == 1 {
 			b.startMirror()
@@ -64,20 +64,20 @@ func TestView(t *testing.T) {
 		for range 5 {
 			b.write()
 		}
-		b.qemu.IO(t, "flush")
+		b.qemu.RunQEMUIO(t, "flush")
 		was := b.content(b.record)
-		if err := errors.Join(views.Prepare(t.Context(), disk.Tool{}, b.scratch()), views.Begin(t.Context(), fmt.Sprint(n))); err != nil {
+		if err := errors.Join(views.Prepare(t.Context(), disk.QEMUImg{}, b.scratch()), views.Begin(t.Context(), fmt.Sprint(n))); err != nil {
 			t.Fatal(err)
 		}
 		for range 20 {
 			b.write()
 		}
-		b.qemu.IO(t, "write -z 1M 64k")
-		b.qemu.IO(t, "write -P 99 2M 64k")
-		b.qemu.IO(t, "discard 3M 64k")
-		b.qemu.IO(t, "discard 0 1M")
-		b.qemu.IO(t, "write -P 7 0 64k")
-		b.qemu.IO(t, "flush")
+		b.qemu.RunQEMUIO(t, "write -z 1M 64k")
+		b.qemu.RunQEMUIO(t, "write -P 99 2M 64k")
+		b.qemu.RunQEMUIO(t, "discard 3M 64k")
+		b.qemu.RunQEMUIO(t, "discard 0 1M")
+		b.qemu.RunQEMUIO(t, "write -P 7 0 64k")
+		b.qemu.RunQEMUIO(t, "flush")
 		bases, err := views.IncrementalBases(t.Context())
 		if err != nil || len(bases) != min(n+1, 2) || bases[0] != fmt.Sprint(n) {
 			t.Fatalf("round %d: it is known what was written since %v: %v", n, bases, err)
@@ -145,8 +145,8 @@ func (l whitelistQEMU) Execute(_ context.Context, command string, args, reply an
 // and that no nodes are left behind.
 func TestViewUnsupported(t *testing.T) {
 	qemu := whitelistQEMU{"top0": true, "d0": true, "f0": true}
-	views := DiskViews{{Monitor: qemu, Name: "disk"}}
-	if err := views.Prepare(t.Context(), disk.Tool{}, t.TempDir()); err == nil || !strings.Contains(err.Error(), "shut the guest down first") {
+	views := PointInTimeViews{{Monitor: qemu, Name: "disk"}}
+	if err := views.Prepare(t.Context(), disk.QEMUImg{}, t.TempDir()); err == nil || !strings.Contains(err.Error(), "shut the guest down first") {
 		t.Errorf("prepare: %v", err)
 	}
 	if err := views.End(t.Context()); err != nil || len(qemu) != 3 {
@@ -177,7 +177,7 @@ func (b *diskFixture) scratch() string {
 // startMirror copies the disk in full and starts a mirror job to the copy.
 func (b *diskFixture) startMirror() {
 	b.t.Helper()
-	b.qemu.IO(b.t, "flush")
+	b.qemu.RunQEMUIO(b.t, "flush")
 	peer := filepath.Join(b.dir, "peer.raw")
 	if err := os.WriteFile(peer, b.content(b.record), 0o600); err != nil {
 		b.t.Fatal(err)
@@ -208,8 +208,8 @@ func TestViewScratchFull(t *testing.T) {
 	for range 32 {
 		b.write()
 	}
-	views, socket := DiskViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
-	if err := errors.Join(views.Prepare(t.Context(), disk.Tool{}, small), views.Begin(t.Context(), "x")); err != nil {
+	views, socket := PointInTimeViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	if err := errors.Join(views.Prepare(t.Context(), disk.QEMUImg{}, small), views.Begin(t.Context(), "x")); err != nil {
 		t.Fatal(err)
 	}
 	for range 32 {

@@ -31,9 +31,9 @@ func isTrue(b *bool) bool { return b != nil && *b }
 // HasTPM reports whether the guest has a TPM.
 func (s Spec) HasTPM() bool { return isTrue(s.TPM) }
 
-// IsInternal reports whether the disk backs the UEFI flash or the TPM, and so is not visible to the
+// IsFirmwareOrTPM reports whether the disk backs the UEFI flash or the TPM, and so is not visible to the
 // guest as a disk.
-func (d Disk) IsInternal() bool { return d.Bus == BusFirmware || d.Bus == BusTPM }
+func (d Disk) IsFirmwareOrTPM() bool { return d.Bus == BusFirmware || d.Bus == BusTPM }
 
 // firstDiskOn returns the index of the first disk on bus, or -1 if there is none.
 func (s Spec) firstDiskOn(bus string) int {
@@ -57,7 +57,7 @@ func (s Spec) boardDefaults(h Host) Spec {
 	}
 	normalize(&s.OS, OSLinux, OSWindows)
 	normalize(&s.Firmware, FirmwareBIOS, FirmwareUEFI)
-	s.Disks, s.NICs, s.CDROMs = slices.Clone(s.Disks), slices.Clone(s.NICs), AssignISOCopyNames(s.CDROMs)
+	s.Disks, s.NICs, s.CDROMs = slices.Clone(s.Disks), slices.Clone(s.NICs), assignISOCopyNames(s.CDROMs)
 	for i := range s.Disks {
 		normalize(&s.Disks[i].Bus, BusVirtio, BusSATA)
 	}
@@ -106,7 +106,7 @@ func (s Spec) checkBoard(f *problemList) {
 	var boots []string
 	for i, d := range s.Disks {
 		switch wanted := map[string]bool{BusFirmware: s.Firmware == FirmwareUEFI, BusTPM: s.HasTPM()}; {
-		case !d.IsInternal():
+		case !d.IsFirmwareOrTPM():
 			oneOf(fmt.Sprintf("disk %q: bus", d.Name), d.Bus, BusVirtio, BusSATA)
 			boots = append(boots, d.Name)
 		case !wanted[d.Bus] || s.firstDiskOn(d.Bus) != i:
@@ -150,7 +150,7 @@ func (s Spec) bootIndex(name string, position int) int {
 
 // diskDeviceArguments returns the QEMU arguments of the device that uses the i-th disk.
 func (s Spec) diskDeviceArguments(i int, l Layout) []string {
-	d, n, top := s.Disks[i], s.DiskNumber(i), InitialNodes(s.DiskNumber(i)).Top
+	d, n, top := s.Disks[i], s.DiskSlotNumber(i), InitialBlockNodes(s.DiskSlotNumber(i)).Top
 	rest := fmt.Sprintf("serial=%s,bootindex=%d", escapeOption(d.Name), s.bootIndex(d.Name, i))
 	switch d.Bus {
 	case BusFirmware:
@@ -177,7 +177,7 @@ func (s Spec) diskDeviceArguments(i int, l Layout) []string {
 }
 
 // boardArguments returns the QEMU arguments of the CD-ROM drives and the tablet.
-func boardArguments(s Spec, o Options) (line []string) {
+func boardArguments(s Spec, o StartOptions) (line []string) {
 	for i := range s.CDROMs {
 		drive := fmt.Sprintf("if=none,id=medium%d,media=cdrom,readonly=on", i)
 		if i < len(o.CDs) && o.CDs[i] != "" {

@@ -9,8 +9,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Board gives access to the firmware, the TPM and the CD-ROM drives of a running machine.
-type Board struct{ *Machine }
+// Peripherals gives access to the firmware, the TPM and the CD-ROM drives of a running machine.
+type Peripherals struct{ *Machine }
 
 // prepareTPM sets up swtpm's state directory for a start: from the TPM disk for a boot, or empty
 // for an incoming state.
@@ -20,31 +20,31 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 		return nil
 	}
 	if r.Options.Incoming {
-		return r.Layout.TPM().Clear()
+		return r.Layout.TPMStateDir().Clear()
 	}
-	file := r.Layout.Disk(r.Spec.Disks[i], r.Options.Replica)
-	if err := disk.CheckStandalone(file.Path, file.Format, r.Layout.Backing(), r.Spec.Disks[i].Name); err != nil {
+	file := r.Layout.DiskFile(r.Spec.Disks[i], r.Options.Replica)
+	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.BackingNBDSocket(), r.Spec.Disks[i].Name); err != nil {
 		return err
 	}
-	content, err := disk.Tool{Path: r.Host.QEMUImg}.ReadAll(ctx, file.Path, file.Format, r.Layout.Runtime)
+	content, err := disk.QEMUImg{Path: r.Host.QEMUImg}.ReadContents(ctx, file.Path, file.Format, r.Layout.Runtime)
 	if err != nil {
 		return err
 	}
-	return r.Layout.TPM().PrepareBoot(content)
+	return r.Layout.TPMStateDir().PrepareBoot(content)
 }
 
-// StoreTPM writes the TPM's persistent state to the TPM disk if it has changed. readTPMDisk returns
+// SaveTPMState writes the TPM's persistent state to the TPM disk if it has changed. readTPMDisk returns
 // the content of that disk. Nothing is written while the guest is paused, because another host may
 // be about to become its owner.
-func (m Board) StoreTPM(ctx context.Context, read func() ([]byte, error)) error {
-	if !m.layout.TPM().HasUnsavedChanges() {
+func (m Peripherals) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byte, error)) error {
+	if !m.layout.TPMStateDir().HasUnsavedChanges() {
 		return nil
 	}
 	return m.Exclusive(ctx, func(ctx context.Context) error {
 		if status, err := m.QueryStatus(ctx); err != nil || status != string(StateRunning) {
 			return err
 		}
-		if err := m.layout.TPM().Store(ctx, m.monitor, m.guard.PID(), read); err != nil {
+		if err := m.layout.TPMStateDir().SaveToTPMDisk(ctx, m.monitor, m.guard.PID(), readTPMDisk); err != nil {
 			return fmt.Errorf("store the state of the TPM: %w", err)
 		}
 		return nil
@@ -52,7 +52,7 @@ func (m Board) StoreTPM(ctx context.Context, read func() ([]byte, error)) error 
 }
 
 // flash returns the guest's UEFI flash, opening it on first use. The caller holds m.devices.mu.
-func (m Board) flash(ctx context.Context) (_ *uefiFlash, err error) {
+func (m Peripherals) flash(ctx context.Context) (_ *uefiFlash, err error) {
 	if m.devices.flash == nil {
 		m.devices.flash, err = openFlash(ctx, m.monitor, m.guard.PID())
 	}
@@ -60,7 +60,7 @@ func (m Board) flash(ctx context.Context) (_ *uefiFlash, err error) {
 }
 
 // splitFirmware splits a saved state into QEMU's device state and the full content of the flash.
-func (m Board) splitFirmware(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
+func (m Peripherals) splitFirmware(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
 	if m.Spec().Firmware != FirmwareUEFI {
 		content, err = os.ReadFile(h.Firmware)
 		return state, content, err
@@ -76,17 +76,19 @@ func (m Board) splitFirmware(ctx context.Context, h Host, state []byte) (devices
 	return devices, content, err
 }
 
-// CDPaths returns the path of the image in each CD-ROM drive on this host, or "" for an empty
+// CDImagePaths returns the path of the image in each CD-ROM drive on this host, or "" for an empty
 // drive.
-func CDPaths(s Spec, l Layout) (paths []string) {
+func CDImagePaths(s Spec, l Layout) (paths []string) {
 	for _, d := range s.CDROMs {
-		paths = append(paths, d.PathIn(l.Boot()))
+		paths = append(paths, d.ISOPathIn(l.BootFilesDir()))
 	}
 	return paths
 }
 
 // ChangeCD inserts the ISO image of drive into the CD-ROM drive with the given index. It ejects the
 // medium if drive is empty or this host has no copy of the image.
-func (m Board) ChangeCD(ctx context.Context, drive int, d Drive) error {
-	return m.Exclusive(ctx, func(ctx context.Context) error { return changeMedium(ctx, m.monitor, drive, d.PathIn(m.layout.Boot())) })
+func (m Peripherals) ChangeCD(ctx context.Context, index int, drive Drive) error {
+	return m.Exclusive(ctx, func(ctx context.Context) error {
+		return changeMedium(ctx, m.monitor, index, drive.ISOPathIn(m.layout.BootFilesDir()))
+	})
 }

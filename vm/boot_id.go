@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// BootID returns the kernel's unique ID for this boot of the host, or "" if it is unavailable.
-func BootID() string {
+// HostBootID returns the kernel's unique ID for this boot of the host, or "" if it is unavailable.
+func HostBootID() string {
 	data, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return ""

@@ -6,9 +6,9 @@ import "sync"
 // dropped.
 const subscriberBacklog = 64
 
-// Broadcaster delivers events to any number of subscribers without ever blocking on one. The zero
+// eventBroadcaster delivers events to any number of subscribers without ever blocking on one. The zero
 // value is ready to use.
-type Broadcaster[Event any] struct {
+type eventBroadcaster[Event any] struct {
 	mu          sync.Mutex
 	subscribers map[chan Event]struct{}
 	closed      bool
@@ -16,7 +16,7 @@ type Broadcaster[Event any] struct {
 
 // Subscribe returns a channel of future events and a function that cancels the subscription.
 // Cancelling or Close closes the channel.
-func (f *Broadcaster[Event]) Subscribe() (<-chan Event, func()) {
+func (f *eventBroadcaster[Event]) Subscribe() (<-chan Event, func()) {
 	ch := make(chan Event, subscriberBacklog)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -40,7 +40,7 @@ func (f *Broadcaster[Event]) Subscribe() (<-chan Event, func()) {
 
 // Publish sends e to all subscribers and returns how many had a full backlog. Those lose their
 // oldest event, never the newest, because the final event reports how the guest exited.
-func (f *Broadcaster[Event]) Publish(e Event) (slow int) {
+func (f *eventBroadcaster[Event]) Publish(e Event) (overflowed int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for ch := range f.subscribers {
@@ -48,7 +48,7 @@ func (f *Broadcaster[Event]) Publish(e Event) (slow int) {
 		case ch <- e:
 			continue
 		default:
-			slow++
+			overflowed++
 		}
 		select {
 		case <-ch:
@@ -56,11 +56,11 @@ func (f *Broadcaster[Event]) Publish(e Event) (slow int) {
 		}
 		ch <- e // cannot block: only Publish sends, under the lock
 	}
-	return slow
+	return overflowed
 }
 
 // Close closes the channels of all current and future subscribers.
-func (f *Broadcaster[Event]) Close() {
+func (f *eventBroadcaster[Event]) Close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.closed = true

@@ -3,7 +3,7 @@ package vm
 import "testing"
 
 func TestBroadcasterKeepsTheLastEvent(t *testing.T) {
-	var f Broadcaster[int]
+	var f eventBroadcaster[int]
 	events, cancel := f.Subscribe()
 	slow := 0
 	for range subscriberBacklog {

@@ -27,7 +27,7 @@ func isSupported(list []string, name string) bool {
 
 // capabilities returns what the local QEMU supports, as far as that is known.
 func (h Host) capabilities() host.QEMUCapabilities {
-	o, _ := h.Capabilities.Current() // a broken QEMU is reported when it is started
+	o, _ := h.Capabilities.ProbeIfChanged() // a broken QEMU is reported when it is started
 	return o
 }
 
@@ -71,9 +71,9 @@ func (s Spec) requiredDevices() map[string]string {
 	return wanted
 }
 
-// DisabledDevices returns the optional device types (guest agent channel, RNG, pvpanic) that the
+// DisabledOptionalDevices returns the optional device types (guest agent channel, RNG, pvpanic) that the
 // guest does not have.
-func (s Spec) DisabledDevices() (names []string) {
+func (s Spec) DisabledOptionalDevices() (names []string) {
 	wanted := s.requiredDevices()
 	for _, device := range []string{deviceSerialBus, deviceRNG, devicePanic} {
 		if wanted[device] == "" {

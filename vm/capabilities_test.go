@@ -114,7 +114,7 @@ func TestHardwareOfDistributions(t *testing.T) {
 	} {
 		h := test.here
 		h.Peer = test.peer.capabilities()
-		s := Spec{Name: "web", Protection: Protection{Level: ProtectResume}}.Defaults(h)
+		s := Spec{Name: "web", Protection: Protection{Level: ProtectResume}}.WithDefaults(h)
 		if s.Machine != test.machine || *s.PVPanic != test.panics || !*s.RNG || !*s.GuestAgent {
 			t.Errorf("%s: %s, pvpanic %v, rng %v, guest agent %v", test.name, s.Machine, *s.PVPanic, *s.RNG, *s.GuestAgent)
 		}
@@ -128,8 +128,8 @@ func TestHardwareOfDistributions(t *testing.T) {
 // WithDefaults does not alter a stored spec.
 func TestUnsupportedHardware(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
-	released := Spec{Name: "web", CPU: "pdp11"}.Defaults(testHost())
-	if again := released.Defaults(h); again.Machine != "pc-q35-7.2" || !*again.PVPanic {
+	released := Spec{Name: "web", CPU: "pdp11"}.WithDefaults(testHost())
+	if again := released.WithDefaults(h); again.Machine != "pc-q35-7.2" || !*again.PVPanic {
 		t.Errorf("a stored guest has another machine: %s, pvpanic %v", again.Machine, *again.PVPanic)
 	}
 	err := released.Validate(h)
@@ -149,11 +149,11 @@ func TestUnsupportedHardware(t *testing.T) {
 
 func TestCapabilitiesFollowAnUpgrade(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
-	if got, err := h.Capabilities.Current(); err != nil || !slices.Equal(got.CPUs, []string{"Haswell", "qemu64", "max"}) || len(got.Devices) != 5 {
+	if got, err := h.Capabilities.ProbeIfChanged(); err != nil || !slices.Equal(got.CPUs, []string{"Haswell", "qemu64", "max"}) || len(got.Devices) != 5 {
 		t.Errorf("%+v, %v", got, err)
 	}
 	writeQEMU(t, h.QEMU, debian13, fullDevices)
-	if got, err := h.Capabilities.Current(); err != nil || !slices.Equal(got.Machines, []string{"pc-q35-10.0", "pc-q35-9.2", "pc-q35-7.2", "pc-q35-7.0"}) {
+	if got, err := h.Capabilities.ProbeIfChanged(); err != nil || !slices.Equal(got.Machines, []string{"pc-q35-10.0", "pc-q35-9.2", "pc-q35-7.2", "pc-q35-7.0"}) {
 		t.Errorf("after an upgrade: %+v, %v", got, err)
 	}
 	if err := os.WriteFile(h.QEMU, []byte("#!/bin/sh\nexit 3\n"), 0o755); err != nil {
@@ -162,14 +162,14 @@ func TestCapabilitiesFollowAnUpgrade(t *testing.T) {
 	if err := os.Chtimes(h.QEMU, time.Time{}, time.Now().Add(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := h.Capabilities.Current(); err == nil || len(got.Machines) > 0 {
+	if got, err := h.Capabilities.ProbeIfChanged(); err == nil || len(got.Machines) > 0 {
 		t.Errorf("a QEMU that does not answer: %+v, %v", got, err)
 	}
 }
 
 // TestLocalQEMUCapabilities checks that this host's QEMU supports all default hardware.
 func TestLocalQEMUCapabilities(t *testing.T) {
-	found, err := realHost(t).Capabilities.Current()
+	found, err := realHost(t).Capabilities.ProbeIfChanged()
 	if err != nil || len(found.Devices) != len(allDevices) || !slices.Contains(found.Machines, DefaultMachine) || !slices.Contains(found.CPUs, "qemu64") {
 		t.Errorf("%+v, %v", found, err)
 	}

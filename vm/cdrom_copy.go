@@ -37,9 +37,9 @@ var isoCopyPattern = regexp.MustCompile(`^cd-[0-9a-f]{16}\.iso$`)
 // IsISOCopyName reports whether name is the file name of a private copy of an ISO image.
 func IsISOCopyName(name string) bool { return isoCopyPattern.MatchString(name) }
 
-// AssignISOCopyNames returns a copy of drives in which every drive with an image has a Copy name,
+// assignISOCopyNames returns a copy of drives in which every drive with an image has a Copy name,
 // derived from the image's path, size and modification time.
-func AssignISOCopyNames(drives []Drive) []Drive {
+func assignISOCopyNames(drives []Drive) []Drive {
 	drives = slices.Clone(drives)
 	for i, d := range drives {
 		if d.Image == "" {
@@ -55,12 +55,14 @@ func AssignISOCopyNames(drives []Drive) []Drive {
 	return drives
 }
 
-// EmptyDrives returns as many empty CD-ROM drives as there are in drives.
-func EmptyDrives(drives []Drive) []Drive { return append([]Drive(nil), make([]Drive, len(drives))...) }
+// WithoutCDMedia returns as many empty CD-ROM drives as there are in drives.
+func WithoutCDMedia(drives []Drive) []Drive {
+	return append([]Drive(nil), make([]Drive, len(drives))...)
+}
 
-// PathIn returns the path in dir of the guest's private copy of the drive's ISO image, or "" if
+// ISOPathIn returns the path in dir of the guest's private copy of the drive's ISO image, or "" if
 // there is no copy.
-func (d Drive) PathIn(dir string) string {
+func (d Drive) ISOPathIn(dir string) string {
 	path := filepath.Join(dir, d.Copy)
 	if _, err := os.Stat(path); err != nil || !IsISOCopyName(d.Copy) {
 		return ""
@@ -98,10 +100,10 @@ func checkISO(path string) (size int64, err error) {
 	return info.Size(), nil
 }
 
-// CopyTo creates the guest's private copy of the drive's ISO image in dir, unless the copy already
+// CopyISOTo creates the guest's private copy of the drive's ISO image in dir, unless the copy already
 // exists.
-func (d Drive) CopyTo(ctx context.Context, dir string) error {
-	if d.Image == "" || d.PathIn(dir) != "" {
+func (d Drive) CopyISOTo(ctx context.Context, dir string) error {
+	if d.Image == "" || d.ISOPathIn(dir) != "" {
 		return nil
 	}
 	size, err := checkISO(d.Image)
@@ -140,7 +142,7 @@ func CheckISOSpace(dir string, size int64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	free, total, err := disk.Space(dir)
+	free, total, err := disk.FileSystemSpace(dir)
 	if err == nil && free-size < min(total/50, 2<<30) {
 		err = fmt.Errorf("a copy of the CD takes %d MiB, and %d MiB are free at %s", size>>20, free>>20, dir)
 	}

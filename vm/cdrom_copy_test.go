@@ -33,10 +33,10 @@ func TestCheckISO(t *testing.T) {
 
 func TestISOCopies(t *testing.T) {
 	dir := t.TempDir()
-	drives := AssignISOCopyNames([]Drive{{Image: writeTestISO(t, "\x01CD001", 20)}, {Image: writeTestISO(t, "\x01CD001", 20), Copy: "../kernel"}})
+	drives := assignISOCopyNames([]Drive{{Image: writeTestISO(t, "\x01CD001", 20)}, {Image: writeTestISO(t, "\x01CD001", 20), Copy: "../kernel"}})
 	for _, d := range drives {
-		if err := d.CopyTo(t.Context(), dir); err != nil || filepath.Dir(d.PathIn(dir)) != dir {
-			t.Fatalf("%+v is at %q: %v", d, d.PathIn(dir), err)
+		if err := d.CopyISOTo(t.Context(), dir); err != nil || filepath.Dir(d.ISOPathIn(dir)) != dir {
+			t.Fatalf("%+v is at %q: %v", d, d.ISOPathIn(dir), err)
 		}
 	}
 	for _, name := range []string{"kernel", drives[0].Copy + ".123"} {

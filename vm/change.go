@@ -9,10 +9,10 @@ import (
 	"vmctl/vm/parse"
 )
 
-// ChangeSpec applies patch, a partial spec in YAML or JSON, to s. Lists are replaced rather than
+// PatchSpec applies patch, a partial spec in YAML or JSON, to s. Lists are replaced rather than
 // merged. The result still needs WithDefaults and Validate.
-func ChangeSpec(s Spec, change []byte) (Spec, error) {
-	if len(change) > maxSpecSize {
+func PatchSpec(s Spec, patch []byte) (Spec, error) {
+	if len(patch) > maxSpecSize {
 		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
 	}
 	s.Disks, s.NICs, s.CloudInit = slices.Clone(s.Disks), slices.Clone(s.NICs), s.CloudInit.Clone()
@@ -23,7 +23,7 @@ func ChangeSpec(s Spec, change []byte) (Spec, error) {
 		}
 	}
 	var fields map[string]yaml.Node
-	if err := parse.Unmarshal(change, &fields); err == nil {
+	if err := parse.UnmarshalUntrustedYAML(patch, &fields); err == nil {
 		// The decoder would otherwise overwrite the existing lists in place.
 		if _, ok := fields["disks"]; ok {
 			s.Disks = nil
@@ -51,10 +51,10 @@ func ChangeSpec(s Spec, change []byte) (Spec, error) {
 			}
 		}
 	}
-	if err := parse.Decode(change, &s, specTerms); err != nil && !errors.Is(err, parse.ErrEmpty) {
+	if err := parse.DecodeYAML(patch, &s, specTerms); err != nil && !errors.Is(err, parse.ErrEmpty) {
 		return Spec{}, parseError(s.Name, err)
 	}
-	if problems := zeroValueProblems(change); problems != nil {
+	if problems := zeroValueProblems(patch); problems != nil {
 		return Spec{}, &SpecError{Name: s.Name, Problems: problems}
 	}
 	return s, nil

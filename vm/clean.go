@@ -7,9 +7,9 @@ import (
 	"vmctl/vm/network"
 )
 
-// Clean removes what a stopped guest left outside its state directory: taps, sockets and, unless
+// CleanUpAfterExit removes what a stopped guest left outside its state directory: taps, sockets and, unless
 // keepRAMFile is set, the memory file. Set keepRAMFile if the memory file belongs to a replica.
-func Clean(p Platform, s Spec, l Layout, keepRAM bool) error {
+func CleanUpAfterExit(p Platform, s Spec, l Layout, keepRAMFile bool) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)
 	}
@@ -17,8 +17,8 @@ func Clean(p Platform, s Spec, l Layout, keepRAM bool) error {
 	for i := range maxNICs { // including NICs that were removed
 		errs = append(errs, p.Network.Remove(network.TapName(s.UUID, i)))
 	}
-	if !keepRAM {
-		errs = append(errs, removeFile(l.RAM()))
+	if !keepRAMFile {
+		errs = append(errs, removeFile(l.RAMPath()))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, err)

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// Options selects how QEMU is started for one run of a guest.
-type Options struct {
+// StartOptions selects how QEMU is started for one run of a guest.
+type StartOptions struct {
 	// Incoming makes QEMU wait for a device state (migrate-incoming). The guest then stays paused
 	// until "cont".
 	Incoming bool
@@ -57,7 +57,7 @@ const (
 //
 // RAM is a shared file so that checkpoints can copy it from outside QEMU. The BIOS is a read-only
 // flash because a device state contains no ROMs, and a resumed guest could otherwise not reboot.
-func Cmdline(s Spec, l Layout, h Host, o Options) []string {
+func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 	line := []string{h.QEMU,
 		"-name", "guest=" + escapeOption(s.Name) + ",process=" + escapeOption("vm-"+s.Name),
 		"-uuid", s.UUID,
@@ -68,8 +68,8 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 		"-accel", accelArgument(s.Accel),
 		"-cpu", s.cpuArgument(h),
 		"-smp", smpArgument(s),
-		"-m", s.RAM().QEMU(),
-		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escapeOption(l.RAM()) + ",size=" + s.RAM().QEMU() + ramAlignment(s.RAM()),
+		"-m", s.RAMSize().QEMUString(),
+		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escapeOption(l.RAMPath()) + ",size=" + s.RAMSize().QEMUString() + ramAlignment(s.RAMSize()),
 		"-global", "migration.send-configuration=off",
 	}
 	if s.Firmware != FirmwareUEFI {
@@ -87,34 +87,34 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 		"-action", "panic=pause",
 	)
 	line = append(line, controlArguments(s, l)...)
-	line = append(line, displayArguments(s, l, h, o)...)
+	line = append(line, displayArguments(s, l, h, options)...)
 	line = append(line, slotArguments(s)...)
 	for i, d := range s.Disks {
-		line = append(line, diskArguments(s.DiskNumber(i), d, l.Disk(d, o.Replica))...)
+		line = append(line, diskArguments(s.DiskSlotNumber(i), d, l.DiskFile(d, options.Replica))...)
 		line = append(line, s.diskDeviceArguments(i, l)...)
 	}
-	line = append(line, boardArguments(s, o)...)
+	line = append(line, boardArguments(s, options)...)
 	line = append(line, seedArguments(s, l)...)
 	for i, n := range s.NICs {
-		line = append(line, nicArguments(s, i, n, o)...)
+		line = append(line, nicArguments(s, i, n, options)...)
 	}
 	if s.Kernel != "" {
-		line = append(line, "-kernel", l.Kernel())
+		line = append(line, "-kernel", l.KernelPath())
 		if s.Initrd != "" {
-			line = append(line, "-initrd", l.Initrd())
+			line = append(line, "-initrd", l.InitrdPath())
 		}
 		if s.Append != "" {
 			line = append(line, "-append", s.Append)
 		}
 	}
-	if o.Incoming {
+	if options.Incoming {
 		line = append(line, "-incoming", "defer")
 	}
-	if o.Incoming || o.Paused {
+	if options.Incoming || options.Paused {
 		line = append(line, "-S")
 	}
 	if s.HasTPM() {
-		return l.TPM().WrapCommand(l.TPMSocket(), line)
+		return l.TPMStateDir().CmdlineWithSwtpm(l.TPMSocket(), line)
 	}
 	return line
 }
@@ -130,10 +130,10 @@ func ramAlignment(ram Size) string {
 
 // TapName returns the tap device of a NIC: a generated name for a bridge NIC, the user's tap
 // for a tap NIC, and "" for user networking.
-func (s Spec) TapName(i int) string {
-	switch n := s.NICs[i]; n.Type {
+func (s Spec) TapName(nicIndex int) string {
+	switch n := s.NICs[nicIndex]; n.Type {
 	case NICBridge:
-		return network.TapName(s.UUID, s.NICNumber(i))
+		return network.TapName(s.UUID, s.NICSlotNumber(nicIndex))
 	case NICTap:
 		return n.Tap
 	}
@@ -155,14 +155,14 @@ func controlArguments(s Spec, l Layout) []string {
 		return "socket,id=" + id + ",path=" + escapeOption(path) + ",server=on,wait=off"
 	}
 	line := []string{
-		"-chardev", socket("qmp-agent", l.AgentQMP()), "-qmp", "chardev:qmp-agent",
-		"-chardev", socket("qmp-guard", l.GuardQMP()), "-qmp", "chardev:qmp-guard",
-		"-chardev", socket("serial", l.Serial()) + ",logfile=" + escapeOption(l.SerialLog()) + ",logappend=on",
+		"-chardev", socket("qmp-agent", l.AgentQMPSocket()), "-qmp", "chardev:qmp-agent",
+		"-chardev", socket("qmp-guard", l.GuardQMPSocket()), "-qmp", "chardev:qmp-guard",
+		"-chardev", socket("serial", l.SerialSocket()) + ",logfile=" + escapeOption(l.SerialLogPath()) + ",logappend=on",
 		"-serial", "chardev:serial",
 	}
 	if isTrueOrUnset(s.GuestAgent) {
 		line = append(line,
-			"-chardev", socket("qga", l.GuestAgent()),
+			"-chardev", socket("qga", l.GuestAgentSocket()),
 			"-device", rootBusDevice(deviceSerialBus, "vserial0", slotSerialBus),
 			"-device", "virtserialport,id=qga0,bus=vserial0.0,nr=1,chardev=qga,name=org.qemu.guest_agent.0")
 	}
@@ -188,7 +188,7 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 	if d.Preallocate {
 		common, zeroes = ",cache.direct=off,cache.no-flush=off,discard=ignore", ""
 	}
-	node := InitialNodes(i)
+	node := InitialBlockNodes(i)
 	line := []string{
 		"-blockdev", fmt.Sprintf("driver=file,node-name=%s,filename=%s,aio=threads%s", node.File, escapeOption(file.Path), common),
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Base, node.File, common, zeroes),
@@ -201,14 +201,14 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.Low, common))
 }
 
-func nicArguments(s Spec, i int, n NIC, o Options) []string {
-	tap, tapOptions, options, i := s.TapName(i), s.tapOptions(i, o), s.nicOptions(i), s.NICNumber(i)
+func nicArguments(s Spec, i int, n NIC, o StartOptions) []string {
+	tap, tapOptions, options, i := s.TapName(i), s.tapOptions(i, o), s.nicOptions(i), s.NICSlotNumber(i)
 	var backend strings.Builder
 	switch {
 	case n.Type == NICUser:
 		fmt.Fprintf(&backend, "user,id=n%d", i)
 		for _, text := range n.Forward {
-			if f, err := ParsePortForward(text); err == nil {
+			if f, err := parsePortForward(text); err == nil {
 				fmt.Fprintf(&backend, ",hostfwd=%s:%v-:%d", f.Protocol, f.Host, f.Guest)
 			}
 		}

@@ -34,9 +34,9 @@ func cmdlineCases() map[string]Spec {
 func TestCmdlineGolden(t *testing.T) {
 	for name, s := range cmdlineCases() {
 		s.UUID = testUUID
-		s = s.Defaults(testHost())
+		s = s.WithDefaults(testHost())
 		l := NewLayout("/var/lib/vmctl", "/run/vmctl", "/dev/shm/vmctl", s.UUID)
-		line := strings.Join(Cmdline(s, l, testHost(), Options{}), "\n") + "\n"
+		line := strings.Join(Cmdline(s, l, testHost(), StartOptions{}), "\n") + "\n"
 		// A device state loads only into the hardware it was saved from. Update the golden files
 		// only if the virtual hardware stays the same.
 		golden.Compare(t, filepath.Join("cmdline", name+".golden"), line)
@@ -57,13 +57,13 @@ func hardwareArguments(line []string) string {
 
 func TestCmdlineSameHardwareEverywhere(t *testing.T) {
 	for name, s := range cmdlineCases() {
-		s = s.Defaults(testHost())
+		s = s.WithDefaults(testHost())
 		here := NewLayout("/var/lib/vmctl", "/run/vmctl", "/dev/shm/vmctl", s.UUID)
 		there := NewLayout("/srv/b,c", "/run/b", "/mnt/ram", s.UUID)
 		other := testHost()
 		other.QEMU, other.Firmware, other.CPUs = "/opt/qemu", "/opt/bios", 64
-		source := Cmdline(s, here, testHost(), Options{})
-		target := Cmdline(s, there, other, Options{Incoming: true, Replica: true})
+		source := Cmdline(s, here, testHost(), StartOptions{})
+		target := Cmdline(s, there, other, StartOptions{Incoming: true, Replica: true})
 		if a, b := hardwareArguments(source), hardwareArguments(target); a != b {
 			t.Errorf("%s: hardware differs:\n%s\n--\n%s", name, a, b)
 		}
@@ -90,12 +90,12 @@ func TestCmdlineAddressesAreUnique(t *testing.T) {
 	for range maxNICs {
 		s.NICs = append(s.NICs, NIC{})
 	}
-	s = s.Defaults(testHost())
+	s = s.WithDefaults(testHost())
 	if err := s.Validate(testHost()); err != nil {
 		t.Fatal(err)
 	}
 	seen := map[string]bool{}
-	line := Cmdline(s, NewLayout("/s", "/r", "/m", s.UUID), testHost(), Options{Paused: true})
+	line := Cmdline(s, NewLayout("/s", "/r", "/m", s.UUID), testHost(), StartOptions{Paused: true})
 	for _, argument := range line {
 		for _, part := range strings.Split(argument, ",") {
 			key, _, _ := strings.Cut(part, "=")

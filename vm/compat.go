@@ -22,29 +22,29 @@ import (
 // wrapping error explains why.
 var ErrIncompatible = errors.New("the state would not load")
 
-// CompatState is the device state and the CPU description saved for a compatibility check.
-type CompatState struct {
-	Devices  []byte             `msgpack:"devices"`
-	CPU      []host.FeatureWord `msgpack:"cpu"`
-	Vendor   string             `msgpack:"vendor,omitempty"`
-	PhysBits int                `msgpack:"phys_bits,omitempty"`
+// CompatCheckState is the device state and the CPU description saved for a compatibility check.
+type CompatCheckState struct {
+	Devices  []byte                  `msgpack:"devices"`
+	CPU      []host.CPUIDFeatureWord `msgpack:"cpu"`
+	Vendor   string                  `msgpack:"vendor,omitempty"`
+	PhysBits int                     `msgpack:"phys_bits,omitempty"`
 }
 
-// CompatEnv is the environment of compatibility checks. Runtime is a directory with a path short
+// CompatCheckEnv is the environment of compatibility checks. Runtime is a directory with a path short
 // enough for sockets, and RAMDir is a directory on tmpfs.
-type CompatEnv struct {
+type CompatCheckEnv struct {
 	Host            Host
 	Runtime, RAMDir string
 }
 
-// HardwareShape returns the shape of a guest: its spec reduced to the virtual hardware. Guests with
+// HardwareOnlySpec returns the shape of a guest: its spec reduced to the virtual hardware. Guests with
 // the same shape share the result of one compatibility check.
-func HardwareShape(s Spec) Spec {
+func HardwareOnlySpec(s Spec) Spec {
 	shape := Spec{
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
 		Hotplug: s.Hotplug, MaxCPUs: s.MaxCPUs, MaxMemory: s.MaxMemory, Queues: s.Queues, Vhost: s.Vhost,
 		PVPanic: s.PVPanic, RNG: s.RNG, GuestAgent: s.GuestAgent,
-		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: EmptyDrives(s.CDROMs),
+		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: WithoutCDMedia(s.CDROMs),
 	}
 	if s.CloudInit != nil {
 		shape.CloudInit = new(cloudinit.CloudInit)
@@ -62,9 +62,9 @@ func HardwareShape(s Spec) Spec {
 	return shape
 }
 
-// ShapeKey returns a hash that identifies a result of HardwareShape.
-func ShapeKey(shape Spec) string {
-	data, err := json.Marshal(shape)
+// HardwareHash returns a hash that identifies a result of HardwareOnlySpec.
+func HardwareHash(hardware Spec) string {
+	data, err := json.Marshal(hardware)
 	if err != nil {
 		return ""
 	}
@@ -72,15 +72,15 @@ func ShapeKey(shape Spec) string {
 }
 
 // SaveCompatState starts a temporary paused QEMU with the given hardware, a result of
-// HardwareShape, and returns its device state and CPU description.
-func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state CompatState, err error) {
-	err = withCompatMachine(ctx, p, shape, Options{Paused: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
-		id, err := host.QueryCPUID(ctx, m.monitor, shape.Accel == AccelKVM)
+// HardwareOnlySpec, and returns its device state and CPU description.
+func SaveCompatState(ctx context.Context, env CompatCheckEnv, hardware Spec) (state CompatCheckState, err error) {
+	err = withCompatMachine(ctx, env, hardware, StartOptions{Paused: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
+		id, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == AccelKVM)
 		if err != nil {
 			return err
 		}
 		state.CPU, state.Vendor, state.PhysBits = id.Words, id.Vendor, id.PhysBits
-		file, err := qmp.NewStateFile(ctx, m.monitor)
+		file, err := qmp.NewDeviceStateFile(ctx, m.monitor)
 		if err != nil {
 			return err
 		}
@@ -88,7 +88,7 @@ func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state Compat
 		return errors.Join(err, file.Close(ctx))
 	})
 	if err != nil {
-		return CompatState{}, fmt.Errorf("save a state for the compatibility check: %w", err)
+		return CompatCheckState{}, fmt.Errorf("save a state for the compatibility check: %w", err)
 	}
 	return state, nil
 }
@@ -96,16 +96,16 @@ func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state Compat
 // LoadCompatState loads a state that SaveCompatState produced on another host. The error wraps
 // ErrIncompatible if QEMU or its CPU is the cause; any other error means that the check was
 // inconclusive.
-func LoadCompatState(ctx context.Context, p CompatEnv, shape Spec, state CompatState) error {
+func LoadCompatState(ctx context.Context, env CompatCheckEnv, hardware Spec, state CompatCheckState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {
 		// A peer running vmctl 0.1.0 saves its state with user networking on every NIC.
-		shape.NICs = slices.Clone(shape.NICs)
-		for i := range shape.NICs {
-			shape.NICs[i].Type = NICUser
+		hardware.NICs = slices.Clone(hardware.NICs)
+		for i := range hardware.NICs {
+			hardware.NICs[i].Type = NICUser
 		}
 	}
-	err := withCompatMachine(ctx, p, shape, Options{Incoming: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
-		localCPU, err := host.QueryCPUID(ctx, m.monitor, shape.Accel == AccelKVM)
+	err := withCompatMachine(ctx, env, hardware, StartOptions{Incoming: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
+		localCPU, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == AccelKVM)
 		if err != nil {
 			return err
 		}

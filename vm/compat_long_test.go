@@ -24,10 +24,10 @@ func TestMixedVersions(t *testing.T) {
 	} {
 		s := compatTestSpec(older)
 		change(&s)
-		for direction, hosts := range map[string][2]CompatEnv{"to the newer": {older, newer}, "to the older": {newer, older}} {
-			state, err := SaveCompatState(t.Context(), hosts[0], HardwareShape(s))
+		for direction, hosts := range map[string][2]CompatCheckEnv{"to the newer": {older, newer}, "to the older": {newer, older}} {
+			state, err := SaveCompatState(t.Context(), hosts[0], HardwareOnlySpec(s))
 			if err == nil {
-				err = LoadCompatState(t.Context(), hosts[1], HardwareShape(s), state)
+				err = LoadCompatState(t.Context(), hosts[1], HardwareOnlySpec(s), state)
 			}
 			if err != nil {
 				t.Errorf("%s, %s: %v", name, direction, err)

@@ -33,7 +33,7 @@ type compatMachine struct {
 
 // withCompatMachine starts a temporary QEMU with the hardware in shape, calls use, and then removes
 // the QEMU and its files.
-func withCompatMachine(ctx context.Context, p CompatEnv, shape Spec, o Options, use func(context.Context, *compatMachine) error) (err error) {
+func withCompatMachine(ctx context.Context, p CompatCheckEnv, shape Spec, o StartOptions, use func(context.Context, *compatMachine) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
 	defer cancel()
 	m, remove, err := prepareCompatMachine(p, &shape)
@@ -60,7 +60,7 @@ func withCompatMachine(ctx context.Context, p CompatEnv, shape Spec, o Options, 
 	exited := make(chan struct{})
 	go func() { defer close(exited); _ = qemu.Wait() }()
 	defer func() { _ = qemu.Process.Kill(); <-exited }()
-	if m.monitor, err = dialCompatMachine(ctx, m.layout.AgentQMP(), exited); err != nil {
+	if m.monitor, err = dialCompatMachine(ctx, m.layout.AgentQMPSocket(), exited); err != nil {
 		output := m.stderrSuffix()
 		if isKVMInitFailure(output) { // not an incompatibility, and possibly transient
 			return fmt.Errorf("QEMU does not start%s", output)
@@ -72,9 +72,9 @@ func withCompatMachine(ctx context.Context, p CompatEnv, shape Spec, o Options, 
 }
 
 // RemoveStaleCompatFiles removes the files of compatibility checks that a killed agent left behind.
-func RemoveStaleCompatFiles(p CompatEnv) error {
-	dirs, err := filepath.Glob(filepath.Join(p.Runtime, "t-*"))
-	files, globErr := filepath.Glob(filepath.Join(p.RAMDir, "trial-*"))
+func RemoveStaleCompatFiles(env CompatCheckEnv) error {
+	dirs, err := filepath.Glob(filepath.Join(env.Runtime, "t-*"))
+	files, globErr := filepath.Glob(filepath.Join(env.RAMDir, "trial-*"))
 	err = errors.Join(err, globErr)
 	for _, path := range append(dirs, files...) {
 		err = errors.Join(err, os.RemoveAll(path))
@@ -83,7 +83,7 @@ func RemoveStaleCompatFiles(p CompatEnv) error {
 }
 
 // prepareCompatMachine creates the files of a temporary machine and gives shape a new UUID.
-func prepareCompatMachine(p CompatEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
+func prepareCompatMachine(p CompatCheckEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
 	dir, err := os.MkdirTemp(p.Runtime, "t-")
 	if err != nil {
 		return nil, nil, err
@@ -98,12 +98,12 @@ func prepareCompatMachine(p CompatEnv, shape *Spec) (m *compatMachine, remove fu
 		return errors.Join(os.RemoveAll(dir), err)
 	}
 	m = &compatMachine{layout: Layout{State: dir, Runtime: dir, RAMFile: ram}, stderrPath: filepath.Join(dir, "said")}
-	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.Disks(), 0o700), createSparseFile(ram, int64(shape.RAM())))
+	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.DisksDir(), 0o700), createSparseFile(ram, int64(shape.RAMSize())))
 	for _, d := range shape.Disks {
-		err = errors.Join(err, createSparseFile(m.layout.Disk(d, false).Path, compatDiskSize))
+		err = errors.Join(err, createSparseFile(m.layout.DiskFile(d, false).Path, compatDiskSize))
 	}
 	if shape.CloudInit != nil {
-		err = errors.Join(err, createSparseFile(m.layout.Seed(), compatDiskSize))
+		err = errors.Join(err, createSparseFile(m.layout.CloudInitSeedPath(), compatDiskSize))
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, remove())

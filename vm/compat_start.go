@@ -7,38 +7,38 @@ import (
 	"sync"
 )
 
-// StartChecker checks whether the installed QEMU can start a guest's virtual hardware, and caches
+// HardwareStartChecker checks whether the installed QEMU can start a guest's virtual hardware, and caches
 // successes. It is safe for concurrent use.
-type StartChecker struct {
-	env       CompatEnv
+type HardwareStartChecker struct {
+	env       CompatCheckEnv
 	installed *InstalledQEMU
 
 	mu    sync.Mutex
 	known map[string]bool // hardware that started, keyed by its hash and the QEMU fingerprint
 }
 
-// NewStartChecker returns a StartChecker with an empty cache.
-func NewStartChecker(env CompatEnv, installed *InstalledQEMU) *StartChecker {
-	return &StartChecker{env: env, installed: installed, known: map[string]bool{}}
+// NewHardwareStartChecker returns a HardwareStartChecker with an empty cache.
+func NewHardwareStartChecker(env CompatCheckEnv, installed *InstalledQEMU) *HardwareStartChecker {
+	return &HardwareStartChecker{env: env, installed: installed, known: map[string]bool{}}
 }
 
 // Check starts a temporary paused QEMU with the guest's hardware, unless the same hardware has
 // already passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the
 // check was inconclusive.
-func (s *StartChecker) Check(ctx context.Context, spec Spec) error {
-	shape := HardwareShape(spec)
-	id, err := s.installed.Identity()
+func (s *HardwareStartChecker) Check(ctx context.Context, spec Spec) error {
+	shape := HardwareOnlySpec(spec)
+	id, err := s.installed.CompatFingerprint()
 	if err != nil {
 		return nil
 	}
-	key := ShapeKey(shape) + id
+	key := HardwareHash(shape) + id
 	s.mu.Lock()
 	known := s.known[key]
 	s.mu.Unlock()
 	if known {
 		return nil
 	}
-	err = withCompatMachine(ctx, s.env, shape, Options{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
+	err = withCompatMachine(ctx, s.env, shape, StartOptions{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
 	if errors.Is(err, ErrIncompatible) {
 		reason := strings.TrimPrefix(err.Error(), ErrIncompatible.Error()+": ") // no state was loaded, so drop that prefix
 		return errors.New(strings.ReplaceAll(reason, "qemu-system-x86_64: ", ""))

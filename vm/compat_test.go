@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-func newCompatEnv(t *testing.T) CompatEnv {
+func newCompatEnv(t *testing.T) CompatCheckEnv {
 	t.Helper()
-	host, err := FindHost(AccelTCG)
+	host, err := ProbeHost(AccelTCG)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -20,7 +20,7 @@ func newCompatEnv(t *testing.T) CompatEnv {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := CompatEnv{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
+	p := CompatCheckEnv{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
 	t.Cleanup(func() {
 		left, err := filepath.Glob(dir + "/*/*")
 		more, _ := filepath.Glob(dir + "/t-*")
@@ -33,12 +33,12 @@ func newCompatEnv(t *testing.T) CompatEnv {
 }
 
 // compatTestSpec returns a realistic spec whose files and networks do not exist on this host.
-func compatTestSpec(p CompatEnv) Spec {
+func compatTestSpec(p CompatCheckEnv) Spec {
 	return Spec{
 		Name: "till", Memory: 64 * MiB, CPUs: 2, Kernel: "/nowhere/kernel",
 		Disks: []Disk{{Path: "/nowhere/root.qcow2", Format: FormatQcow2}, {Name: "data", Preallocate: true}},
 		NICs:  []NIC{{Bridge: "br-none"}, {Tap: "mytap"}},
-	}.Defaults(p.Host)
+	}.WithDefaults(p.Host)
 }
 
 // TestHypervisorInUse checks that a compatibility check is inconclusive, not negative, while
@@ -50,7 +50,7 @@ func TestHypervisorInUse(t *testing.T) {
 	if err := os.WriteFile(p.Host.QEMU, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := LoadCompatState(t.Context(), p, HardwareShape(compatTestSpec(p)), CompatState{}); err == nil || errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), "resource busy") {
+	if err := LoadCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)), CompatCheckState{}); err == nil || errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), "resource busy") {
 		t.Errorf("%v", err)
 	}
 }
@@ -59,7 +59,7 @@ func TestHypervisorInUse(t *testing.T) {
 // are rejected with a reason.
 func TestCompatCheck(t *testing.T) {
 	p := newCompatEnv(t)
-	state, err := SaveCompatState(t.Context(), p, HardwareShape(compatTestSpec(p)))
+	state, err := SaveCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func TestCompatCheck(t *testing.T) {
 			s := compatTestSpec(p)
 			test.change(&s)
 			began := time.Now()
-			err := LoadCompatState(t.Context(), p, HardwareShape(s), state)
+			err := LoadCompatState(t.Context(), p, HardwareOnlySpec(s), state)
 			t.Logf("after %v: %v", time.Since(began).Round(time.Millisecond), err)
 			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), test.reason)) {
 				t.Errorf("got %v, want a refusal with %q", err, test.reason)
@@ -97,14 +97,14 @@ func TestCompatCheck(t *testing.T) {
 func TestCompatCheckWithDisplay(t *testing.T) {
 	p := newCompatEnv(t)
 	s := compatTestSpec(p)
-	plain := ShapeKey(HardwareShape(s))
+	plain := HardwareHash(HardwareOnlySpec(s))
 	s.Display = DisplayVNC
-	if ShapeKey(HardwareShape(s)) == plain {
+	if HardwareHash(HardwareOnlySpec(s)) == plain {
 		t.Error("the proof of a guest without a screen counts for one with it")
 	}
-	state, err := SaveCompatState(t.Context(), p, HardwareShape(s))
+	state, err := SaveCompatState(t.Context(), p, HardwareOnlySpec(s))
 	if err == nil {
-		err = LoadCompatState(t.Context(), p, HardwareShape(s), state)
+		err = LoadCompatState(t.Context(), p, HardwareOnlySpec(s), state)
 	}
 	if err != nil {
 		t.Error(err)
@@ -117,12 +117,12 @@ func TestCompatCheckInconclusive(t *testing.T) {
 	p := newCompatEnv(t)
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := SaveCompatState(cancelled, p, HardwareShape(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
+	if _, err := SaveCompatState(cancelled, p, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
 		t.Errorf("a caller that gave up: %v", err)
 	}
 	none := p
 	none.Host.QEMU = "/nowhere/qemu"
-	if _, err := SaveCompatState(t.Context(), none, HardwareShape(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
+	if _, err := SaveCompatState(t.Context(), none, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
 		t.Errorf("no QEMU: %v", err)
 	}
 	if _, err := hashQEMUBinary("/nowhere/qemu"); err == nil {
@@ -130,17 +130,17 @@ func TestCompatCheckInconclusive(t *testing.T) {
 	}
 }
 
-// TestHardwareShape checks that guests with the same hardware have the same ShapeKey, whatever else
+// TestHardwareShape checks that guests with the same hardware have the same HardwareHash, whatever else
 // differs.
 func TestHardwareShape(t *testing.T) {
 	p := newCompatEnv(t)
 	one, two := compatTestSpec(p), compatTestSpec(p)
 	two.Name, two.Protection.Level, two.Disks[0].Path, two.NICs[0].Bridge = "other", ProtectResume, "/elsewhere", "br1"
-	if a, b := ShapeKey(HardwareShape(one)), ShapeKey(HardwareShape(two)); a != b || a == "" {
+	if a, b := HardwareHash(HardwareOnlySpec(one)), HardwareHash(HardwareOnlySpec(two)); a != b || a == "" {
 		t.Errorf("%s and %s", a, b)
 	}
 	two.CPUs++
-	if ShapeKey(HardwareShape(one)) == ShapeKey(HardwareShape(two)) {
+	if HardwareHash(HardwareOnlySpec(one)) == HardwareHash(HardwareOnlySpec(two)) {
 		t.Error("another number of CPUs shares the proof")
 	}
 }
@@ -151,7 +151,7 @@ func TestHardwareShape(t *testing.T) {
 func TestCompatCheckWithReleasedPeer(t *testing.T) {
 	p := newCompatEnv(t)
 	s := compatTestSpec(p)
-	released := HardwareShape(s)
+	released := HardwareOnlySpec(s)
 	for i := range released.NICs {
 		released.NICs[i].Type = NICUser
 	}
@@ -165,11 +165,11 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 		}
 	}
 	state.Vendor = ""
-	if err := LoadCompatState(t.Context(), p, HardwareShape(s), state); err != nil {
+	if err := LoadCompatState(t.Context(), p, HardwareOnlySpec(s), state); err != nil {
 		t.Error(err)
 	}
 	// In the other direction, version 0.1.0 loads the state into a machine with user networking.
-	if state, err = SaveCompatState(t.Context(), p, HardwareShape(s)); err == nil {
+	if state, err = SaveCompatState(t.Context(), p, HardwareOnlySpec(s)); err == nil {
 		err = LoadCompatState(t.Context(), p, released, state)
 	}
 	if err != nil {
@@ -181,7 +181,7 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 // QEMU's reason, and an inconclusive check returns nil.
 func TestStartChecker(t *testing.T) {
 	p := newCompatEnv(t)
-	checker := NewStartChecker(p, NewInstalledQEMU(p.Host.QEMU))
+	checker := NewHardwareStartChecker(p, NewInstalledQEMU(p.Host.QEMU))
 	s := compatTestSpec(p)
 	for range 2 {
 		if err := checker.Check(t.Context(), s); err != nil {

@@ -52,8 +52,8 @@ func (m *Machine) queryRunState(ctx context.Context) (RunState, error) {
 }
 
 // UnresponsiveMessage returns the advice shown to the user when a guest's QEMU does not answer.
-func UnresponsiveMessage(name string) string {
-	return fmt.Sprintf("its QEMU does not answer; if that lasts, end it with `vmctl vm kill %s` and boot the guest with `vmctl vm start %s`", name, name)
+func UnresponsiveMessage(guestName string) string {
+	return fmt.Sprintf("its QEMU does not answer; if that lasts, end it with `vmctl vm kill %s` and boot the guest with `vmctl vm start %s`", guestName, guestName)
 }
 
 // execute runs a QMP command that has no arguments and should complete immediately.
@@ -211,15 +211,15 @@ func (m *Machine) pressPowerButton(ctx context.Context) bool {
 	return err == nil
 }
 
-// WaitAfterShutdown sets whether QEMU stays paused after the guest has shut down, until Quit is
+// SetPauseOnShutdown sets whether QEMU stays paused after the guest has shut down, until Quit is
 // called, instead of exiting.
-func (m *Machine) WaitAfterShutdown(ctx context.Context, wait bool) error {
+func (m *Machine) SetPauseOnShutdown(ctx context.Context, pause bool) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	return m.monitor.Execute(ctx, "set-action", map[string]any{"shutdown": map[bool]string{false: "poweroff", true: "pause"}[wait]}, nil)
+	return m.monitor.Execute(ctx, "set-action", map[string]any{"shutdown": map[bool]string{false: "poweroff", true: "pause"}[pause]}, nil)
 }
 
-// Quit terminates a QEMU that has stayed paused after the guest's shutdown; see WaitAfterShutdown.
+// Quit terminates a QEMU that has stayed paused after the guest's shutdown; see SetPauseOnShutdown.
 func (m *Machine) Quit(ctx context.Context) error {
 	if err := m.execute(ctx, "quit", nil); !errors.Is(err, qmp.ErrClosed) { // QEMU may exit before it replies
 		return err
@@ -246,11 +246,11 @@ func (m *Machine) KillAsFailed(ctx context.Context, reason ExitReason) error {
 
 // Liveness holds a guest's externally visible signs of life: whether its guest agent port is open,
 // and its disk activity.
-type Liveness = qmp.Activity
+type Liveness = qmp.GuestActivity
 
-// Liveness queries QEMU for the guest's signs of life.
-func (m *Machine) Liveness(ctx context.Context) (Liveness, error) {
-	return qmp.QueryActivity(ctx, m.monitor, "qga")
+// QueryLiveness queries QEMU for the guest's signs of life.
+func (m *Machine) QueryLiveness(ctx context.Context) (Liveness, error) {
+	return qmp.QueryGuestActivity(ctx, m.monitor, "qga")
 }
 
 // waitForExit waits up to timeout for QEMU to exit. It also works after Close, when the watcher has

@@ -126,7 +126,7 @@ func TestShutdownIsBounded(t *testing.T) {
 			if took := time.Since(begin); took > test.maxDuration {
 				t.Errorf("%s: took %v", name, took)
 			}
-			if exit := g.Exit(); exit.Reason != ExitStopped {
+			if exit := g.WaitForExit(); exit.Reason != ExitStopped {
 				t.Errorf("%s: exit %v", name, exit)
 			}
 			g.Close()

@@ -9,33 +9,33 @@ import (
 
 // cpuTarget returns the CPU support of each host that must be able to run a guest with this
 // accelerator: this host and its peer, if any.
-func (h Host) cpuTarget(accel string) host.CPUTarget {
-	t := host.CPUTarget{Hosts: []host.CPUSupport{h.capabilities().CPU(accel)}, KVM: accel == AccelKVM}
+func (h Host) cpuTarget(accel string) host.ClusterCPUs {
+	t := host.ClusterCPUs{Hosts: []host.CPUSupport{h.capabilities().CPUSupportFor(accel)}, KVM: accel == AccelKVM}
 	if h.Paired {
-		t.Hosts = append(t.Hosts, h.Peer.CPU(accel))
+		t.Hosts = append(t.Hosts, h.Peer.CPUSupportFor(accel))
 	}
 	return t
 }
 
 // cpuDefault expands a CPU level to a QEMU CPU model. Any other model is returned unchanged.
 func (s Spec) cpuDefault(h Host) string {
-	if expanded := h.cpuTarget(s.Accel).Expand(s.CPU); expanded != s.CPU {
+	if expanded := h.cpuTarget(s.Accel).ExpandModel(s.CPU); expanded != s.CPU {
 		s.CPU = expanded
-		return s.WithTunedCPU(h).CPU
+		return s.WithPhysBitsAndHyperV(h).CPU
 	}
 	return s.CPU
 }
 
-// WithTunedCPU completes the CPU model of a KVM guest with the hosts' physical address width and,
+// WithPhysBitsAndHyperV completes the CPU model of a KVM guest with the hosts' physical address width and,
 // for Windows, the Hyper-V enlightenments. Use it only for a newly chosen model, because an
 // existing guest must keep its hardware.
-func (s Spec) WithTunedCPU(h Host) Spec {
+func (s Spec) WithPhysBitsAndHyperV(h Host) Spec {
 	if s.Accel != AccelKVM {
 		return s
 	}
 	t := h.cpuTarget(s.Accel)
-	if s.CPU = t.WithPhysBits(s.CPU); s.OS == OSWindows {
-		s.CPU = t.WithHyperV(s.CPU)
+	if s.CPU = t.LimitPhysBits(s.CPU); s.OS == OSWindows {
+		s.CPU = t.AddHyperVFlags(s.CPU)
 	}
 	return s
 }
@@ -47,7 +47,7 @@ func (s Spec) cpuArgument(h Host) string {
 	if s.Accel != AccelKVM {
 		return s.CPU
 	}
-	return host.WithPhysBits(s.CPU, h.PhysBits)
+	return host.LimitPhysBits(s.CPU, h.PhysBits)
 }
 
 // CheckCPULevel returns a *SpecError if a host that may run the guest lacks features of its CPU
@@ -55,13 +55,13 @@ func (s Spec) cpuArgument(h Host) string {
 func (s Spec) CheckCPULevel(h Host) error {
 	var f problemList
 	check := func(support host.CPUSupport, where string) {
-		if missing := support.Missing(s.CPU); len(missing) > 0 {
-			f.add("cpu: %s supports only %s with accel %s, and lacks %s; use that level or auto, without these flags", where, support.Level(), s.Accel, strings.Join(missing, ", "))
+		if missing := support.MissingFeatures(s.CPU); len(missing) > 0 {
+			f.add("cpu: %s supports only %s with accel %s, and lacks %s; use that level or auto, without these flags", where, support.HighestPSABILevel(), s.Accel, strings.Join(missing, ", "))
 		}
 	}
-	check(h.capabilities().CPU(s.Accel), "this host")
+	check(h.capabilities().CPUSupportFor(s.Accel), "this host")
 	if s.Protection.Level != ProtectNone {
-		check(h.Peer.CPU(s.Accel), "the other host")
+		check(h.Peer.CPUSupportFor(s.Accel), "the other host")
 	}
 	return f.err(s.Name)
 }
@@ -71,26 +71,26 @@ func (s Spec) CheckCPULevel(h Host) error {
 // CPU vendors.
 func (s Spec) CPUWarning(h Host) string {
 	t := h.cpuTarget(s.Accel)
-	switch model := t.Expand(s.CPU); {
-	case strings.Contains(model, "invtsc") && !strings.Contains(model, "tsc-freq") && s.Protection.Resumes():
+	switch model := t.ExpandModel(s.CPU); {
+	case strings.Contains(model, "invtsc") && !strings.Contains(model, "tsc-freq") && s.Protection.ResumesOnFailover():
 		return fmt.Sprintf("with invtsc the clock of %s runs at a wrong rate on a host with another TSC frequency; add tsc-frequency=HZ, so that such a host is refused", s.Name)
 	case s.Accel != AccelKVM || model == s.CPU:
 		return ""
-	case !t.Known():
+	case !t.AllReported():
 		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: it is unreachable, lacks KVM or runs an earlier vmctl. "+
-			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, host.DescribeCPU(model))
+			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, host.DescribeCPUModel(model))
 	case t.MixesVendors():
 		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on both. Do not load ptp_kvm in it; see docs/guides/cpu-models.md", s.Name)
 	}
 	return ""
 }
 
-// CheckAutoCPU returns a *SpecError if the spec asks for CPU "auto", the best level that both hosts
+// CheckAutoCPUKnown returns a *SpecError if the spec asks for CPU "auto", the best level that both hosts
 // support, while a host's CPU is unknown. Falling back to the baseline level could prevent an
 // existing guest from booting.
-func (s Spec) CheckAutoCPU(h Host) error {
+func (s Spec) CheckAutoCPUKnown(h Host) error {
 	var f problemList
-	if host.IsAutoCPU(s.CPU) && !h.cpuTarget(s.Accel).Known() {
+	if host.IsAutoCPUModel(s.CPU) && !h.cpuTarget(s.Accel).AllReported() {
 		f.add("cpu auto: a node has not reported its CPU, because it is unreachable, lacks KVM or runs an earlier vmctl; try again later, or name a level such as x86-64-v3")
 	}
 	return f.err(s.Name)

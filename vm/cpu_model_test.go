@@ -13,19 +13,19 @@ func TestCPUWithUnknownPeer(t *testing.T) {
 	h := Host{Accel: AccelKVM, Paired: true}
 	for model, refused := range map[string]bool{"": true, "auto,+rdrand": true, "x86-64-v3": false} {
 		s := Spec{Name: "db", Accel: AccelKVM, CPU: model}
-		if text := s.CPUWarning(h); !strings.Contains(text, "has not reported its CPU") || (s.CheckAutoCPU(h) != nil) != refused {
-			t.Errorf("cpu %q: warning %q, error %v", model, text, s.CheckAutoCPU(h))
+		if text := s.CPUWarning(h); !strings.Contains(text, "has not reported its CPU") || (s.CheckAutoCPUKnown(h) != nil) != refused {
+			t.Errorf("cpu %q: warning %q, error %v", model, text, s.CheckAutoCPUKnown(h))
 		}
 	}
-	if s := (Spec{Accel: AccelKVM, CPU: host.BaselineCPU}); s.CPUWarning(h) != "" || s.CheckAutoCPU(h) != nil {
-		t.Errorf("a stored model: warning %q, error %v", s.CPUWarning(h), s.CheckAutoCPU(h))
+	if s := (Spec{Accel: AccelKVM, CPU: host.BaselineCPU}); s.CPUWarning(h) != "" || s.CheckAutoCPUKnown(h) != nil {
+		t.Errorf("a stored model: warning %q, error %v", s.CPUWarning(h), s.CheckAutoCPUKnown(h))
 	}
 }
 
 func TestCPULevelOfPeer(t *testing.T) {
 	h := Host{Paired: true}
 	h.Peer.TCG = host.CPUSupport{Vendor: "AuthenticAMD"}
-	s := Spec{Name: "db", CPU: "x86-64-v3"}.Defaults(h)
+	s := Spec{Name: "db", CPU: "x86-64-v3"}.WithDefaults(h)
 	if err := s.CheckCPULevel(h); err != nil {
 		t.Errorf("an unprotected guest: %v", err)
 	}
@@ -39,7 +39,7 @@ func TestCPULevelOfPeer(t *testing.T) {
 // with or without enlightenments.
 func TestStoredWindowsCPU(t *testing.T) {
 	for _, model := range []string{"Haswell", host.BaselineCPU + ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"} {
-		if got := (Spec{OS: OSWindows, Accel: AccelKVM, CPU: model}).Defaults(Host{}).CPU; got != model {
+		if got := (Spec{OS: OSWindows, Accel: AccelKVM, CPU: model}).WithDefaults(Host{}).CPU; got != model {
 			t.Errorf("%q became %q", model, got)
 		}
 	}

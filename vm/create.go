@@ -12,26 +12,26 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Create creates a guest's state directory on this host: its disks, empty or copied from images,
+// CreateGuestFiles creates a guest's state directory on this host: its disks, empty or copied from images,
 // and copies of its kernel, initrd and ISO images. If it fails or ctx ends, nothing is left
 // behind.
 //
-// The spec must be complete and valid. images comes from FindImages, and usedDisks lists the disk
+// The spec must be complete and valid. images comes from InspectSourceImages, and usedDisks lists the disk
 // files of all other guests (see DiskPaths). writeDisks, if not nil, writes the disks' content at
 // the paths of the Layout that it receives.
-func Create(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, used []string, fill func(context.Context, Layout) error) (err error) {
+func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, usedDisks []string, writeDisks func(context.Context, Layout) error) (err error) {
 	defer func() { err = wrapCreateError(s, err) }()
-	if err := l.Check(); err != nil {
+	if err := l.CheckSocketPathLength(); err != nil {
 		return err
 	}
-	if err := checkConflicts(s, l, Options{}, used); err != nil {
+	if err := checkConflicts(s, l, StartOptions{}, usedDisks); err != nil {
 		return err
 	}
 	if _, err := os.Lstat(l.State); err == nil {
 		return fmt.Errorf("%w: %s", ErrExists, l.State)
 	}
 	finalDir := l.State
-	l.State = l.PartialDir()
+	l.State = l.PartialStateDir()
 	if err := os.RemoveAll(l.State); err != nil {
 		return err
 	}
@@ -40,10 +40,10 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, 
 			err = errors.Join(err, os.RemoveAll(l.State))
 		}
 	}()
-	if err := os.MkdirAll(l.Disks(), 0o700); err != nil {
+	if err := os.MkdirAll(l.DisksDir(), 0o700); err != nil {
 		return err
 	}
-	tool := disk.Tool{Path: h.QEMUImg}
+	tool := disk.QEMUImg{Path: h.QEMUImg}
 	for _, d := range s.Disks {
 		if err := createDisk(ctx, tool, d, l, images[d.Name]); err != nil {
 			return err
@@ -52,18 +52,18 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, 
 	if err := copyKernelFiles(ctx, s, l); err != nil {
 		return err
 	}
-	if fill != nil {
-		if err := fill(ctx, l); err != nil {
+	if writeDisks != nil {
+		if err := writeDisks(ctx, l); err != nil {
 			return err
 		}
 	}
 	for _, d := range s.CDROMs {
-		if err := d.CopyTo(ctx, l.Boot()); err != nil {
+		if err := d.CopyISOTo(ctx, l.BootFilesDir()); err != nil {
 			return err
 		}
 	}
 	if i := s.firstDiskOn(BusFirmware); i >= 0 {
-		if err := errors.Join(installUEFI(l.Disk(s.Disks[i], false).Path, isTrue(s.SecureBoot)), disk.SyncDirectory(l.Disks())); err != nil {
+		if err := errors.Join(installUEFI(l.DiskFile(s.Disks[i], false).Path, isTrue(s.SecureBoot)), disk.SyncDirectory(l.DisksDir())); err != nil {
 			return err
 		}
 	}
@@ -76,15 +76,15 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, 
 // partialSuffix marks the state directory of a guest that is still being created.
 const partialSuffix = ".part"
 
-// PartialDir returns the guest's state directory while the guest is being created.
-func (l Layout) PartialDir() string { return l.State + partialSuffix }
+// PartialStateDir returns the guest's state directory while the guest is being created.
+func (l Layout) PartialStateDir() string { return l.State + partialSuffix }
 
-// IsPartialDir reports whether dir belongs to a guest that is being created.
-func IsPartialDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
+// IsPartialStateDir reports whether dir belongs to a guest that is being created.
+func IsPartialStateDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
 
-// RemovePartialDirs removes the directories of guests whose creation was interrupted by an agent's
+// RemovePartialStateDirs removes the directories of guests whose creation was interrupted by an agent's
 // exit. It must not run concurrently with CreateGuestFiles.
-func RemovePartialDirs(stateDir string) error {
+func RemovePartialStateDirs(stateDir string) error {
 	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partialSuffix).State)
 	for _, dir := range parts {
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -103,11 +103,11 @@ func wrapCreateError(s Spec, err error) error {
 	return fmt.Errorf("create guest %q: %w", s.Name, err)
 }
 
-func createDisk(ctx context.Context, tool disk.Tool, d Disk, l Layout, source disk.Image) error {
+func createDisk(ctx context.Context, tool disk.QEMUImg, d Disk, l Layout, source disk.Image) error {
 	if d.Path != "" || d.Size == 0 && d.Image == "" { // an existing file, or the UEFI flash, which installUEFI creates later
 		return nil
 	}
-	file := l.Disk(d, false)
+	file := l.DiskFile(d, false)
 	request := disk.CreateOptions{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
 	return source.CopyTo(ctx, tool, request)
 }
@@ -116,10 +116,10 @@ func copyKernelFiles(ctx context.Context, s Spec, l Layout) error {
 	if s.Kernel == "" {
 		return nil
 	}
-	if err := os.Mkdir(l.Boot(), 0o700); err != nil {
+	if err := os.Mkdir(l.BootFilesDir(), 0o700); err != nil {
 		return err
 	}
-	for _, file := range []struct{ from, to string }{{s.Kernel, l.Kernel()}, {s.Initrd, l.Initrd()}} {
+	for _, file := range []struct{ from, to string }{{s.Kernel, l.KernelPath()}, {s.Initrd, l.InitrdPath()}} {
 		if file.from == "" {
 			continue
 		}
@@ -151,17 +151,17 @@ func copyFile(from, to string) (err error) {
 }
 
 // DiskPaths returns the paths of a guest's disk files on this host, for conflict checks.
-func DiskPaths(s Spec, l Layout, replica bool) []string {
+func DiskPaths(s Spec, l Layout, isReplica bool) []string {
 	var files []string
 	for _, d := range s.Disks {
-		files = append(files, l.Disk(d, replica).Path)
+		files = append(files, l.DiskFile(d, isReplica).Path)
 	}
 	return files
 }
 
 // checkConflicts fails if one of the guest's disks is the same file, under any name, as another of
 // its disks or a file in used.
-func checkConflicts(s Spec, l Layout, o Options, used []string) error {
+func checkConflicts(s Spec, l Layout, o StartOptions, used []string) error {
 	var checked []string
 	for _, path := range DiskPaths(s, l, o.Replica) {
 		other, err := disk.FindSameFile(path, checked)
@@ -179,34 +179,34 @@ func checkConflicts(s Spec, l Layout, o Options, used []string) error {
 	return nil
 }
 
-// CheckReusable returns an error if the guest cannot be run from its existing files on this host.
+// CheckFilesReusable returns an error if the guest cannot be run from its existing files on this host.
 // usedDisks lists the disk files of all other guests.
-func CheckReusable(s Spec, l Layout, replica bool, used []string) error {
+func CheckFilesReusable(s Spec, l Layout, isReplica bool, usedDisks []string) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("%w: its QEMU process still exists", ErrRunning)
 	}
-	files := DiskPaths(s, l, replica)
+	files := DiskPaths(s, l, isReplica)
 	if s.Kernel != "" {
-		files = append(files, l.Kernel())
+		files = append(files, l.KernelPath())
 	}
 	if s.Initrd != "" {
-		files = append(files, l.Initrd())
+		files = append(files, l.InitrdPath())
 	}
 	for _, path := range files {
 		if _, err := os.Stat(path); err != nil {
 			return fmt.Errorf("one of its files is missing: %w", err)
 		}
 	}
-	return checkConflicts(s, l, Options{Replica: replica}, used)
+	return checkConflicts(s, l, StartOptions{Replica: isReplica}, usedDisks)
 }
 
-// Remove deletes all files of a stopped guest on this host, except disks outside its state
+// RemoveGuestFiles deletes all files of a stopped guest on this host, except disks outside its state
 // directory.
-func Remove(l Layout) error {
+func RemoveGuestFiles(l Layout) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("remove guest: %w: stop it first", ErrRunning)
 	}
-	if err := errors.Join(os.RemoveAll(l.Runtime), removeFile(l.RAM()), os.RemoveAll(l.State)); err != nil {
+	if err := errors.Join(os.RemoveAll(l.Runtime), removeFile(l.RAMPath()), os.RemoveAll(l.State)); err != nil {
 		return fmt.Errorf("remove guest: %w", err)
 	}
 	return nil

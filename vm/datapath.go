@@ -18,11 +18,11 @@ const (
 	maxSynICsForVhost = 12
 )
 
-// WithFastIO enables multiqueue, with one queue per vCPU up to defaultQueues, and vhost-net for a
+// WithMultiqueueAndVhost enables multiqueue, with one queue per vCPU up to defaultQueues, and vhost-net for a
 // new KVM guest, as far as both hosts support them. requested is the user's spec before defaults
 // were applied; its settings are preserved. A guest with protection ft gets neither feature,
 // because it is paused many times a second.
-func (s Spec) WithFastIO(requested Spec, h Host) Spec {
+func (s Spec) WithMultiqueueAndVhost(requested Spec, h Host) Spec {
 	if h.Paired {
 		return s.withFastIO(requested, h.capabilities(), h.Peer)
 	}
@@ -30,13 +30,13 @@ func (s Spec) WithFastIO(requested Spec, h Host) Spec {
 }
 
 func (s Spec) withFastIO(requested Spec, hosts ...host.QEMUCapabilities) Spec {
-	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.KVM.Known() }) {
+	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.KVM.IsReported() }) {
 		return s
 	}
 	if requested.Queues == 0 {
 		s.Queues = min(s.CPUs, defaultQueues)
 	}
-	fits := !host.HasHyperV(s.CPU) || max(s.CPUs, s.MaxCPUs) <= maxSynICsForVhost
+	fits := !host.HasHyperVFlags(s.CPU) || max(s.CPUs, s.MaxCPUs) <= maxSynICsForVhost
 	if requested.Vhost == nil && fits && slices.ContainsFunc(s.NICs, NIC.supportsVhost) {
 		s.Vhost = new(!slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.Vhost }))
 	}
@@ -55,9 +55,9 @@ func (s Spec) dataPathDefaults() Spec {
 	return s
 }
 
-// HasVhost reports whether the running QEMU can open vhost-net for another NIC. A sandbox contains
+// CanOpenVhost reports whether the running QEMU can open vhost-net for another NIC. A sandbox contains
 // the device only if the host had it when QEMU started.
-func (m *Machine) HasVhost() bool {
+func (m *Machine) CanOpenVhost() bool {
 	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.PID(), host.VhostDevice))
 	return err == nil
 }
@@ -75,15 +75,15 @@ func (s Spec) UsesVhost() bool {
 }
 
 // NICQueues returns the number of queue pairs of a NIC.
-func (s Spec) NICQueues(i int) int {
-	if isTrue(s.Vhost) && s.NICs[i].supportsVhost() {
+func (s Spec) NICQueues(nicIndex int) int {
+	if isTrue(s.Vhost) && s.NICs[nicIndex].supportsVhost() {
 		return max(s.Queues, 1)
 	}
 	return 1
 }
 
 // tapOptions returns the options of the i-th NIC's tap backend.
-func (s Spec) tapOptions(i int, o Options) string {
+func (s Spec) tapOptions(i int, o StartOptions) string {
 	options := ",vhost=off"
 	if isTrue(s.Vhost) && s.NICs[i].supportsVhost() && !o.NoVhost {
 		options = ",vhost=on"
@@ -104,10 +104,10 @@ func (s Spec) nicOptions(i int) (options string) {
 	}
 	// Disable queue reset and USO. The kernel offers them only from Linux 6.2, and a guest that has
 	// accepted one could not be resumed on an older host.
-	if host.IsMachineAtLeast(s.Machine, "7.2", "9.2.0") {
+	if host.IsMachineTypeAtLeast(s.Machine, "7.2", "9.2.0") {
 		options += ",queue_reset=off"
 	}
-	if host.IsMachineAtLeast(s.Machine, "8.2", "9.4.0") {
+	if host.IsMachineTypeAtLeast(s.Machine, "8.2", "9.4.0") {
 		options += ",host_uso=off,guest_uso4=off,guest_uso6=off"
 	}
 	return options

@@ -29,11 +29,11 @@ func TestWithFastIO(t *testing.T) {
 		if test.change != nil {
 			test.change(&s)
 		}
-		s = s.Defaults(Host{}).withFastIO(s, modern, test.peer)
-		if test.want == nil && len(s.UsedNewFields()) > 0 {
-			t.Errorf("%s: a peer of 74ae0454 does not know %q", name, s.UsedNewFields())
+		s = s.WithDefaults(Host{}).withFastIO(s, modern, test.peer)
+		if test.want == nil && len(s.UsedFieldsSinceLastRelease()) > 0 {
+			t.Errorf("%s: a peer of 74ae0454 does not know %q", name, s.UsedFieldsSinceLastRelease())
 		}
-		line := strings.Join(Cmdline(s, Layout{}, Host{}, Options{}), " ")
+		line := strings.Join(Cmdline(s, Layout{}, Host{}, StartOptions{}), " ")
 		for _, option := range []string{queues, vhost} {
 			if want := strings.Contains(strings.Join(test.want, " "), option); strings.Contains(line, option) != want {
 				t.Errorf("%s: %s is wanted: %t, in %s", name, option, want, line)
@@ -45,8 +45,8 @@ func TestWithFastIO(t *testing.T) {
 // TestWithoutVhost checks that the guest's hardware does not depend on whether the host has
 // vhost-net.
 func TestWithoutVhost(t *testing.T) {
-	s := Spec{Name: "db", Queues: 2, Vhost: new(true), NICs: []NIC{{Bridge: "br0"}}}.Defaults(Host{})
-	with, without := Cmdline(s, Layout{}, Host{}, Options{}), Cmdline(s, Layout{}, Host{}, Options{NoVhost: true})
+	s := Spec{Name: "db", Queues: 2, Vhost: new(true), NICs: []NIC{{Bridge: "br0"}}}.WithDefaults(Host{})
+	with, without := Cmdline(s, Layout{}, Host{}, StartOptions{}), Cmdline(s, Layout{}, Host{}, StartOptions{NoVhost: true})
 	if line := strings.Join(with, " "); strings.Replace(line, "vhost=on", "vhost=off", 1) != strings.Join(without, " ") || !strings.Contains(line, "mq=on,vectors=6,queue_reset=off") {
 		t.Errorf("with vhost-net %q, without %q", with, without)
 	}

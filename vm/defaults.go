@@ -29,10 +29,10 @@ const (
 	defaultSettle        = 60 // seconds
 )
 
-// Defaults returns the spec with all unset fields filled in, so that it means the same on both
+// WithDefaults returns the spec with all unset fields filled in, so that it means the same on both
 // hosts and after an upgrade. Values set by the user are preserved. Accel "auto" becomes the
 // accelerator that works on h.
-func (s Spec) Defaults(h Host) Spec {
+func (s Spec) WithDefaults(h Host) Spec {
 	if s.UUID == "" {
 		s.UUID = uuid.NewString()
 	} else if id, err := uuid.Parse(s.UUID); err == nil && len(s.UUID) == 36 {
@@ -54,7 +54,7 @@ func (s Spec) Defaults(h Host) Spec {
 	s.Restart = s.Restart.defaults()
 	s.CloudInit = s.CloudInit.Normalized()
 	s.Isolation = orDefault(s.Isolation, IsolationFreeze)
-	s.Recovery = s.Recovery.Defaults()
+	s.Recovery = s.Recovery.WithDefaults()
 	for device, p := range map[string]**bool{devicePanic: &s.PVPanic, deviceRNG: &s.RNG, deviceSerialBus: &s.GuestAgent} {
 		value := isTrueOrUnset(*p)
 		if *p == nil { // an optional device is enabled only if both hosts support it
@@ -74,7 +74,7 @@ func (s Spec) Defaults(h Host) Spec {
 	}
 	for i, n := range nics {
 		if n.Network != "" {
-			n.Bridge = orDefault(n.Bridge, network.PrivateBridge(n.Network))
+			n.Bridge = orDefault(n.Bridge, network.PrivateBridgeName(n.Network))
 		}
 		if n.Filter == network.FilterOff {
 			n.Filter = ""
@@ -89,7 +89,7 @@ func (s Spec) Defaults(h Host) Spec {
 
 func (p Protection) defaults() Protection {
 	p.Level = orDefault(p.Level, ProtectNone)
-	if p.Resumes() {
+	if p.ResumesOnFailover() {
 		p.IntervalSeconds = orDefault(p.IntervalSeconds, defaultInterval)
 	}
 	if p.Level == ProtectFT {

@@ -18,10 +18,10 @@ var ErrDeviceState = errors.New("load the device state")
 // deviceStateSaver caches the resources needed to save a machine's device state repeatedly.
 type deviceStateSaver struct {
 	mu    sync.Mutex
-	file  *qmp.StateFile // nil until first used
-	flash *uefiFlash     // nil until first used, and without UEFI
-	cpuid host.CPUID     // empty until first used
-	synic host.SynIC
+	file  *qmp.DeviceStateFile // nil until first used
+	flash *uefiFlash           // nil until first used, and without UEFI
+	cpuid host.CPUID           // empty until first used
+	synic host.SynICPageReader
 }
 
 // SaveDevices returns QEMU's device state, extended with the guest's CPUID, its SynIC pages and any
@@ -30,7 +30,7 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
 	if m.devices.file == nil {
-		file, err := qmp.NewStateFile(ctx, m.monitor)
+		file, err := qmp.NewDeviceStateFile(ctx, m.monitor)
 		if err != nil {
 			return nil, err
 		}
@@ -47,7 +47,7 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	if err != nil || m.Spec().Firmware != FirmwareUEFI {
 		return state, err
 	}
-	flash, err := Board{m}.flash(ctx)
+	flash, err := Peripherals{m}.flash(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -70,10 +70,10 @@ func (d *deviceStateSaver) close() error {
 	return d.file.Close(ctx)
 }
 
-// LoadDevices loads a device state into a machine that was started with StartOptions.Incoming, and
+// LoadDeviceState loads a device state into a machine that was started with StartOptions.Incoming, and
 // restores the video memory from the memory file at ramPath. It fails with ErrDeviceState if the
 // CPU is incompatible or QEMU rejects the state; the machine is then unusable.
-func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) error {
+func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath string) error {
 	state, a, err := m.acceptState(ctx, state)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) err
 		}
 	}
 	if size := int64(m.Spec().VideoMemory()); size != 0 {
-		content, err := ReadVRAMCopy(ram, int64(m.Spec().RAM()), size)
+		content, err := ReadVRAMCopy(ramPath, int64(m.Spec().RAMSize()), size)
 		if err != nil {
 			return err
 		}
@@ -107,12 +107,12 @@ func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) err
 	return nil
 }
 
-// DropStaleFiles makes QEMU close the descriptors that an earlier agent passed to it for saving the
+// CloseStaleStateFDs makes QEMU close the descriptors that an earlier agent passed to it for saving the
 // device state. The guest must be running.
-func (m *Machine) DropStaleFiles(ctx context.Context) error {
-	_, err := qmp.RemoveStaleFDs(ctx, m.monitor)
+func (m *Machine) CloseStaleStateFDs(ctx context.Context) error {
+	_, err := qmp.RemoveStaleFDSets(ctx, m.monitor)
 	return err
 }
 
-// Announce sends announcement frames so that network switches learn the guest's new location.
-func (m *Machine) Announce(ctx context.Context) error { return qmp.AnnounceSelf(ctx, m.monitor) }
+// AnnounceSelf sends announcement frames so that network switches learn the guest's new location.
+func (m *Machine) AnnounceSelf(ctx context.Context) error { return qmp.AnnounceSelf(ctx, m.monitor) }

@@ -14,7 +14,7 @@ const userfaultName = "vmctl-userfaultfd"
 
 // trackingMode returns the dirty page tracking mode for a new QEMU, or "" if tracking is
 // unavailable. TrackDirtyPages reports the reason.
-func (p Platform) trackingMode() (mode uffd.Mode) {
+func (p Platform) trackingMode() (mode uffd.WriteFaultMode) {
 	if p.DirtyPageMode != nil {
 		mode, _ = p.DirtyPageMode()
 	}
@@ -24,7 +24,7 @@ func (p Platform) trackingMode() (mode uffd.Mode) {
 // prepareTracking gives a new QEMU the userfaultfd for dirty page tracking. Every guest gets one,
 // because it may be protected or migrated later. Without a userfaultfd, checkpoints find changed
 // pages by hashing.
-func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uffd.Mode) (err error) {
+func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uffd.WriteFaultMode) (err error) {
 	if mode == "" {
 		return nil
 	}
@@ -50,9 +50,9 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 	return nil
 }
 
-// AbandonTracking makes QEMU close /dev/userfaultfd, which is still open if an earlier agent died
+// CloseUserfaultDevice makes QEMU close /dev/userfaultfd, which is still open if an earlier agent died
 // while it set up dirty page tracking.
-func (m *Machine) AbandonTracking(ctx context.Context) error {
+func (m *Machine) CloseUserfaultDevice(ctx context.Context) error {
 	var refused *qmp.Error
 	if err := m.monitor.Execute(ctx, "closefd", map[string]any{"fdname": userfaultName}, nil); !errors.As(err, &refused) {
 		return err
@@ -60,12 +60,12 @@ func (m *Machine) AbandonTracking(ctx context.Context) error {
 	return nil // QEMU does not hold the device
 }
 
-// DistrustTracking records that dirty page tracking is unreliable for this QEMU process, so that
+// MarkDirtyTrackingUnreliable records that dirty page tracking is unreliable for this QEMU process, so that
 // TrackDirtyPages fails in later agents too.
-func (m *Machine) DistrustTracking() error {
+func (m *Machine) MarkDirtyTrackingUnreliable() error {
 	// QEMU can write to this directory. Unlike creating a file, mkdir does not follow a symlink
 	// planted there.
-	if err := os.Mkdir(m.layout.DistrustMarker(), 0o700); !errors.Is(err, os.ErrExist) {
+	if err := os.Mkdir(m.layout.UnreliableDirtyTrackingMarker(), 0o700); !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	return nil
@@ -74,14 +74,14 @@ func (m *Machine) DistrustTracking() error {
 // TrackDirtyPages starts to track QEMU's writes to the guest's memory file. ramPath is the file's
 // current path, which a failover may have changed since the launch. Only one tracker may exist at a
 // time.
-func (m *Machine) TrackDirtyPages(ram string) (*uffd.Tracker, error) {
+func (m *Machine) TrackDirtyPages(ramPath string) (*uffd.DirtyPageTracker, error) {
 	if m.platform.DirtyPageMode == nil {
 		return nil, errors.New("dirty page tracking is disabled")
 	}
 	if _, err := m.platform.DirtyPageMode(); err != nil {
 		return nil, err
 	}
-	if _, err := os.Lstat(m.layout.DistrustMarker()); err == nil {
+	if _, err := os.Lstat(m.layout.UnreliableDirtyTrackingMarker()); err == nil {
 		return nil, errors.New("the audit of an earlier agent found that the tracker had missed a page")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
@@ -90,9 +90,9 @@ func (m *Machine) TrackDirtyPages(ram string) (*uffd.Tracker, error) {
 	if err != nil {
 		return nil, err
 	}
-	return uffd.Track(uffd.Target{
-		PID: m.guard.PID(), RAM: ram, Mode: mode, Descriptor: descriptor,
-		Supervise: func(memory uffd.Range) error {
+	return uffd.TrackDirtyPages(uffd.TrackingTarget{
+		PID: m.guard.PID(), RAM: ramPath, Mode: mode, Descriptor: descriptor,
+		Supervise: func(memory uffd.AddressRange) error {
 			ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 			defer cancel()
 			return m.guard.Supervise(ctx, memory)

@@ -22,7 +22,7 @@ func TestTrackDirtyPages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, mode := range []uffd.Mode{best, uffd.Sync} {
+	for _, mode := range []uffd.WriteFaultMode{best, uffd.Sync} {
 		t.Run(string(mode), func(t *testing.T) {
 			check := func(err error) {
 				t.Helper()
@@ -31,7 +31,7 @@ func TestTrackDirtyPages(t *testing.T) {
 				}
 			}
 			p, r := realPlatform(t), testRequest(t, nil)
-			p.DirtyPageMode = func() (uffd.Mode, error) { return mode, nil }
+			p.DirtyPageMode = func() (uffd.WriteFaultMode, error) { return mode, nil }
 			r.Layout.RAMFile = fmt.Sprintf("/dev/shm/vmctl-test-%d-ram", os.Getpid())
 			defer os.Remove(r.Layout.RAMFile)
 			g := mustStart(t, p, r)
@@ -41,13 +41,13 @@ func TestTrackDirtyPages(t *testing.T) {
 					t.Errorf("QEMU has kept %s", target)
 				}
 			}
-			tracker, err := g.TrackDirtyPages(r.Layout.RAM())
+			tracker, err := g.TrackDirtyPages(r.Layout.RAMPath())
 			check(err)
 			defer func() { check(tracker.Close()) }()
 			replica, dirty := make([]byte, r.Spec.Memory), map[uint64]uint64{}
 			note := func(first, count uint64) { dirty[first] = max(dirty[first], count) }
 			read := func() []byte {
-				ram, err := os.ReadFile(r.Layout.RAM())
+				ram, err := os.ReadFile(r.Layout.RAMPath())
 				check(err)
 				for first, count := range dirty {
 					copy(replica[first*4096:][:count*4096], ram[first*4096:])
@@ -78,7 +78,7 @@ func TestTrackDirtyPages(t *testing.T) {
 // heartbeat stops, even for a guest without a lease.
 func TestSilentTrackerIsReleased(t *testing.T) {
 	p, r := realPlatform(t), testRequest(t, nil)
-	p.DirtyPageMode = func() (uffd.Mode, error) { return uffd.Sync, nil }
+	p.DirtyPageMode = func() (uffd.WriteFaultMode, error) { return uffd.Sync, nil }
 	r.Layout.RAMFile = fmt.Sprintf("/dev/shm/vmctl-test-%d-silent", os.Getpid())
 	defer os.Remove(r.Layout.RAMFile)
 	g := mustStart(t, p, r)
@@ -88,11 +88,11 @@ func TestSilentTrackerIsReleased(t *testing.T) {
 		t.Fatal(err)
 	}
 	var first sync.Once
-	once := func(memory uffd.Range) (err error) {
+	once := func(memory uffd.AddressRange) (err error) {
 		first.Do(func() { err = g.Guard().Supervise(t.Context(), memory) })
 		return err
 	}
-	tracker, err := uffd.Track(uffd.Target{PID: g.Guard().PID(), RAM: r.Layout.RAM(), Mode: mode, Descriptor: descriptor, Supervise: once})
+	tracker, err := uffd.TrackDirtyPages(uffd.TrackingTarget{PID: g.Guard().PID(), RAM: r.Layout.RAMPath(), Mode: mode, Descriptor: descriptor, Supervise: once})
 	if err != nil {
 		t.Fatal(err)
 	}

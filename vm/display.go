@@ -33,14 +33,14 @@ func (s Spec) VideoMemory() Size {
 
 // MemoryFileSize returns the size of the guest's memory file. The file holds the RAM, which QEMU
 // maps, followed by a copy of the video memory as of the last checkpoint.
-func (s Spec) MemoryFileSize() Size { return s.RAM().Add(s.VideoMemory()) }
+func (s Spec) MemoryFileSize() Size { return s.RAMSize().Add(s.VideoMemory()) }
 
-func displayArguments(s Spec, l Layout, h Host, o Options) []string {
+func displayArguments(s Spec, l Layout, h Host, o StartOptions) []string {
 	if s.Display != DisplayVNC {
 		return nil
 	}
 	line := []string{
-		"-vnc", "unix:" + escapeOption(l.VNC()),
+		"-vnc", "unix:" + escapeOption(l.VNCSocket()),
 		"-device", rootBusDevice(deviceVGA, videoDevice, slotVGA) + fmt.Sprintf(",vgamem_mb=%d", videoMemory/MiB),
 	}
 	if o.Incoming && h.VGAROM != "" {

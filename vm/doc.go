@@ -28,9 +28,9 @@
 //   - A disk uses either its initial or its alternate node names, and both only during a
 //     relocation. The names are therefore free for the next relocation, and an agent that adopts a
 //     running QEMU can find the nodes.
-//   - After [BlockDevice.FinishCopy] both files durably hold the same content until the guest
+//   - After [BlockDevice.FinishRelocationCopy] both files durably hold the same content until the guest
 //     resumes.
-//   - [BlockDevice.SettleRelocation] recovers from an interruption at any point. Only the caller's
+//   - [BlockDevice.CommitOrAbortRelocation] recovers from an interruption at any point. Only the caller's
 //     persistent record selects the file, and only a paused guest is switched to another file.
 //
 // # Hotplug and limits
@@ -65,7 +65,7 @@
 // the copy equals the video memory. The mirror reads only from the process that answered on the
 // monitor.
 //
-// QEMU drops keyboard and mouse input while a guest is paused, so [NewVNCConn] delays input during
+// QEMU drops keyboard and mouse input while a guest is paused, so [NewPauseAwareVNCConn] delays input during
 // checkpoint pauses.
 //
 // # Compatibility checks
@@ -99,7 +99,7 @@
 //
 // # Resource usage
 //
-// [SystemStats] and [ReadGuestUsage] report the counters of the kernel and of QEMU for the host, a
+// [ProcFS] and [ReadGuestUsage] report the counters of the kernel and of QEMU for the host, a
 // guest's process, its disks and its NICs. Nothing is estimated: a value without a counter is
 // omitted.
 package vm

@@ -42,8 +42,8 @@ type Exit struct {
 	DiskError bool
 }
 
-// Flushed reports whether QEMU completed, mirrored and flushed every write before it exited.
-func (e Exit) Flushed() bool { return e.Code == 0 && e.Signal == 0 && !e.DiskError }
+// DisksFlushed reports whether QEMU completed, mirrored and flushed every write before it exited.
+func (e Exit) DisksFlushed() bool { return e.Code == 0 && e.Signal == 0 && !e.DiskError }
 
 // String returns a human-readable summary.
 func (e Exit) String() string {
@@ -60,8 +60,8 @@ func (e Exit) String() string {
 	return text
 }
 
-// ExitEvidence is what the agent observed before QEMU exited.
-type ExitEvidence struct {
+// exitEvidence is what the agent observed before QEMU exited.
+type exitEvidence struct {
 	Requested bool       // this agent requested the stop
 	Failed    ExitReason // the reason passed to Machine.KillAsFailed
 	Cause     string     // the reason in QEMU's SHUTDOWN event
@@ -69,9 +69,9 @@ type ExitEvidence struct {
 	DiskError bool
 }
 
-// Exit determines how QEMU exited, from the agent's observations and the guard's exit record.
+// ClassifyExit determines how QEMU exited, from the agent's observations and the guard's exit record.
 // record is nil if the guard left none.
-func (e ExitEvidence) Exit(record *guard.ExitRecord) Exit {
+func (e exitEvidence) ClassifyExit(record *guard.ExitRecord) Exit {
 	if record == nil {
 		exit := Exit{Reason: ExitLost, Code: -1}
 		if e.Requested {
@@ -103,15 +103,15 @@ func (e ExitEvidence) Exit(record *guard.ExitRecord) Exit {
 	return exit
 }
 
-// ExitFromGuard determines how QEMU exited, from the agent's observations and the exit record that
+// ClassifyExitFromGuard determines how QEMU exited, from the agent's observations and the exit record that
 // guardConn reports.
-func (e ExitEvidence) ExitFromGuard(guardConn interface {
+func (e exitEvidence) ClassifyExitFromGuard(guardConn interface {
 	Exit() (guard.ExitRecord, bool)
 }) Exit {
 	if record, known := guardConn.Exit(); known {
-		return e.Exit(&record)
+		return e.ClassifyExit(&record)
 	}
-	return e.Exit(nil)
+	return e.ClassifyExit(nil)
 }
 
 // harmlessWarnings matches QEMU's warnings about fw_cfg file names and about the activity log

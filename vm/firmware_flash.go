@@ -43,9 +43,9 @@ func openFlash(ctx context.Context, monitor qmp.Executor, pid int) (_ *uefiFlash
 	if f.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
 		return nil, fmt.Errorf("find the guest's firmware: %w", err)
 	}
-	sizes, err := qmp.RAMBlocks(ctx, monitor)
+	sizes, err := qmp.RAMBlockSizes(ctx, monitor)
 	if f.size = sizes[flashBlock]; err == nil {
-		f.address, err = qmp.HostAddress(ctx, monitor, flashEndAddress-f.size, flashBlock)
+		f.address, err = qmp.HostAddressInRegion(ctx, monitor, flashEndAddress-f.size, flashBlock)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("find the guest's firmware: %w", err), f.Close())

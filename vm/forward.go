@@ -8,18 +8,18 @@ import (
 	"strings"
 )
 
-// PortForward forwards a host port to a guest with user networking.
-type PortForward struct {
+// portForward forwards a host port to a guest with user networking.
+type portForward struct {
 	Protocol string         // tcp or udp
 	Host     netip.AddrPort // IPv4 listen address on the host
 	Guest    uint16         // port in the guest
 }
 
-// ParsePortForward parses "tcp:127.0.0.1:8080:80": protocol, host address, host port and guest
+// parsePortForward parses "tcp:127.0.0.1:8080:80": protocol, host address, host port and guest
 // port.
-func ParsePortForward(text string) (PortForward, error) {
-	bad := func(why string) (PortForward, error) {
-		return PortForward{}, fmt.Errorf("forward %q: %s; write tcp:127.0.0.1:8080:80", text, why)
+func parsePortForward(text string) (portForward, error) {
+	bad := func(why string) (portForward, error) {
+		return portForward{}, fmt.Errorf("forward %q: %s; write tcp:127.0.0.1:8080:80", text, why)
 	}
 	parts := strings.Split(text, ":")
 	if len(parts) != 4 {
@@ -37,12 +37,12 @@ func ParsePortForward(text string) (PortForward, error) {
 	if errHost != nil || errGuest != nil || host == 0 || guest == 0 {
 		return bad("a port is 1 to 65535")
 	}
-	return PortForward{parts[0], netip.AddrPortFrom(address, uint16(host)), uint16(guest)}, nil
+	return portForward{parts[0], netip.AddrPortFrom(address, uint16(host)), uint16(guest)}, nil
 }
 
 // checkForwardPortFree parses a port forward and fails if its host port cannot be bound.
 func checkForwardPortFree(text string) error {
-	f, err := ParsePortForward(text)
+	f, err := parsePortForward(text)
 	if err != nil {
 		return err
 	}

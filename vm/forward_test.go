@@ -7,7 +7,7 @@ func FuzzParse(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		port, err := ParsePortForward(text)
+		port, err := parsePortForward(text)
 		if err != nil {
 			return
 		}

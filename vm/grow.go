@@ -26,10 +26,10 @@ func ParseDiskResize(text string) (DiskResize, error) {
 
 // TargetSize returns the new size in bytes of a disk that has currentSize bytes. The result may be
 // smaller than currentSize.
-func (g DiskResize) TargetSize(current int64) (int64, error) {
+func (g DiskResize) TargetSize(currentSize int64) (int64, error) {
 	size := g.Size
 	if g.Relative {
-		size = size.Add(Size(current))
+		size = size.Add(Size(currentSize))
 	}
 	if size < MiB || size%512 != 0 || size > PiB {
 		return 0, fmt.Errorf("a disk of %v: use at least 1M, at most 1P, a multiple of 512 bytes", size)
@@ -39,17 +39,17 @@ func (g DiskResize) TargetSize(current int64) (int64, error) {
 
 // WithDiskSize returns a copy of the spec with a new size for the given disk. An existing file
 // (Disk.Path) has no size in the spec, so its entry is unchanged.
-func (s Spec) WithDiskSize(disk int, size int64) Spec {
+func (s Spec) WithDiskSize(diskIndex int, size int64) Spec {
 	s.Disks = append([]Disk(nil), s.Disks...)
-	if d := &s.Disks[disk]; d.Path == "" {
+	if d := &s.Disks[diskIndex]; d.Path == "" {
 		d.Size = Size(size)
 	}
 	return s
 }
 
-// CheckDiskSize returns disk.ErrTooLarge if the file system cannot hold the file at the given size.
+// CheckDiskFileSizeLimit returns disk.ErrTooLarge if the file system cannot hold the file at the given size.
 // Call it before changing anything for a resize.
-func CheckDiskSize(file DiskFile, size int64) error {
+func CheckDiskFileSizeLimit(file DiskFile, size int64) error {
 	if file.Format != FormatRaw {
 		return nil // a qcow2 file grows only with its data
 	}
@@ -58,7 +58,7 @@ func CheckDiskSize(file DiskFile, size int64) error {
 
 // GrowStoppedDisk durably enlarges a disk of a stopped guest.
 func GrowStoppedDisk(ctx context.Context, h Host, d Disk, file DiskFile, size int64) error {
-	return disk.Tool{Path: h.QEMUImg}.Grow(ctx, file.Path, file.Format, size, d.Preallocate)
+	return disk.QEMUImg{Path: h.QEMUImg}.Grow(ctx, file.Path, file.Format, size, d.Preallocate)
 }
 
 // DiskSizes returns the virtual size of each disk, in spec order.
@@ -77,21 +77,21 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 
 // GrowDisk durably enlarges a disk of the running guest. file is the disk's image. QEMU refuses to
 // resize a disk that has a mirror job.
-func (m *Machine) GrowDisk(ctx context.Context, i int, file DiskFile, size int64) error {
+func (m *Machine) GrowDisk(ctx context.Context, diskIndex int, file DiskFile, size int64) error {
 	nodes, current, err := queryDiskNodes(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return err
 	}
-	if current[i] > size { // QEMU would shrink the disk
+	if current[diskIndex] > size { // QEMU would shrink the disk
 		return disk.ErrShrink
 	}
-	d := m.Spec().Disks[i]
+	d := m.Spec().Disks[diskIndex]
 	if d.Preallocate && file.Format == FormatRaw { // block_resize does not allocate space
-		if err := disk.Preallocate(file.Path, current[i], size); err != nil {
+		if err := disk.Preallocate(file.Path, current[diskIndex], size); err != nil {
 			return err
 		}
 	}
-	if err := m.monitor.Execute(ctx, "block_resize", map[string]any{"node-name": nodes[i].Top, "size": size}, nil); err != nil {
+	if err := m.monitor.Execute(ctx, "block_resize", map[string]any{"node-name": nodes[diskIndex].Top, "size": size}, nil); err != nil {
 		return fmt.Errorf("resize disk %s in QEMU: %w", d.Name, err)
 	}
 	return disk.Sync(file.Path)

@@ -33,12 +33,12 @@ func realPlatform(t *testing.T) Platform {
 	if err != nil {
 		t.Fatal(err)
 	}
-	session := &guard.SessionLauncher{}
-	t.Cleanup(session.Wait)
+	session := &guard.SetsidLauncher{}
+	t.Cleanup(session.WaitForChildren)
 	p := NewPlatform(exe, session, slog.New(slog.DiscardHandler))
 	p.Network = newFakeNetwork()
 	launch := p.Launch
-	p.Launch = func(ctx context.Context, l guard.Launch) (Guard, error) {
+	p.Launch = func(ctx context.Context, l guard.LaunchConfig) (Guard, error) {
 		g, err := launch(ctx, l)
 		if err == nil {
 			t.Cleanup(func() { _ = g.Close() })
@@ -55,12 +55,12 @@ type processGuard struct {
 	log    string
 	gone   chan struct{}
 	mu     sync.Mutex
-	reason guard.Reason
+	reason guard.ExitReason
 	record guard.ExitRecord
 	ended  bool
 }
 
-func launchProcess(_ context.Context, l guard.Launch) (Guard, error) {
+func launchProcess(_ context.Context, l guard.LaunchConfig) (Guard, error) {
 	log, err := os.OpenFile(l.LogPath, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func launchProcess(_ context.Context, l guard.Launch) (Guard, error) {
 	return g, nil
 }
 
-func (g *processGuard) end(signal os.Signal, reason guard.Reason) error {
+func (g *processGuard) end(signal os.Signal, reason guard.ExitReason) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.reason = reason
@@ -115,9 +115,9 @@ func (g *processGuard) Exit() (guard.ExitRecord, bool) {
 type fakeNetwork struct {
 	mu     sync.Mutex
 	taps   map[string]string
-	links  map[string]network.LinkState // the last state passed to SetLink
-	fail   string                       // the tap for which Attach fails
-	bridge error                        // the result of CheckBridge
+	links  map[string]network.TapLinkState // the last state passed to SetLink
+	fail   string                          // the tap for which Attach fails
+	bridge error                           // the result of CheckBridge
 }
 
 func (n *fakeNetwork) Attach(tap, bridge, _ string, _ int) error {
@@ -140,7 +140,7 @@ func (n *fakeNetwork) Remove(tap string) error {
 func (n *fakeNetwork) CheckTap(string) error    { return nil }
 func (n *fakeNetwork) CheckBridge(string) error { return n.bridge }
 
-func (n *fakeNetwork) SetLink(tap string, to network.LinkState) error {
+func (n *fakeNetwork) SetLink(tap string, to network.TapLinkState) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.taps[tap] == "" {
@@ -150,7 +150,7 @@ func (n *fakeNetwork) SetLink(tap string, to network.LinkState) error {
 	return nil
 }
 
-func (n *fakeNetwork) Restrict(string, int, network.Rules) error { return nil }
+func (n *fakeNetwork) Restrict(string, int, network.NICRules) error { return nil }
 
 func (n *fakeNetwork) Rejoin(string, string) (bool, error) { return false, nil }
 
@@ -161,7 +161,7 @@ func (n *fakeNetwork) count() int {
 }
 
 func newFakeNetwork() *fakeNetwork {
-	return &fakeNetwork{taps: map[string]string{}, links: map[string]network.LinkState{}}
+	return &fakeNetwork{taps: map[string]string{}, links: map[string]network.TapLinkState{}}
 }
 
 // testPlatform returns a Platform with a processGuard and a fake network.

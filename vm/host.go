@@ -60,10 +60,10 @@ func firstFile(paths []string) string {
 	return ""
 }
 
-// FindHost locates QEMU and the firmware and reads the host's CPU count and memory size. accel is
+// ProbeHost locates QEMU and the firmware and reads the host's CPU count and memory size. accel is
 // the accelerator that the caller has found to work. The error lists everything that is missing;
 // the Host is still filled in as far as possible.
-func FindHost(accel string) (Host, error) {
+func ProbeHost(accel string) (Host, error) {
 	h := Host{Accel: accel, CPUs: runtime.NumCPU(), PhysBits: host.PhysBits()}
 	var missing []error
 	var info unix.Sysinfo_t

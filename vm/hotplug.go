@@ -33,7 +33,7 @@ func (m Hotplugger) runCommand(ctx context.Context, command string, args hotplug
 
 // devices returns the devices of s with the options that suit this QEMU process.
 func (m Hotplugger) devices(s Spec) []hotplugDevice {
-	return hotplugDevices(s, m.DiskLayout, Options{Replica: m.Replica, NoVhost: !m.HasVhost()})
+	return hotplugDevices(s, m.DiskLayout, StartOptions{Replica: m.Replica, NoVhost: !m.CanOpenVhost()})
 }
 
 // existingNames returns the set of device IDs and block node names in QEMU.
@@ -67,14 +67,14 @@ func (m Hotplugger) MissingDevices(ctx context.Context) (missing []string, err e
 	return missing, err
 }
 
-// Add makes wanted the machine's spec and hotplugs those of its devices that QEMU lacks.
-func (m Hotplugger) Add(ctx context.Context, s Spec) error {
-	m.SetSpec(s)
+// PlugMissingDevices makes wanted the machine's spec and hotplugs those of its devices that QEMU lacks.
+func (m Hotplugger) PlugMissingDevices(ctx context.Context, wanted Spec) error {
+	m.SetSpec(wanted)
 	current, err := m.existingNames(ctx)
 	if err != nil {
 		return err
 	}
-	for _, d := range m.devices(s) {
+	for _, d := range m.devices(wanted) {
 		if current[d.id] || !d.removable {
 			continue
 		}
@@ -97,7 +97,7 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 			return nil
 		}
 		if err == nil {
-			err = d.nic.Rules().PrepareTap(d.tap, guard.JailUID(m.Spec().UUID))
+			err = d.nic.TrafficRules().PrepareTap(d.tap, guard.JailUID(m.Spec().UUID))
 		}
 		if err != nil {
 			return err
@@ -117,10 +117,10 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 	return nil
 }
 
-// Remove unplugs the devices that target does not have and shrinks the memory to target.Memory. It
+// UnplugExtraDevices unplugs the devices that target does not have and shrinks the memory to target.Memory. It
 // fails with ErrUnplugTimeout if the guest does not cooperate.
-func (m Hotplugger) Remove(ctx context.Context, s Spec) error {
-	wanted := m.devices(s)
+func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target Spec) error {
+	wanted := m.devices(target)
 	for _, d := range slices.Backward(m.devices(m.Spec())) {
 		if findDevice(wanted, d.id) != nil {
 			continue
@@ -142,10 +142,10 @@ func (m Hotplugger) Remove(ctx context.Context, s Spec) error {
 			return fmt.Errorf("remove %s: %w", d.name, err)
 		}
 	}
-	if s.Memory >= m.Spec().Memory {
+	if target.Memory >= m.Spec().Memory {
 		return nil
 	}
-	if err := m.runCommand(ctx, "balloon", hotplugArgs{"value": int64(s.Memory)}); err != nil {
+	if err := m.runCommand(ctx, "balloon", hotplugArgs{"value": int64(target.Memory)}); err != nil {
 		return err
 	}
 	var current struct{ Actual int64 }
@@ -153,12 +153,12 @@ func (m Hotplugger) Remove(ctx context.Context, s Spec) error {
 		err := pollUntilReleased(ctx, func() (bool, error) {
 			err := m.Monitor().Execute(ctx, "query-balloon", nil, &current)
 			before = cmp.Or(before, current.Actual)
-			return current.Actual <= int64(s.Memory) || current.Actual < before-int64(16*MiB), err
+			return current.Actual <= int64(target.Memory) || current.Actual < before-int64(16*MiB), err
 		})
 		if err != nil {
 			return fmt.Errorf("reduce the memory: %w: the guest still has %dM; it needs free memory and the virtio balloon driver", err, current.Actual>>20)
 		}
-		if current.Actual <= int64(s.Memory) {
+		if current.Actual <= int64(target.Memory) {
 			return nil
 		}
 	}

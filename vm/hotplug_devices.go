@@ -29,13 +29,13 @@ func findDevice(list []hotplugDevice, id string) *hotplugDevice {
 
 // hotplugDevices extracts the disks, NICs and vCPUs from the spec's command line, where each device
 // follows its backends.
-func hotplugDevices(s Spec, l Layout, o Options) (list []hotplugDevice) {
+func hotplugDevices(s Spec, l Layout, o StartOptions) (list []hotplugDevice) {
 	known := map[any]hotplugDevice{}
 	for i, d := range s.Disks {
-		known[fmt.Sprint("vd", s.DiskNumber(i))] = hotplugDevice{name: "disk " + d.Name, removable: d.Removable}
+		known[fmt.Sprint("vd", s.DiskSlotNumber(i))] = hotplugDevice{name: "disk " + d.Name, removable: d.Removable}
 	}
 	for i, n := range s.NICs {
-		known[fmt.Sprint("net", s.NICNumber(i))] = hotplugDevice{name: "NIC " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
+		known[fmt.Sprint("net", s.NICSlotNumber(i))] = hotplugDevice{name: "NIC " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
 	}
 	for i := range s.CPUs {
 		known[fmt.Sprint("cpu", i)] = hotplugDevice{name: fmt.Sprint("CPU ", i), removable: true}

@@ -10,38 +10,38 @@ import (
 
 // ApplyLimits applies the resource limits, NIC filter rules and balloon size of newSpec to a
 // running machine. A limit that is set in neither spec is skipped, so the host need not support it.
-func ApplyLimits(ctx context.Context, m *Machine, before, s Spec) (err error) {
-	l, old := s.Limits, before.Limits
+func ApplyLimits(ctx context.Context, m *Machine, oldSpec, newSpec Spec) (err error) {
+	l, old := newSpec.Limits, oldSpec.Limits
 	if l.CPU+old.CPU != 0 || l.CPUWeight+old.CPUWeight != 0 || l.Memory+old.Memory != 0 {
 		err = l.ApplyCgroup(ctx, m.Guard().PID())
 	}
 	if l.IORead+l.IOWrite+old.IORead+old.IOWrite != 0 {
 		var disks []string
-		for i := range s.Disks {
-			if device := s.DiskThrottleID(i); device != "" {
+		for i := range newSpec.Disks {
+			if device := newSpec.DiskThrottleID(i); device != "" {
 				disks = append(disks, device)
 			}
 		}
 		err = errors.Join(err, l.ThrottleDisks(ctx, m.Monitor(), disks))
 	}
 	if l.NetRate+old.NetRate != 0 {
-		for i := range s.NICs {
-			err = errors.Join(err, network.SetRate(s.TapName(i), int64(l.NetRate)))
+		for i := range newSpec.NICs {
+			err = errors.Join(err, network.SetTapRateLimit(newSpec.TapName(i), int64(l.NetRate)))
 		}
 	}
-	if s.MaxMemory != 0 {
-		err = errors.Join(err, m.Monitor().Execute(ctx, "balloon", hotplugArgs{"value": int64(s.Memory)}, nil))
+	if newSpec.MaxMemory != 0 {
+		err = errors.Join(err, m.Monitor().Execute(ctx, "balloon", hotplugArgs{"value": int64(newSpec.Memory)}, nil))
 	}
-	return errors.Join(err, ApplyNICRules(before, s))
+	return errors.Join(err, applyNICRules(oldSpec, newSpec))
 }
 
-// ApplyNICRules applies the filter rules of those bridge NICs whose rules differ between the two
+// applyNICRules applies the filter rules of those bridge NICs whose rules differ between the two
 // specs. NICs are matched by MAC address.
-func ApplyNICRules(before, s Spec) (err error) {
-	for i, n := range s.NICs {
-		for _, old := range before.NICs {
-			if old.MAC == n.MAC && n.Type == NICBridge && !reflect.DeepEqual(old.Rules(), n.Rules()) {
-				err = errors.Join(err, n.Rules().Apply(s.TapName(i)))
+func applyNICRules(oldSpec, newSpec Spec) (err error) {
+	for i, n := range newSpec.NICs {
+		for _, old := range oldSpec.NICs {
+			if old.MAC == n.MAC && n.Type == NICBridge && !reflect.DeepEqual(old.TrafficRules(), n.TrafficRules()) {
+				err = errors.Join(err, n.TrafficRules().Apply(newSpec.TapName(i)))
 			}
 		}
 	}

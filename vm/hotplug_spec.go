@@ -15,23 +15,23 @@ func WithCreationDefaults(s Spec) Spec {
 	s.Hotplug = cmp.Or(s.Hotplug, new(true))
 	s.NICs = slices.Clone(s.NICs)
 	for i, n := range s.NICs {
-		s.NICs[i] = WithDefaultFilter(n)
+		s.NICs[i] = withDefaultNICFilter(n)
 	}
 	return s
 }
 
-// WithDefaultFilter enables the MAC anti-spoofing filter on a NIC that is on a bridge or a private
+// withDefaultNICFilter enables the MAC anti-spoofing filter on a NIC that is on a bridge or a private
 // network and has no filter setting, if the host supports filtering.
-func WithDefaultFilter(n NIC) NIC {
-	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanFilter() {
+func withDefaultNICFilter(n NIC) NIC {
+	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanLoadNICFilter() {
 		n.Filter = network.FilterMAC
 	}
 	return n
 }
 
-// WithExplicitFilters sets Filter to "off" on unfiltered bridge NICs of a guest with hotplug, so
+// WithExplicitNICFilters sets Filter to "off" on unfiltered bridge NICs of a guest with hotplug, so
 // that a guest created from the returned spec does not get the default filter.
-func WithExplicitFilters(s Spec) Spec {
+func WithExplicitNICFilters(s Spec) Spec {
 	s.NICs = slices.Clone(s.NICs)
 	for i, n := range s.NICs {
 		if s.HasHotplug() && n.Type == NICBridge && n.Filter == "" && len(n.IP) == 0 {
@@ -44,31 +44,31 @@ func WithExplicitFilters(s Spec) Spec {
 // InheritNICSettings returns newSpec with unset NIC settings filled in. A NIC that replaces the one
 // at the same index in oldSpec inherits its slot, removability and filter. An added NIC gets the
 // default filter if the guest has hotplug.
-func InheritNICSettings(from, to Spec) Spec {
-	if reflect.DeepEqual(from.NICs, to.NICs) {
-		return to
+func InheritNICSettings(oldSpec, newSpec Spec) Spec {
+	if reflect.DeepEqual(oldSpec.NICs, newSpec.NICs) {
+		return newSpec
 	}
-	to.NICs = slices.Clone(to.NICs)
-	for i := range to.NICs {
-		switch n := &to.NICs[i]; {
+	newSpec.NICs = slices.Clone(newSpec.NICs)
+	for i := range newSpec.NICs {
+		switch n := &newSpec.NICs[i]; {
 		case n.Bridge+n.Network == "":
-		case i < len(from.NICs) && from.NICs[i].Type == NICBridge:
-			old := from.NICs[i]
-			if n.Filter, n.Removable = cmp.Or(n.Filter, old.Filter), n.Removable || old.Removable && to.HasHotplug(); len(to.NICs) <= len(from.NICs) {
+		case i < len(oldSpec.NICs) && oldSpec.NICs[i].Type == NICBridge:
+			old := oldSpec.NICs[i]
+			if n.Filter, n.Removable = cmp.Or(n.Filter, old.Filter), n.Removable || old.Removable && newSpec.HasHotplug(); len(newSpec.NICs) <= len(oldSpec.NICs) {
 				n.Slot = cmp.Or(n.Slot, old.Slot)
 			}
-		case to.HasHotplug():
-			*n = WithDefaultFilter(*n)
+		case newSpec.HasHotplug():
+			*n = withDefaultNICFilter(*n)
 		}
 	}
-	return to
+	return newSpec
 }
 
-// SameFiles reports whether two specs have the same kernel, initrd and disks, ignoring the disks'
+// HaveSameKernelAndDisks reports whether two specs have the same kernel, initrd and disks, ignoring the disks'
 // bus and removability.
-func SameFiles(a, b Spec) bool {
+func HaveSameKernelAndDisks(a, b Spec) bool {
 	return a.Kernel == b.Kernel && a.Initrd == b.Initrd && slices.EqualFunc(a.Disks, b.Disks, func(a, b Disk) bool {
-		if !a.IsInternal() && !b.IsInternal() {
+		if !a.IsFirmwareOrTPM() && !b.IsFirmwareOrTPM() {
 			a.Bus, a.Removable = b.Bus, b.Removable
 		}
 		return a == b
@@ -101,43 +101,43 @@ func editSlotted[T any](list []T, slot func(*T) *int, i int, more ...T) (edited 
 
 // EditDisks returns the spec without the disk at removeIndex, unless that is -1, and with the added
 // disks appended.
-func EditDisks(s Spec, i int, more ...Disk) Spec {
-	if i >= 0 {
-		s.Boot = slices.DeleteFunc(slices.Clone(s.Boot), func(name string) bool { return name == s.Disks[i].Name })
+func EditDisks(s Spec, removeIndex int, added ...Disk) Spec {
+	if removeIndex >= 0 {
+		s.Boot = slices.DeleteFunc(slices.Clone(s.Boot), func(name string) bool { return name == s.Disks[removeIndex].Name })
 	}
-	s.Disks = editSlotted(s.Disks, func(d *Disk) *int { return &d.Slot }, i, more...)
+	s.Disks = editSlotted(s.Disks, func(d *Disk) *int { return &d.Slot }, removeIndex, added...)
 	return s
 }
 
 // EditNICs returns the spec without the NIC at removeIndex, unless that is -1, and with the added
 // NICs appended.
-func EditNICs(s Spec, i int, more ...NIC) Spec {
-	if i >= 0 {
-		s.CloudInit = s.CloudInit.WithoutNIC(i)
+func EditNICs(s Spec, removeIndex int, added ...NIC) Spec {
+	if removeIndex >= 0 {
+		s.CloudInit = s.CloudInit.WithoutNIC(removeIndex)
 	}
-	s.NICs = editSlotted(s.NICs, func(n *NIC) *int { return &n.Slot }, i, more...)
+	s.NICs = editSlotted(s.NICs, func(n *NIC) *int { return &n.Slot }, removeIndex, added...)
 	return s
 }
 
-// RestartReason returns why a running guest cannot be changed from one spec to the other, or "" if
+// WhyChangeNeedsRestart returns why a running guest cannot be changed from one spec to the other, or "" if
 // it can.
-func RestartReason(from, to Spec) string {
+func WhyChangeNeedsRestart(oldSpec, newSpec Spec) string {
 	const whileStopped = "while it is stopped"
 	switch {
-	case from.UsesVhost() && to.Protection.Level == ProtectFT:
+	case oldSpec.UsesVhost() && newSpec.Protection.Level == ProtectFT:
 		return "vhost-net bypasses the output buffering of ft, so it can get that protection only " + whileStopped
-	case !reflect.DeepEqual(from.Vhost, to.Vhost) || from.Queues != to.Queues:
+	case !reflect.DeepEqual(oldSpec.Vhost, newSpec.Vhost) || oldSpec.Queues != newSpec.Queues:
 		return "vhost-net and the number of its queues can change only " + whileStopped
-	case from.CPUs != to.CPUs && from.MaxCPUs == 0:
+	case oldSpec.CPUs != newSpec.CPUs && oldSpec.MaxCPUs == 0:
 		return "without --max-cpus the number of its CPUs can change only " + whileStopped
-	case from.CPUs > to.CPUs && from.Accel != AccelKVM:
+	case oldSpec.CPUs > newSpec.CPUs && oldSpec.Accel != AccelKVM:
 		return "QEMU crashes when an emulated CPU is unplugged, so the number of CPUs can be reduced only " + whileStopped
-	case from.Memory != to.Memory && from.MaxMemory == 0:
+	case oldSpec.Memory != newSpec.Memory && oldSpec.MaxMemory == 0:
 		return "without --max-memory its memory can change only " + whileStopped
-	case !from.HasHotplug() && (len(from.Disks) != len(to.Disks) || len(from.NICs) != len(to.NICs)):
+	case !oldSpec.HasHotplug() && (len(oldSpec.Disks) != len(newSpec.Disks) || len(oldSpec.NICs) != len(newSpec.NICs)):
 		return "without --hotplug its disks and NICs can change only " + whileStopped
 	}
-	had, wanted := hotplugDevices(from, Layout{}, Options{}), hotplugDevices(to, Layout{}, Options{})
+	had, wanted := hotplugDevices(oldSpec, Layout{}, StartOptions{}), hotplugDevices(newSpec, Layout{}, StartOptions{})
 	for _, d := range slices.Concat(had, wanted) {
 		a, b := findDevice(had, d.id), findDevice(wanted, d.id)
 		switch {
@@ -147,11 +147,11 @@ func RestartReason(from, to Spec) string {
 			return fmt.Sprintf("%s can change in this way only %s", d.name, whileStopped)
 		}
 	}
-	if len(to.Disks) < len(from.Disks) {
-		to.Boot = from.Boot
+	if len(newSpec.Disks) < len(oldSpec.Disks) {
+		newSpec.Boot = oldSpec.Boot
 	}
-	to.CPUs, to.Memory, to.Disks, to.NICs = from.CPUs, from.Memory, from.Disks, from.NICs
-	if !slices.Equal(Cmdline(from, Layout{}, Host{}, Options{}), Cmdline(to, Layout{}, Host{}, Options{})) {
+	newSpec.CPUs, newSpec.Memory, newSpec.Disks, newSpec.NICs = oldSpec.CPUs, oldSpec.Memory, oldSpec.Disks, oldSpec.NICs
+	if !slices.Equal(Cmdline(oldSpec, Layout{}, Host{}, StartOptions{}), Cmdline(newSpec, Layout{}, Host{}, StartOptions{})) {
 		return "this part of its hardware can change only " + whileStopped
 	}
 	return ""

@@ -27,17 +27,17 @@ func TestDisksKeepTheirSlots(t *testing.T) {
 			s = EditDisks(s, 1+random.IntN(len(s.Disks)-1))
 		} else {
 			s = EditDisks(s, -1, Disk{Name: fmt.Sprint("d", n), Format: "raw", Bus: BusVirtio, Removable: true})
-			slots[fmt.Sprint("d", n)] = s.DiskNumber(len(s.Disks) - 1)
+			slots[fmt.Sprint("d", n)] = s.DiskSlotNumber(len(s.Disks) - 1)
 		}
 		taken := map[int]bool{}
 		for i, d := range s.Disks {
-			at := s.DiskNumber(i)
+			at := s.DiskSlotNumber(i)
 			if at != slots[d.Name] || taken[at] || at >= 12 {
 				t.Fatalf("step %d: %s is at %d, and was at %d: %+v", n, d.Name, at, slots[d.Name], s.Disks)
 			}
 			taken[at] = true
 		}
-		if why := RestartReason(was, s); why != "" {
+		if why := WhyChangeNeedsRestart(was, s); why != "" {
 			t.Fatalf("step %d: %s", n, why)
 		}
 	}
@@ -65,7 +65,7 @@ func TestRestartReason(t *testing.T) {
 		}
 		to := from
 		test.become(&to)
-		if got := RestartReason(from, to); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
+		if got := WhyChangeNeedsRestart(from, to); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
 			t.Errorf("%q, want %q", got, test.want)
 		}
 	}
@@ -83,7 +83,7 @@ func TestRemovingNICRemovesItsAddress(t *testing.T) {
 }
 
 func TestExplicitFiltersSuppressTheDefault(t *testing.T) {
-	if got := WithCreationDefaults(WithExplicitFilters(hotplugTestSpec())).NICs[0].Filter; got != "off" {
+	if got := WithCreationDefaults(WithExplicitNICFilters(hotplugTestSpec())).NICs[0].Filter; got != "off" {
 		t.Errorf("filter %q", got)
 	}
 }

@@ -20,7 +20,7 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	s, l := r.Spec, r.Layout
 	j := &guard.Jail{User: guard.JailUID(s.UUID), Sockets: l.Runtime, Shown: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Postcopy}
 	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
-		j.Shown = append(j.Shown, guard.InstallPaths(program)...)
+		j.Shown = append(j.Shown, guard.JailPathsForProgram(program)...)
 	}
 	if s.Accel == AccelKVM {
 		j.Devices = append(j.Devices, "/dev/kvm")
@@ -28,20 +28,20 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	if isTrue(s.Vhost) && !r.Options.NoVhost {
 		j.Devices = append(j.Devices, host.VhostDevice)
 	}
-	log, err := os.OpenFile(l.SerialLog(), os.O_CREATE|os.O_WRONLY, 0o600)
+	log, err := os.OpenFile(l.SerialLogPath(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err = cmp.Or(err, log.Close()); err == nil && s.HasTPM() {
-		err = os.MkdirAll(string(l.TPM()), 0o700)
+		err = os.MkdirAll(string(l.TPMStateDir()), 0o700)
 	}
-	for _, path := range append([]string{l.RAM(), l.SerialLog(), l.Seed(), l.Kernel(), l.Initrd(), string(l.TPM())}, r.Options.CDs...) {
+	for _, path := range append([]string{l.RAMPath(), l.SerialLogPath(), l.CloudInitSeedPath(), l.KernelPath(), l.InitrdPath(), string(l.TPMStateDir())}, r.Options.CDs...) {
 		if _, err := os.Stat(path); err == nil {
 			j.Own = append(j.Own, path)
 		}
 	}
 	for _, d := range s.Disks {
-		if file := l.Disk(d, r.Options.Replica); file.Path != d.Path {
+		if file := l.DiskFile(d, r.Options.Replica); file.Path != d.Path {
 			j.Own = append(j.Own, file.Path)
 		} else {
-			needs, needsErr := disk.ResolveDependencies(d.Path, d.Format, r.UsedDisks)
+			needs, needsErr := disk.ResolveReferencedFiles(d.Path, d.Format, r.UsedDisks)
 			j.AddExternalDisk(d.Path, needs)
 			err = cmp.Or(err, needsErr)
 		}
@@ -49,7 +49,7 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	for _, n := range s.NICs {
 		j.Network = j.Network || n.Type == NICUser
 		for _, text := range n.Forward {
-			port, _ := ParsePortForward(text)
+			port, _ := parsePortForward(text)
 			j.LowPorts = j.LowPorts || port.Host.Port() < 1024
 		}
 	}
@@ -58,10 +58,10 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 
 // externalDiskNeeds reports whether path is one of the spec's existing disks (Disk.Path), and
 // returns what the sandbox must expose for that disk.
-func externalDiskNeeds(s Spec, path string) (needs disk.Dependencies, found bool, err error) {
+func externalDiskNeeds(s Spec, path string) (needs disk.ReferencedFiles, found bool, err error) {
 	i := slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Path == path })
 	if i >= 0 {
-		needs, err = disk.ResolveDependencies(path, s.Disks[i].Format, nil) // the caller that adds a disk checks for conflicts
+		needs, err = disk.ResolveReferencedFiles(path, s.Disks[i].Format, nil) // the caller that adds a disk checks for conflicts
 	}
 	return needs, i >= 0, err
 }
@@ -73,5 +73,5 @@ type jailedMonitor struct {
 }
 
 func (c jailedMonitor) Execute(ctx context.Context, command string, args, reply any) error {
-	return c.door.Execute(ctx, c.Monitor, command, args, reply)
+	return c.door.ExecuteQMP(ctx, c.Monitor, command, args, reply)
 }

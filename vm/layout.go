@@ -32,9 +32,9 @@ func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 	}
 }
 
-// Check fails if the runtime directory's path is too long for unix sockets.
-func (l Layout) Check() error {
-	for _, path := range []string{l.AgentQMP(), l.GuardQMP(), l.Serial(), l.GuestAgent(), l.Guard(), l.VNC(), l.Backing(), l.Sentinel()} {
+// CheckSocketPathLength fails if the runtime directory's path is too long for unix sockets.
+func (l Layout) CheckSocketPathLength() error {
+	for _, path := range []string{l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(), l.GuardSocket(), l.VNCSocket(), l.BackingNBDSocket(), l.ActivityLogWatchSocket()} {
 		if len(path) >= maxSocketPath {
 			return fmt.Errorf("socket path %s has %d characters, a unix socket takes %d: use a shorter runtime directory",
 				path, len(path), maxSocketPath-1)
@@ -43,81 +43,81 @@ func (l Layout) Check() error {
 	return nil
 }
 
-// RAM returns the path of the guest's memory file.
-func (l Layout) RAM() string { return l.RAMFile }
+// RAMPath returns the path of the guest's memory file.
+func (l Layout) RAMPath() string { return l.RAMFile }
 
-// AgentQMP returns the path of the agent's QMP socket. QEMU serves one client per socket.
-func (l Layout) AgentQMP() string { return filepath.Join(l.Runtime, "qmp.sock") }
+// AgentQMPSocket returns the path of the agent's QMP socket. QEMU serves one client per socket.
+func (l Layout) AgentQMPSocket() string { return filepath.Join(l.Runtime, "qmp.sock") }
 
-// GuardQMP returns the path of the guard's QMP socket.
-func (l Layout) GuardQMP() string { return filepath.Join(l.Runtime, "gqmp.sock") }
+// GuardQMPSocket returns the path of the guard's QMP socket.
+func (l Layout) GuardQMPSocket() string { return filepath.Join(l.Runtime, "gqmp.sock") }
 
-// Serial returns the path of the serial console socket.
-func (l Layout) Serial() string { return filepath.Join(l.Runtime, "serial.sock") }
+// SerialSocket returns the path of the serial console socket.
+func (l Layout) SerialSocket() string { return filepath.Join(l.Runtime, "serial.sock") }
 
-// GuestAgent returns the path of the QEMU guest agent socket.
-func (l Layout) GuestAgent() string { return filepath.Join(l.Runtime, "qga.sock") }
+// GuestAgentSocket returns the path of the QEMU guest agent socket.
+func (l Layout) GuestAgentSocket() string { return filepath.Join(l.Runtime, "qga.sock") }
 
-// VNC returns the path of the VNC socket, which exists only for a guest with a display.
-func (l Layout) VNC() string { return filepath.Join(l.Runtime, "vnc.sock") }
+// VNCSocket returns the path of the VNC socket, which exists only for a guest with a display.
+func (l Layout) VNCSocket() string { return filepath.Join(l.Runtime, "vnc.sock") }
 
-// Guard returns the path of the guard's control socket.
-func (l Layout) Guard() string { return filepath.Join(l.Runtime, "guard.sock") }
+// GuardSocket returns the path of the guard's control socket.
+func (l Layout) GuardSocket() string { return filepath.Join(l.Runtime, "guard.sock") }
 
-// Sentinel returns the path of a guard socket to which the agent stays connected while it serves
+// ActivityLogWatchSocket returns the path of a guard socket to which the agent stays connected while it serves
 // the activity log. The guard deletes the log when that connection ends.
-func (l Layout) Sentinel() string { return filepath.Join(l.Runtime, "watch.sock") }
+func (l Layout) ActivityLogWatchSocket() string { return filepath.Join(l.Runtime, "watch.sock") }
 
-// ActivityLog returns the path of the activity log. The guard removes the file when no agent serves
+// ActivityLogPath returns the path of the activity log. The guard removes the file when no agent serves
 // it.
-func (l Layout) ActivityLog() string { return filepath.Join(l.State, "activity.log") }
+func (l Layout) ActivityLogPath() string { return filepath.Join(l.State, "activity.log") }
 
-// Seed returns the path of the cloud-init seed disk.
-func (l Layout) Seed() string { return filepath.Join(l.Runtime, "seed.iso") }
+// CloudInitSeedPath returns the path of the cloud-init seed disk.
+func (l Layout) CloudInitSeedPath() string { return filepath.Join(l.Runtime, "seed.iso") }
 
 // TPMSocket returns the path of swtpm's control socket.
 func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock") }
 
-// TPM returns swtpm's state directory.
-func (l Layout) TPM() TPMDir { return TPMDir(filepath.Join(l.State, "tpm")) }
+// TPMStateDir returns swtpm's state directory.
+func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm")) }
 
-// Backing returns the path of the NBD socket that serves the disks' backing images during an
+// BackingNBDSocket returns the path of the NBD socket that serves the disks' backing images during an
 // instant restore.
-func (l Layout) Backing() string { return filepath.Join(l.Runtime, "base.sock") }
+func (l Layout) BackingNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
-// OutputSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing frames
+// OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing frames
 // to fromQEMU and reads released frames from toQEMU.
-func (l Layout) OutputSockets(i int) (out, in string) {
-	return filepath.Join(l.Runtime, fmt.Sprintf("out%d.sock", i)), filepath.Join(l.Runtime, fmt.Sprintf("in%d.sock", i))
+func (l Layout) OutputBufferSockets(nicNumber int) (fromQEMU, toQEMU string) {
+	return filepath.Join(l.Runtime, fmt.Sprintf("out%d.sock", nicNumber)), filepath.Join(l.Runtime, fmt.Sprintf("in%d.sock", nicNumber))
 }
 
-// DistrustMarker returns the path of a marker which records that dirty page tracking has missed a
+// UnreliableDirtyTrackingMarker returns the path of a marker which records that dirty page tracking has missed a
 // written page in the running QEMU, and must not be used for that process again.
-func (l Layout) DistrustMarker() string { return filepath.Join(l.Runtime, "distrusted") }
+func (l Layout) UnreliableDirtyTrackingMarker() string { return filepath.Join(l.Runtime, "distrusted") }
 
-// GuardConfig returns the path of the guard's launch configuration.
-func (l Layout) GuardConfig() string { return filepath.Join(l.Runtime, "guard.json") }
+// GuardConfigPath returns the path of the guard's launch configuration.
+func (l Layout) GuardConfigPath() string { return filepath.Join(l.Runtime, "guard.json") }
 
-// Exit returns the path of the file in which the guard records how QEMU exited.
-func (l Layout) Exit() string { return filepath.Join(l.State, "exit.json") }
+// ExitRecordPath returns the path of the file in which the guard records how QEMU exited.
+func (l Layout) ExitRecordPath() string { return filepath.Join(l.State, "exit.json") }
 
-// SerialLog returns the path of the serial console log.
-func (l Layout) SerialLog() string { return filepath.Join(l.State, "serial.log") }
+// SerialLogPath returns the path of the serial console log.
+func (l Layout) SerialLogPath() string { return filepath.Join(l.State, "serial.log") }
 
-// QEMULog returns the path of the log of QEMU's standard error.
-func (l Layout) QEMULog() string { return filepath.Join(l.State, "qemu.log") }
+// QEMULogPath returns the path of the log of QEMU's standard error.
+func (l Layout) QEMULogPath() string { return filepath.Join(l.State, "qemu.log") }
 
-// Boot returns the directory that holds the copies of the kernel, initrd and ISO images.
-func (l Layout) Boot() string { return filepath.Join(l.State, "boot") }
+// BootFilesDir returns the directory that holds the copies of the kernel, initrd and ISO images.
+func (l Layout) BootFilesDir() string { return filepath.Join(l.State, "boot") }
 
-// Kernel returns the path of the guest's private copy of its kernel.
-func (l Layout) Kernel() string { return filepath.Join(l.Boot(), "kernel") }
+// KernelPath returns the path of the guest's private copy of its kernel.
+func (l Layout) KernelPath() string { return filepath.Join(l.BootFilesDir(), "kernel") }
 
-// Initrd returns the path of the guest's private copy of its initrd.
-func (l Layout) Initrd() string { return filepath.Join(l.Boot(), "initrd") }
+// InitrdPath returns the path of the guest's private copy of its initrd.
+func (l Layout) InitrdPath() string { return filepath.Join(l.BootFilesDir(), "initrd") }
 
-// Disks returns the directory of the disks that were created for the guest.
-func (l Layout) Disks() string { return filepath.Join(l.State, "disks") }
+// DisksDir returns the directory of the disks that were created for the guest.
+func (l Layout) DisksDir() string { return filepath.Join(l.State, "disks") }
 
 // DiskFile is the image file of a disk on this host.
 type DiskFile struct {
@@ -125,23 +125,23 @@ type DiskFile struct {
 	Format string
 }
 
-// Disk returns the image file of d on this host. Unless relocated, a replica is a raw file in the
+// DiskFile returns the image file of d on this host. Unless relocated, a replica is a raw file in the
 // guest's state directory, whatever the disk's path and format on the primary.
-func (l Layout) Disk(d Disk, replica bool) DiskFile {
+func (l Layout) DiskFile(d Disk, isReplica bool) DiskFile {
 	if file, ok := l.Relocated[d.Name]; ok {
 		return file
 	}
-	if replica {
-		return DiskFile{filepath.Join(l.Disks(), d.Name+"."+FormatRaw), FormatRaw}
+	if isReplica {
+		return DiskFile{filepath.Join(l.DisksDir(), d.Name+"."+FormatRaw), FormatRaw}
 	}
 	if d.Path != "" {
 		return DiskFile{d.Path, d.Format}
 	}
-	return DiskFile{filepath.Join(l.Disks(), d.Name+"."+d.Format), d.Format}
+	return DiskFile{filepath.Join(l.DisksDir(), d.Name+"."+d.Format), d.Format}
 }
 
-// NewDiskPath returns an unused path in dir for a disk with the given name and format.
-func NewDiskPath(dir, name, format string) string {
+// UnusedDiskPath returns an unused path in dir for a disk with the given name and format.
+func UnusedDiskPath(dir, name, format string) string {
 	path := filepath.Join(dir, name+"."+format)
 	for n := 2; ; n++ {
 		if _, err := os.Lstat(path); err != nil { // creating the file will report any other error

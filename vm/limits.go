@@ -44,15 +44,15 @@ func (l Limits) Check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []st
 // ThrottleDisks applies the I/O limits to the given QEMU devices, as one throttle group.
 func (l Limits) ThrottleDisks(ctx context.Context, monitor qmp.Executor, devices []string) error {
 	for _, id := range devices {
-		if err := monitor.Execute(ctx, "block_set_io_throttle", l.ThrottleArguments(id), nil); err != nil {
+		if err := monitor.Execute(ctx, "block_set_io_throttle", l.IOThrottleArguments(id), nil); err != nil {
 			return fmt.Errorf("throttle its disks: %w", err)
 		}
 	}
 	return nil
 }
 
-// ThrottleArguments returns the block_set_io_throttle arguments for one device.
-func (l Limits) ThrottleArguments(device string) map[string]any {
+// IOThrottleArguments returns the block_set_io_throttle arguments for one device.
+func (l Limits) IOThrottleArguments(device string) map[string]any {
 	args := map[string]any{"id": device, "bps": 0, "bps_rd": int64(l.IORead), "bps_wr": int64(l.IOWrite), "iops": 0, "iops_rd": 0, "iops_wr": 0}
 	if l.IORead+l.IOWrite != 0 {
 		args["group"] = "disks"

@@ -37,7 +37,7 @@ type Machine struct {
 	devices  deviceStateSaver
 	screen   screenCopier
 
-	broadcaster     Broadcaster[Event]
+	broadcaster     eventBroadcaster[Event]
 	exclusive       chan struct{} // lock on the run state; holds a token while unlocked
 	failureReason   atomic.Value  // the ExitReason passed to KillAsFailed, or nil
 	stopRequested   chan struct{} // closed once this agent has requested a stop
@@ -67,7 +67,7 @@ func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 // attach takes ownership of monitor, reads the run state and starts the goroutine that watches
 // QEMU's events.
 func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
-	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.PID(), Lent: func(path string) (disk.Dependencies, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
+	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.PID(), Lent: func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
 	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
 	state, err := m.queryRunState(ctx)
@@ -76,13 +76,13 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 		err = errors.Join(err, monitor.Close())
 		select {
 		case <-m.guard.Done():
-			return &exitedError{ExitEvidence{}.ExitFromGuard(m.guard)}
+			return &exitedError{exitEvidence{}.ClassifyExitFromGuard(m.guard)}
 		default:
 			return err
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
-		_, _ = Board{m}.flash(ctx) // opening fails while the guest writes the flash, so try early; a save retries
+		_, _ = Peripherals{m}.flash(ctx) // opening fails while the guest writes the flash, so try early; a save retries
 	}
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
 	w.tracker.Evidence.Panicked = state == StatePanicked
@@ -130,8 +130,8 @@ func (m *Machine) Events() (events <-chan Event, cancel func()) { return m.broad
 // Done returns a channel that is closed when QEMU has exited.
 func (m *Machine) Done() <-chan struct{} { return m.done }
 
-// Exit waits for Done and returns how QEMU exited.
-func (m *Machine) Exit() Exit {
+// WaitForExit waits for Done and returns how QEMU exited.
+func (m *Machine) WaitForExit() Exit {
 	<-m.done
 	return m.exit
 }

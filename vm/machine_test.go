@@ -32,17 +32,17 @@ func testRequest(t *testing.T, change func(*Spec)) StartRequest {
 	if change != nil {
 		change(&s)
 	}
-	s = s.Defaults(h)
+	s = s.WithDefaults(h)
 	if err := s.Validate(h); err != nil {
 		t.Fatal(err)
 	}
 	dir := shortDir(t)
 	l := NewLayout(dir+"/s", dir+"/r", dir+"/m", s.UUID)
-	images, err := FindImages(t.Context(), s, h)
+	images, err := InspectSourceImages(t.Context(), s, h)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := Create(t.Context(), s, l, h, images, nil, nil); err != nil {
+	if err := CreateGuestFiles(t.Context(), s, l, h, images, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	return StartRequest{Spec: s, Layout: l, Host: h, DeadlineNS: guard.Forever}
@@ -109,7 +109,7 @@ func testGuestLifecycle(t *testing.T, p Platform) {
 	defer cancel()
 	awaitCount(t, r.Layout, 3)
 	mustState(t, g, StateRunning)
-	info, err := os.Stat(r.Layout.RAM())
+	info, err := os.Stat(r.Layout.RAMPath())
 	if err != nil || info.Size() != int64(r.Spec.Memory) || info.Mode().Perm() != 0o600 {
 		t.Errorf("memory file: %v, %v", info, err)
 	}
@@ -159,14 +159,14 @@ func testGuestLifecycle(t *testing.T, p Platform) {
 	if err := g.Pause(t.Context()); !errors.Is(err, ErrStopped) {
 		t.Errorf("pause of a stopped guest: %v", err)
 	}
-	if err := Clean(p, r.Spec, r.Layout, false); err != nil {
+	if err := CleanUpAfterExit(p, r.Spec, r.Layout, false); err != nil {
 		t.Error(err)
 	}
 	left, _ := filepath.Glob(r.Layout.Runtime + "/*.sock")
-	if _, err := os.Stat(r.Layout.RAM()); !errors.Is(err, os.ErrNotExist) || len(left) > 0 {
+	if _, err := os.Stat(r.Layout.RAMPath()); !errors.Is(err, os.ErrNotExist) || len(left) > 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
-	if err := Remove(r.Layout); err != nil {
+	if err := RemoveGuestFiles(r.Layout); err != nil {
 		t.Error(err)
 	}
 	if _, err := os.Stat(r.Layout.State); !errors.Is(err, os.ErrNotExist) {
@@ -225,7 +225,7 @@ func TestGuestExitReasons(t *testing.T) {
 			case <-time.After(qemuTestTimeout):
 				t.Fatal("the guest did not end")
 			}
-			if exit := g.Exit(); exit.Reason != test.want {
+			if exit := g.WaitForExit(); exit.Reason != test.want {
 				t.Errorf("ended by %v, want %s", exit, test.want)
 			}
 		})
@@ -242,15 +242,15 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 	}{
 		"QEMU refuses": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { r.Spec.CPU = "qemu64,z80=on" }, errLaunch, "z80' not found"},
 		"no guard": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
-			p.Launch = func(context.Context, guard.Launch) (Guard, error) { return nil, bad }
+			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) { return nil, bad }
 		}, bad, "no guard"},
 		"guard says why": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
-			p.Launch = func(context.Context, guard.Launch) (Guard, error) {
+			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) {
 				return nil, &guard.GoneError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: no such thing\n"}}
 			}
 		}, errLaunch, "exit status 1): no such thing"},
 		"another hypervisor has the CPU": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
-			p.Launch = func(context.Context, guard.Launch) (Guard, error) {
+			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) {
 				return nil, &guard.GoneError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"}}
 			}
 		}, ErrMissingPrerequisite, "resource busy"},
@@ -259,7 +259,7 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 		"monitor does not answer": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.Dial = func(context.Context, string) (Monitor, error) { return &unresponsiveMonitor{}, nil }
 		}, errLaunch, "did not answer in time"},
-		"disk is gone": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.Disks()) }, os.ErrNotExist, "disk"},
+		"disk is gone": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.DisksDir()) }, os.ErrNotExist, "disk"},
 		"moved disk is late": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) {
 			r.Layout.Relocated = map[string]DiskFile{r.Spec.Disks[0].Name: {Path: "/srv/late/disk.raw", Format: FormatRaw}}
 		}, ErrMissingPrerequisite, "/srv/late/disk.raw"},
@@ -278,11 +278,11 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 				t.Errorf("error: %v", err)
 			}
 			left, _ := filepath.Glob(r.Layout.Runtime + "/*")
-			memory, _ := filepath.Glob(filepath.Dir(r.Layout.RAM()) + "/*")
+			memory, _ := filepath.Glob(filepath.Dir(r.Layout.RAMPath()) + "/*")
 			if len(left)+len(memory)+n.count() > 0 {
 				t.Errorf("left behind: %v %v, %d taps", left, memory, n.count())
 			}
-			conn, err := net.Dial("unix", r.Layout.AgentQMP())
+			conn, err := net.Dial("unix", r.Layout.AgentQMPSocket())
 			if err == nil {
 				conn.Close()
 				t.Error("QEMU still runs")
@@ -306,18 +306,18 @@ func TestFailedIncomingKeepsMemory(t *testing.T) {
 	t.Parallel()
 	p, _ := testPlatform()
 	r := testRequest(t, nil)
-	if err := os.MkdirAll(filepath.Dir(r.Layout.RAM()), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Dir(r.Layout.RAMPath()), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	putRAM(t, r.Layout, r.Spec.Memory)
-	r.Options, r.Spec.CPU = Options{Incoming: true}, "z80"
+	r.Options, r.Spec.CPU = StartOptions{Incoming: true}, "z80"
 	if _, err := Start(t.Context(), p, r); !errors.Is(err, errLaunch) {
 		t.Errorf("start: %v", err)
 	}
-	if info, err := os.Stat(r.Layout.RAM()); err != nil || info.Size() != int64(r.Spec.Memory) {
+	if info, err := os.Stat(r.Layout.RAMPath()); err != nil || info.Size() != int64(r.Spec.Memory) {
 		t.Errorf("memory: %v", err)
 	}
-	if err := os.Truncate(r.Layout.RAM(), 4096); err != nil {
+	if err := os.Truncate(r.Layout.RAMPath(), 4096); err != nil {
 		t.Fatal(err)
 	}
 	r.Spec.CPU = "max"
@@ -333,7 +333,7 @@ func TestStartRefusesSecondRun(t *testing.T) {
 	if err := os.MkdirAll(r.Layout.Runtime, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	listener, err := net.Listen("unixpacket", r.Layout.Guard())
+	listener, err := net.Listen("unixpacket", r.Layout.GuardSocket())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -341,10 +341,10 @@ func TestStartRefusesSecondRun(t *testing.T) {
 	if _, err := Start(t.Context(), p, r); !errors.Is(err, ErrRunning) {
 		t.Errorf("start: %v", err)
 	}
-	if err := Remove(r.Layout); !errors.Is(err, ErrRunning) {
+	if err := RemoveGuestFiles(r.Layout); !errors.Is(err, ErrRunning) {
 		t.Errorf("remove: %v", err)
 	}
-	if err := Clean(p, r.Spec, r.Layout, false); !errors.Is(err, ErrRunning) {
+	if err := CleanUpAfterExit(p, r.Spec, r.Layout, false); !errors.Is(err, ErrRunning) {
 		t.Errorf("clean: %v", err)
 	}
 }
@@ -380,6 +380,6 @@ func TestAdopt(t *testing.T) {
 
 func TestStartUsesTheRenewedLease(t *testing.T) {
 	r := testRequest(t, nil)
-	r.DeadlineNS, r.CurrentDeadline = guard.Now(), func() int64 { return guard.Forever }
+	r.DeadlineNS, r.CurrentDeadline = guard.BoottimeNS(), func() int64 { return guard.Forever }
 	mustState(t, mustStart(t, realPlatform(t), r), StateRunning)
 }

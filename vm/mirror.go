@@ -21,7 +21,7 @@ func (m *Machine) WriteTracker(activityLogSocket, nbdSocket string) *WriteTracke
 }
 
 func (m *Machine) writeTrackerOn(monitor qmp.Executor, activityLogSocket, nbdSocket string) *WriteTracker {
-	t := &WriteTracker{Monitor: monitor, ActivityLogSocket: activityLogSocket, NBDSocket: nbdSocket, Disks: m.DiskViews()}
+	t := &WriteTracker{Monitor: monitor, ActivityLogSocket: activityLogSocket, NBDSocket: nbdSocket, Disks: m.PointInTimeViews()}
 	for i := range t.Disks {
 		t.Disks[i].Monitor = monitor
 	}

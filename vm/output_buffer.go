@@ -60,15 +60,15 @@ func (g *OutputBuffer) fail(err error) {
 	})
 }
 
-// Broken returns a channel that is closed when a connection to QEMU is lost or the buffer is
+// Disconnected returns a channel that is closed when a connection to QEMU is lost or the buffer is
 // closed.
-func (g *OutputBuffer) Broken() <-chan struct{} { return g.broken }
+func (g *OutputBuffer) Disconnected() <-chan struct{} { return g.broken }
 
 // Mark assigns all frames sent since the previous Mark to the given checkpoint. The guest must be
 // paused for that checkpoint.
-func (g *OutputBuffer) Mark(n uint64) {
+func (g *OutputBuffer) Mark(checkpoint uint64) {
 	for _, c := range g.nics {
-		c.mark(n)
+		c.mark(checkpoint)
 	}
 	select {
 	case <-g.pending:
@@ -81,9 +81,9 @@ func (g *OutputBuffer) Mark(n uint64) {
 func (g *OutputBuffer) Pending() <-chan time.Time { return g.pending }
 
 // Release sends the frames of the given checkpoint and of all earlier checkpoints.
-func (g *OutputBuffer) Release(n uint64) {
+func (g *OutputBuffer) Release(checkpoint uint64) {
 	for _, c := range g.nics {
-		c.release(n)
+		c.release(checkpoint)
 	}
 }
 
@@ -112,9 +112,9 @@ func (g *OutputBuffer) Flush(ctx context.Context) {
 	}
 }
 
-// Hold resumes buffering after PassThrough. From then on, a failover may use only checkpoints that
+// ResumeBuffering resumes buffering after PassThrough. From then on, a failover may use only checkpoints that
 // were taken after this call.
-func (g *OutputBuffer) Hold() {
+func (g *OutputBuffer) ResumeBuffering() {
 	g.delays.reset()
 	for _, c := range g.nics {
 		c.setPassThrough(false)
@@ -123,16 +123,16 @@ func (g *OutputBuffer) Hold() {
 
 // Stats returns the bytes currently buffered and the total bytes dropped because the buffer was
 // full.
-func (g *OutputBuffer) Stats() (held, dropped int64) {
+func (g *OutputBuffer) Stats() (bufferedBytes, droppedBytes int64) {
 	for _, c := range g.nics {
 		h, d := c.stats()
-		held, dropped = held+h, dropped+d
+		bufferedBytes, droppedBytes = bufferedBytes+h, droppedBytes+d
 	}
-	return held, dropped
+	return bufferedBytes, droppedBytes
 }
 
-// Delay returns the median and the 99th percentile of recent buffering delays.
-func (g *OutputBuffer) Delay() (median, p99 time.Duration) { return g.delays.quantiles() }
+// DelayPercentiles returns the median and the 99th percentile of recent buffering delays.
+func (g *OutputBuffer) DelayPercentiles() (median, p99 time.Duration) { return g.delays.quantiles() }
 
 // Close drops the buffered frames. QEMU also drops all later frames for as long as its filters are
 // installed.

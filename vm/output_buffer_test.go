@@ -141,7 +141,7 @@ func (h *fakeRedirector) runRandomOps(seed uint64, release func(uint64)) (violat
 		default:
 			h.buffer.Mark(uint64(len(marked)))
 			marked = append(marked, sent)
-			h.buffer.Hold()
+			h.buffer.ResumeBuffering()
 			open = false
 		}
 		for received < allowed {
@@ -238,7 +238,7 @@ func TestOutputBufferFull(t *testing.T) {
 			t.Fatal("memory is kept of frames that have left")
 		}
 	}
-	if median, p99 := h.buffer.Delay(); median == 0 || p99 < median {
+	if median, p99 := h.buffer.DelayPercentiles(); median == 0 || p99 < median {
 		t.Errorf("held for %v, %v", median, p99)
 	}
 }
@@ -254,7 +254,7 @@ func TestOutputBufferBroken(t *testing.T) {
 			h := newFakeRedirector(t)
 			end(h)
 			select {
-			case <-h.buffer.Broken():
+			case <-h.buffer.Disconnected():
 			case <-time.After(10 * time.Second):
 				t.Error("nobody hears of it")
 			}

@@ -15,11 +15,11 @@ import (
 const outputFilterTimeout = 10 * time.Second
 
 // outputFilters returns the redirector filter of each of the machine's NICs.
-func outputFilters(m *Machine) (filters []qmp.NetFilter) {
+func outputFilters(m *Machine) (filters []qmp.OutputRedirector) {
 	for i := range m.Spec().NICs {
-		i = m.Spec().NICNumber(i)
-		out, in := m.Layout().OutputSockets(i)
-		filters = append(filters, qmp.NetFilter{Name: fmt.Sprintf("hold%d", i), Netdev: fmt.Sprintf("n%d", i), Out: out, In: in})
+		i = m.Spec().NICSlotNumber(i)
+		out, in := m.Layout().OutputBufferSockets(i)
+		filters = append(filters, qmp.OutputRedirector{Name: fmt.Sprintf("hold%d", i), Netdev: fmt.Sprintf("n%d", i), Out: out, In: in})
 	}
 	return filters
 }
@@ -32,7 +32,7 @@ func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error
 	defer cancel()
 	var sockets []redirectorSockets
 	for _, f := range outputFilters(m) {
-		if err := f.Listen(ctx, m.Monitor()); err != nil {
+		if err := f.OpenSockets(ctx, m.Monitor()); err != nil {
 			return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
 		}
 		sockets = append(sockets, redirectorSockets{Out: f.Out, In: f.In})
@@ -42,7 +42,7 @@ func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error
 		return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
 	}
 	for _, f := range outputFilters(m) {
-		if err := f.Add(ctx, m.Monitor()); err != nil {
+		if err := f.AddFilters(ctx, m.Monitor()); err != nil {
 			return nil, errors.Join(fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err), buffer.Close())
 		}
 	}
@@ -63,9 +63,9 @@ func StopOutputBuffering(ctx context.Context, m *Machine) error {
 	return nil
 }
 
-// GuestTraffic returns the bytes sent and received by all NICs of a guest running on this host.
+// GuestNetworkBytes returns the bytes sent and received by all NICs of a guest running on this host.
 // known is false if a NIC has no tap.
-func GuestTraffic(s Spec) (sent, received int64, known bool) {
+func GuestNetworkBytes(s Spec) (sent, received int64, known bool) {
 	table, err := os.ReadFile("/proc/net/dev")
 	for i := range s.NICs {
 		out, in, ok := parseTapTraffic(string(table), s.TapName(i))

@@ -18,7 +18,7 @@ func ParseSpec(data []byte) (Spec, error) {
 		return Spec{}, &SpecError{Problems: []string{fmt.Sprintf("the file is larger than %v", Size(maxSpecSize))}}
 	}
 	data = parse.NormalizeText(data)
-	if err := parse.Decode(data, &s, specTerms); err != nil {
+	if err := parse.DecodeYAML(data, &s, specTerms); err != nil {
 		return Spec{}, parseError(s.Name, err)
 	}
 	if problems := zeroValueProblems(data); problems != nil {
@@ -29,7 +29,7 @@ func ParseSpec(data []byte) (Spec, error) {
 
 // specTerms holds the user-facing names of a spec's parts for parse errors. Both maps are
 // keyed by Go type name.
-var specTerms = parse.Hints{
+var specTerms = parse.ErrorHints{
 	StructNames: map[string]string{
 		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
 	},

@@ -26,18 +26,18 @@ func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.m
 
 // BeginPause notifies the guard that the guest is about to be paused. The guard resumes the guest
 // itself unless EndPause is called with the same pauseID within timeout.
-func (m *Machine) BeginPause(ctx context.Context, id uint64, timeout time.Duration) error {
-	return m.guard.BeginPause(ctx, id, timeout)
+func (m *Machine) BeginPause(ctx context.Context, pauseID uint64, timeout time.Duration) error {
+	return m.guard.BeginPause(ctx, pauseID, timeout)
 }
 
 // EndPause notifies the guard that the pause is over. expired reports whether the guard had already
 // resumed the guest.
-func (m *Machine) EndPause(ctx context.Context, id uint64) (expired bool, err error) {
-	return m.guard.EndPause(ctx, id)
+func (m *Machine) EndPause(ctx context.Context, pauseID uint64) (expired bool, err error) {
+	return m.guard.EndPause(ctx, pauseID)
 }
 
-// EndStalePause resumes the guest if the guard still records a pause that an earlier agent began.
-func (m *Machine) EndStalePause(ctx context.Context) error {
+// EndPreviousAgentPause resumes the guest if the guard still records a pause that an earlier agent began.
+func (m *Machine) EndPreviousAgentPause(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
 	if err != nil || status.Pause == 0 {
 		return err
@@ -87,8 +87,8 @@ func (m *Machine) PausedFor() time.Duration {
 // exitAfterCloseTimeout is how long QEMU may take to exit after closing its monitor.
 const exitAfterCloseTimeout = time.Second
 
-// IsExitError reports whether err was caused by QEMU exiting. It may wait briefly for the exit.
-func (m *Machine) IsExitError(ctx context.Context, err error) bool {
+// IsCausedByExit reports whether err was caused by QEMU exiting. It may wait briefly for the exit.
+func (m *Machine) IsCausedByExit(ctx context.Context, err error) bool {
 	if !errors.Is(err, qmp.ErrClosed) {
 		return false
 	}

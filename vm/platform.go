@@ -25,19 +25,19 @@ type Monitor interface {
 // methods.
 type Guard interface {
 	PID() int
-	Launch() guard.Launch
+	Launch() guard.LaunchConfig
 	Status(ctx context.Context) (guard.Status, error)
 
 	Claim(ctx context.Context, epoch uint64, deadline int64) error
 	Renew(ctx context.Context, epoch uint64, deadline int64) error
-	SetIsolation(ctx context.Context, i guard.Isolation) error
+	SetIsolation(ctx context.Context, i guard.IsolationPolicy) error
 
 	BeginPause(ctx context.Context, id uint64, bound time.Duration) error
 	EndPause(ctx context.Context, id uint64) (ended bool, err error)
 
-	CreateUserfault(ctx context.Context, mode uffd.Mode) error
-	Userfault(ctx context.Context) (*os.File, uffd.Mode, error)
-	Supervise(ctx context.Context, memory uffd.Range) error
+	CreateUserfault(ctx context.Context, mode uffd.WriteFaultMode) error
+	Userfault(ctx context.Context) (*os.File, uffd.WriteFaultMode, error)
+	Supervise(ctx context.Context, memory uffd.AddressRange) error
 
 	Kill(ctx context.Context) error
 	Terminate(ctx context.Context, bound time.Duration) error
@@ -51,11 +51,11 @@ type Guard interface {
 // Network manages the host side of NICs. Package network provides the real implementation.
 type Network interface {
 	Attach(tap, bridge, mac string, queues int) error
-	Restrict(tap string, user int, rules network.Rules) error
+	Restrict(tap string, user int, rules network.NICRules) error
 	Remove(tap string) error
 	CheckTap(tap string) error
 	CheckBridge(bridge string) error
-	SetLink(tap string, to network.LinkState) error
+	SetLink(tap string, to network.TapLinkState) error
 	Rejoin(tap, bridge string) (joined bool, err error)
 }
 
@@ -63,7 +63,7 @@ type Network interface {
 type Platform struct {
 	// Launch starts the guard, which starts QEMU. It returns once QEMU has been executed; QEMU may
 	// still exit because of a bad argument.
-	Launch func(context.Context, guard.Launch) (Guard, error)
+	Launch func(context.Context, guard.LaunchConfig) (Guard, error)
 	// Dial connects to a QMP socket. It fails if nothing is listening.
 	Dial    func(ctx context.Context, socket string) (Monitor, error)
 	Network Network
@@ -75,16 +75,16 @@ type Platform struct {
 	JailPaths []string
 	// DirtyPageMode returns the dirty page tracking mode for new QEMU processes, or the reason why
 	// tracking is unavailable. If it is nil, tracking is disabled.
-	DirtyPageMode func() (uffd.Mode, error)
+	DirtyPageMode func() (uffd.WriteFaultMode, error)
 	Log           *slog.Logger
 }
 
 // NewPlatform returns the Platform of this host. launcher starts each guard by running the vmctl
 // executable at vmctlPath.
-func NewPlatform(program string, launcher guard.Launcher, log *slog.Logger) Platform {
+func NewPlatform(vmctlPath string, launcher guard.Launcher, log *slog.Logger) Platform {
 	return Platform{
-		Launch: func(ctx context.Context, l guard.Launch) (Guard, error) {
-			client, err := guard.Start(ctx, program, l, launcher)
+		Launch: func(ctx context.Context, l guard.LaunchConfig) (Guard, error) {
+			client, err := guard.Start(ctx, vmctlPath, l, launcher)
 			if err != nil {
 				return nil, err
 			}
@@ -111,13 +111,15 @@ func (hostNetwork) Attach(tap, bridge, mac string, queues int) error {
 	return network.AttachTap(tap, bridge, mac, queues)
 }
 
-func (hostNetwork) Remove(tap string) error                        { return network.RemoveTap(tap) }
-func (hostNetwork) CheckTap(tap string) error                      { return network.CheckTap(tap) }
-func (hostNetwork) CheckBridge(bridge string) error                { return network.CheckBridge(bridge) }
-func (hostNetwork) SetLink(tap string, to network.LinkState) error { return network.SetLink(tap, to) }
+func (hostNetwork) Remove(tap string) error         { return network.RemoveTap(tap) }
+func (hostNetwork) CheckTap(tap string) error       { return network.CheckTapExists(tap) }
+func (hostNetwork) CheckBridge(bridge string) error { return network.CheckBridgeExists(bridge) }
+func (hostNetwork) SetLink(tap string, to network.TapLinkState) error {
+	return network.SetTapLinkState(tap, to)
+}
 
 func (hostNetwork) Rejoin(tap, bridge string) (bool, error) { return network.ReattachTap(tap, bridge) }
 
-func (hostNetwork) Restrict(tap string, user int, r network.Rules) error {
+func (hostNetwork) Restrict(tap string, user int, r network.NICRules) error {
 	return r.PrepareTap(tap, user)
 }

@@ -22,14 +22,14 @@ const (
 	postcopyFDName = "vmctl-feed"
 )
 
-// ErrPostcopyUnsupported means that this host cannot receive the guest by post-copy.
-var ErrPostcopyUnsupported = errors.New("this host does not support post-copy")
+// errPostcopyUnsupported means that this host cannot receive the guest by post-copy.
+var errPostcopyUnsupported = errors.New("this host does not support post-copy")
 
 // PreparePostcopy enables post-copy on a machine that was started with StartOptions.Incoming and empty
 // memory.
 func (m *Machine) PreparePostcopy(ctx context.Context) error {
 	if err := qmp.EnablePostcopy(ctx, m.monitor); err != nil {
-		return fmt.Errorf("%w: %w", ErrPostcopyUnsupported, err)
+		return fmt.Errorf("%w: %w", errPostcopyUnsupported, err)
 	}
 	_, err := m.auxiliaryRAMBlocks(ctx, nil, nil, nil)
 	return err
@@ -38,12 +38,12 @@ func (m *Machine) PreparePostcopy(ctx context.Context) error {
 // LoadPostcopy loads the device state and the video memory after PreparePostcopy. It returns the
 // Source through which the caller sends RAM pages to QEMU. Devices request pages while they load;
 // AwaitPostcopyLoaded waits until the guest can be resumed.
-func (m *Machine) LoadPostcopy(ctx context.Context, h Host, state, vram []byte) (_ *postcopy.Source, err error) {
-	state, a, err := m.acceptState(ctx, state)
+func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []byte) (_ *postcopy.Source, err error) {
+	deviceState, a, err := m.acceptState(ctx, deviceState)
 	if err != nil {
 		return nil, err
 	}
-	state, flash, err := Board{m}.splitFirmware(ctx, h, state)
+	deviceState, flash, err := Peripherals{m}.splitFirmware(ctx, h, deviceState)
 	if err != nil {
 		return nil, fmt.Errorf("read the firmware: %w", err)
 	}
@@ -57,26 +57,26 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, state, vram []byte) 
 	}
 	defer qemuEnd.Close()
 	defer agentEnd.Close()
-	if err := qmp.StartIncoming(ctx, m.monitor, qemuEnd, agentEnd, postcopyFDName); err != nil {
+	if err := qmp.StartIncomingMigration(ctx, m.monitor, qemuEnd, agentEnd, postcopyFDName); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
-	conn, err := net.FileConn(agentEnd) // must follow StartIncoming, in which QEMU puts the shared socket into blocking mode
+	conn, err := net.FileConn(agentEnd) // must follow StartIncomingMigration, in which QEMU puts the shared socket into blocking mode
 	if err != nil {
 		return nil, fmt.Errorf("connect to QEMU: %w", err)
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	feed, err := postcopy.Start(conn, state, ramBlock, int64(m.Spec().RAM()), blocks)
+	feed, err := postcopy.Start(conn, deviceState, ramBlock, int64(m.Spec().RAMSize()), blocks)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrDeviceState, err), conn.Close())
 	}
 	return feed, nil
 }
 
-// AwaitLoaded waits until the guest can be resumed after LoadPostcopy. Meanwhile the caller must
+// AwaitPostcopyLoaded waits until the guest can be resumed after LoadPostcopy. Meanwhile the caller must
 // answer the page requests of the Source that LoadPostcopy returned.
-func (m *Machine) AwaitLoaded(ctx context.Context) error {
-	if err := qmp.AwaitLoaded(ctx, m.monitor); err != nil {
+func (m *Machine) AwaitPostcopyLoaded(ctx context.Context) error {
+	if err := qmp.AwaitDeviceStateLoaded(ctx, m.monitor); err != nil {
 		return fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
 	return nil
@@ -96,12 +96,12 @@ func (m *Machine) ClosePostcopyStream(ctx context.Context) error {
 // must be sent again, because QEMU discards them when post-copy starts and a reboot needs the
 // firmware.
 func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, synic map[string][]byte) (blocks []postcopy.RAMBlock, err error) {
-	sizes, err := qmp.RAMBlocks(ctx, m.monitor)
+	sizes, err := qmp.RAMBlockSizes(ctx, m.monitor)
 	if err != nil {
 		return nil, err
 	}
-	if sizes[ramBlock] != int64(m.Spec().RAM()) {
-		return nil, fmt.Errorf("%w: QEMU has unexpected RAM blocks %v", ErrPostcopyUnsupported, sizes)
+	if sizes[ramBlock] != int64(m.Spec().RAMSize()) {
+		return nil, fmt.Errorf("%w: QEMU has unexpected RAM blocks %v", errPostcopyUnsupported, sizes)
 	}
 	for name, size := range sizes {
 		block := postcopy.RAMBlock{Name: name, Size: size, Content: synic[name]}
@@ -121,7 +121,7 @@ func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, sy
 	return blocks, nil
 }
 
-// FindPostcopyFeed reattaches to a post-copy transfer after an agent restart; see postcopy.Reattach.
-func FindPostcopyFeed(ctx context.Context, pid int, l Layout, memory Size) (*postcopy.Source, error) {
-	return postcopy.Reattach(ctx, pid, l.RAM(), ramBlock, int64(memory))
+// ReattachPostcopy reattaches to a post-copy transfer after an agent restart; see postcopy.Reattach.
+func ReattachPostcopy(ctx context.Context, qemuPID int, l Layout, memory Size) (*postcopy.Source, error) {
+	return postcopy.Reattach(ctx, qemuPID, l.RAMPath(), ramBlock, int64(memory))
 }

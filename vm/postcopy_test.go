@@ -78,7 +78,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	memory, err := os.Open(r.Layout.RAM())
+	memory, err := os.Open(r.Layout.RAMPath())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,9 +90,9 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 
 	dest := r
 	dest.Layout = withRAMOnTmpfs(t, testLayout(t, r.Spec.UUID))
-	dest.Options, dest.DeadlineNS = Options{Incoming: true, Postcopy: true}, guard.Forever
+	dest.Options, dest.DeadlineNS = StartOptions{Incoming: true, Postcopy: true}, guard.Forever
 	for _, d := range r.Spec.Disks {
-		mustRun(t, "cp", r.Layout.Disk(d, false).Path, dest.Layout.Disk(d, false).Path)
+		mustRun(t, "cp", r.Layout.DiskFile(d, false).Path, dest.Layout.DiskFile(d, false).Path)
 	}
 	m := mustStart(t, p, dest)
 	if err := m.PreparePostcopy(t.Context()); err != nil {
@@ -109,7 +109,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 		t.Logf("the guest wanted %d pages, %v", requested, err)
 		served <- err
 	}()
-	if err := m.AwaitLoaded(t.Context()); err != nil {
+	if err := m.AwaitPostcopyLoaded(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if err := m.Continue(t.Context()); err != nil {
@@ -121,7 +121,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 		t.Fatal(err)
 	}
 
-	feed, err = FindPostcopyFeed(t.Context(), m.Guard().PID(), dest.Layout, dest.Spec.Memory)
+	feed, err = ReattachPostcopy(t.Context(), m.Guard().PID(), dest.Layout, dest.Spec.Memory)
 	if err != nil {
 		t.Fatal(err)
 	}

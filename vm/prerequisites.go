@@ -70,7 +70,7 @@ func isKVMInitFailure(output string) bool {
 // diskError wraps an error from accessing a disk. A missing disk outside the guest's directory is
 // an ErrMissingPrerequisite rather than a lost disk, because its file system may be mounted later.
 func diskError(r StartRequest, path string, err error) error {
-	if errors.Is(err, os.ErrNotExist) && filepath.Dir(path) != r.Layout.Disks() {
+	if errors.Is(err, os.ErrNotExist) && filepath.Dir(path) != r.Layout.DisksDir() {
 		return fmt.Errorf("%w: disk: %w", ErrMissingPrerequisite, err)
 	}
 	return fmt.Errorf("disk: %w", err)

@@ -26,7 +26,7 @@ func putDisk(t *testing.T, l Layout, d Disk) {
 	if err := os.Truncate(path, 1<<20); err != nil {
 		t.Fatal(err)
 	}
-	mustRun(t, "qemu-img", "convert", "-f", "raw", "-O", d.Format, path, l.Disk(d, false).Path)
+	mustRun(t, "qemu-img", "convert", "-f", "raw", "-O", d.Format, path, l.DiskFile(d, false).Path)
 }
 
 func putKernel(t *testing.T, l Layout) {
@@ -35,7 +35,7 @@ func putKernel(t *testing.T, l Layout) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for path, content := range map[string][]byte{l.Kernel(): kernel, l.Initrd(): []byte("hello\n")} {
+	for path, content := range map[string][]byte{l.KernelPath(): kernel, l.InitrdPath(): []byte("hello\n")} {
 		if err := os.WriteFile(path, content, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -44,10 +44,10 @@ func putKernel(t *testing.T, l Layout) {
 
 func putRAM(t *testing.T, l Layout, size Size) {
 	t.Helper()
-	if err := os.WriteFile(l.RAM(), nil, 0o600); err != nil {
+	if err := os.WriteFile(l.RAMPath(), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Truncate(l.RAM(), int64(size)); err != nil {
+	if err := os.Truncate(l.RAMPath(), int64(size)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -79,7 +79,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s.Name, s.Memory = "count", 32*MiB
-			s = s.Defaults(h)
+			s = s.WithDefaults(h)
 			here, there := testLayout(t, s.UUID), testLayout(t, s.UUID)
 			for _, d := range s.Disks {
 				putDisk(t, here, d)
@@ -90,7 +90,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 			}
 			putRAM(t, here, s.Memory)
 
-			source := launch(t, Cmdline(s, here, h, Options{}), here)
+			source := launch(t, Cmdline(s, here, h, StartOptions{}), here)
 			awaitCount(t, here, 5)
 			checkBoot(t, s, serialLines(t, here))
 			source.execute("stop", nil)
@@ -100,19 +100,19 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			mustRun(t, "cp", "--sparse=always", here.RAM(), there.RAM())
+			mustRun(t, "cp", "--sparse=always", here.RAMPath(), there.RAMPath())
 			source.execute("quit", nil)
 			<-source.done
 			reached := lastCount(t, here)
 			for _, d := range s.Disks {
-				from, to := here.Disk(d, false), there.Disk(d, true)
+				from, to := here.DiskFile(d, false), there.DiskFile(d, true)
 				mustRun(t, "qemu-img", "convert", "-f", from.Format, "-O", to.Format, from.Path, to.Path)
 				if n := sectorCount(t, to.Path); n < reached {
 					t.Errorf("disk %s has count %d, the guest wrote %d", d.Name, n, reached)
 				}
 			}
 
-			target := launch(t, Cmdline(s, there, h, Options{Incoming: true, Replica: true}), there)
+			target := launch(t, Cmdline(s, there, h, StartOptions{Incoming: true, Replica: true}), there)
 			if state := target.state(); state != "inmigrate" {
 				t.Errorf("target is %s before the load", state)
 			}
@@ -132,7 +132,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 			})
 			target.kill()
 			for _, d := range s.Disks {
-				if n := sectorCount(t, there.Disk(d, true).Path); n == 0 {
+				if n := sectorCount(t, there.DiskFile(d, true).Path); n == 0 {
 					t.Errorf("replica %s was not written", d.Name)
 				}
 			}
@@ -167,14 +167,14 @@ func TestQEMUTakesLargestGuest(t *testing.T) {
 	for range maxNICs {
 		s.NICs = append(s.NICs, NIC{})
 	}
-	s = s.Defaults(h)
+	s = s.WithDefaults(h)
 	l := testLayout(t, s.UUID)
 	for _, d := range s.Disks {
 		putDisk(t, l, d)
 	}
 	putRAM(t, l, s.Memory)
-	p := launch(t, Cmdline(s, l, h, Options{Paused: true}), l)
-	p.qmp = p.dial(l.GuardQMP())
+	p := launch(t, Cmdline(s, l, h, StartOptions{Paused: true}), l)
+	p.qmp = p.dial(l.GuardQMPSocket())
 	if state := p.state(); state != "prelaunch" {
 		t.Errorf("a paused start is %s", state)
 	}

@@ -25,7 +25,7 @@ const qemuTestTimeout = 60 * time.Second // generous, as the test host may be bu
 
 func realHost(t *testing.T) Host {
 	t.Helper()
-	h, err := FindHost(AccelTCG)
+	h, err := ProbeHost(AccelTCG)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func testLayout(t *testing.T, uuid string) Layout {
 	t.Helper()
 	dir := shortDir(t)
 	l := NewLayout(dir+"/s", dir+"/r", dir+"/m", uuid)
-	for _, dir := range []string{l.Disks(), l.Boot(), l.Runtime, filepath.Dir(l.RAM())} {
+	for _, dir := range []string{l.DisksDir(), l.BootFilesDir(), l.Runtime, filepath.Dir(l.RAMPath())} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -74,7 +74,7 @@ type qemuProcess struct {
 
 func launch(t *testing.T, line []string, l Layout) *qemuProcess {
 	t.Helper()
-	log, err := os.Create(l.QEMULog())
+	log, err := os.Create(l.QEMULogPath())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,12 +86,12 @@ func launch(t *testing.T, line []string, l Layout) *qemuProcess {
 	}
 	go func() { p.cmd.Wait(); close(p.done) }()
 	t.Cleanup(p.kill)
-	p.qmp = p.dial(l.AgentQMP())
+	p.qmp = p.dial(l.AgentQMPSocket())
 	return p
 }
 
 func (p *qemuProcess) stderr() string {
-	text, _ := os.ReadFile(p.layout.QEMULog())
+	text, _ := os.ReadFile(p.layout.QEMULogPath())
 	return string(text)
 }
 
@@ -209,7 +209,7 @@ func awaitTrue(t *testing.T, check func() error) {
 // serialLines returns the complete lines written to the serial console so far.
 func serialLines(t *testing.T, l Layout) []string {
 	t.Helper()
-	data, err := os.ReadFile(l.SerialLog())
+	data, err := os.ReadFile(l.SerialLogPath())
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		t.Fatal(err)
 	}

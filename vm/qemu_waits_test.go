@@ -75,7 +75,7 @@ type executionEvidence struct {
 
 func (p *qemuProcess) evidence() executionEvidence {
 	p.t.Helper()
-	ram, err := os.ReadFile(p.layout.RAM())
+	ram, err := os.ReadFile(p.layout.RAMPath())
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -88,26 +88,26 @@ func (p *qemuProcess) evidence() executionEvidence {
 func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	t.Parallel()
 	h := realHost(t)
-	s := Spec{Name: "count", Memory: 32 * MiB, CPUs: 2, Disks: []Disk{{}}}.Defaults(h)
+	s := Spec{Name: "count", Memory: 32 * MiB, CPUs: 2, Disks: []Disk{{}}}.WithDefaults(h)
 	here, there := testLayout(t, s.UUID), testLayout(t, s.UUID)
 	putDisk(t, here, s.Disks[0])
 	putRAM(t, here, s.Memory)
-	source := launch(t, Cmdline(s, here, h, Options{}), here)
+	source := launch(t, Cmdline(s, here, h, StartOptions{}), here)
 	awaitCount(t, here, 5)
 	source.execute("stop", nil)
 	blob, savedRegisters := source.saveState(), source.hmp("info registers -a")
 	source.execute("quit", nil)
 	<-source.done
-	mustRun(t, "cp", "--sparse=always", here.RAM(), there.RAM())
-	mustRun(t, "cp", here.Disk(s.Disks[0], false).Path, there.Disk(s.Disks[0], true).Path)
+	mustRun(t, "cp", "--sparse=always", here.RAMPath(), there.RAMPath())
+	mustRun(t, "cp", here.DiskFile(s.Disks[0], false).Path, there.DiskFile(s.Disks[0], true).Path)
 
-	ram, err := os.ReadFile(here.RAM())
+	ram, err := os.ReadFile(here.RAMPath())
 	if err != nil {
 		t.Fatal(err)
 	}
 	sum := sha256.Sum256(ram)
 
-	target := launch(t, Cmdline(s, there, h, Options{Incoming: true, Replica: true}), there)
+	target := launch(t, Cmdline(s, there, h, StartOptions{Incoming: true, Replica: true}), there)
 	t.Logf("to start, the vCPU threads took %v", target.vcpuTime())
 	assertNoExecution(t, target, "inmigrate", func(f executionEvidence) {
 		if f.blocks != 0 || f.ram != sum || strings.Count(f.registers, "EIP=0000fff0") != s.CPUs || strings.Count(f.registers, "CS =f000 ffff0000") != s.CPUs {

@@ -31,8 +31,8 @@ var zeroPage [videoPage]byte
 // InsertRAMBlock returns deviceState with a RAM section that holds the full content of one RAM
 // block, in the format of a migration. The section comes first, because devices read the memory
 // while they load. Other blocks are unaffected.
-func InsertRAMBlock(state []byte, block string, content []byte) ([]byte, error) {
-	return insertRAMSection(state, block, content, true)
+func InsertRAMBlock(deviceState []byte, blockName string, content []byte) ([]byte, error) {
+	return insertRAMSection(deviceState, blockName, content, true)
 }
 
 // insertRAMBlockPrefix is like InsertRAMBlock for only the first pages of a block.

@@ -44,14 +44,14 @@ const (
 	FailbackWhenSynced = "when-synced"
 )
 
-// Backoff returns the delay after the first failed start.
-func (r Recovery) Backoff() time.Duration { return seconds(r.BackoffSeconds) }
+// StartBackoff returns the delay after the first failed start.
+func (r Recovery) StartBackoff() time.Duration { return seconds(r.BackoffSeconds) }
 
-// Settle returns how long everything must have been healthy before a failback.
-func (r Recovery) Settle() time.Duration { return seconds(r.SettleSeconds) }
+// FailbackDelay returns how long everything must have been healthy before a failback.
+func (r Recovery) FailbackDelay() time.Duration { return seconds(r.SettleSeconds) }
 
-// Defaults returns the policy with all unset fields filled in.
-func (r Recovery) Defaults() Recovery {
+// WithDefaults returns the policy with all unset fields filled in.
+func (r Recovery) WithDefaults() Recovery {
 	r.Action = orDefault(r.Action, RecoverResume)
 	r.Attempts = orDefault(r.Attempts, defaultStartAttempts)
 	r.BackoffSeconds = orDefault(r.BackoffSeconds, defaultStartBackoff)
@@ -74,7 +74,7 @@ const (
 
 func (s Spec) checkRecovery(f *problemList) {
 	r := s.Recovery
-	if len(r.ApartFrom) > maxAfter || slices.ContainsFunc(r.ApartFrom, func(name string) bool { return CheckName(name) != nil || name == s.Name }) {
+	if len(r.ApartFrom) > maxAfter || slices.ContainsFunc(r.ApartFrom, func(name string) bool { return CheckGuestName(name) != nil || name == s.Name }) {
 		f.add("recovery apart_from: use up to %d names of other guests", maxAfter)
 	}
 	switch r.Action {
@@ -98,7 +98,7 @@ func (s Spec) checkRecovery(f *problemList) {
 	case r.Failback == FailbackNever:
 	case r.Failback != FailbackWhenSynced:
 		f.add("recovery failback %q: use never or when-synced", r.Failback)
-	case !s.Protection.Resumes():
+	case !s.Protection.ResumesOnFailover():
 		f.add("recovery failback when-synced needs protection resume, so that the guest can move without a shutdown")
 	}
 	s.checkAfter(f)

@@ -32,9 +32,9 @@ func TestRecoveryRefuses(t *testing.T) {
 		{func(s *Spec) { s.Recovery.Failback, s.Protection.Level = "when-synced", "resume" }, ""},
 		{func(s *Spec) { s.Recovery.SettleSeconds = 86401 }, "settle_seconds 86401: use more than 0, at most 86400"},
 	} {
-		s := Spec{Name: "a", Protection: Protection{Level: ProtectNone}}.Defaults(testHost())
+		s := Spec{Name: "a", Protection: Protection{Level: ProtectNone}}.WithDefaults(testHost())
 		test.change(&s)
-		err := s.Defaults(testHost()).Validate(testHost())
+		err := s.WithDefaults(testHost()).Validate(testHost())
 		if test.want == "" && err != nil || test.want != "" && (!errors.Is(err, ErrBadSpec) || !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%+v: %v, want %q", s.Recovery, err, test.want)
 		}
@@ -42,11 +42,11 @@ func TestRecoveryRefuses(t *testing.T) {
 }
 
 func TestRecoveryDefaults(t *testing.T) {
-	got := Spec{Name: "a"}.Defaults(testHost()).Recovery
+	got := Spec{Name: "a"}.WithDefaults(testHost()).Recovery
 	if want := (Recovery{Action: "resume", Attempts: 3, BackoffSeconds: 5, Failback: "never"}); !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, want %+v", got, want)
 	}
-	if home := (Spec{Recovery: Recovery{Failback: "when-synced"}}).Defaults(testHost()).Recovery; home.SettleSeconds != 60 {
+	if home := (Spec{Recovery: Recovery{Failback: "when-synced"}}).WithDefaults(testHost()).Recovery; home.SettleSeconds != 60 {
 		t.Errorf("%+v", home)
 	}
 }
@@ -58,7 +58,7 @@ func TestChangeOfRecovery(t *testing.T) {
 	for change, want := range map[string][]string{
 		"recovery: {after: [mail]}": {"mail"}, "recovery: {after: []}": {}, "recovery: {attempts: 9}": {"db", "cache"},
 	} {
-		got, err := ChangeSpec(s, []byte(change))
+		got, err := PatchSpec(s, []byte(change))
 		if err != nil || len(got.Recovery.After) != len(want) || len(want) > 0 && !reflect.DeepEqual(got.Recovery.After, want) || got.Recovery.Priority != 3 {
 			t.Errorf("%s: %+v, %v", change, got.Recovery, err)
 		}

@@ -12,32 +12,32 @@ var ErrClosed = qmp.ErrClosed
 
 func (m *Machine) blockDevice(i int) BlockDevice {
 	d := m.Spec().Disks[i]
-	return BlockDevice{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
+	return BlockDevice{Monitor: m.monitor, Number: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
 }
 
-// CopyDisk starts to relocate a disk to an existing empty image of the same size, while the guest
+// StartRelocation starts to relocate a disk to an existing empty image of the same size, while the guest
 // runs; see BlockDevice.StartRelocation.
-func (m *Machine) CopyDisk(ctx context.Context, i int, to DiskFile, progress func(done, total int64)) error {
-	return m.blockDevice(i).Copy(ctx, to.Path, to.Format, progress)
+func (m *Machine) StartRelocation(ctx context.Context, diskIndex int, to DiskFile, progress func(done, total int64)) error {
+	return m.blockDevice(diskIndex).StartRelocation(ctx, to.Path, to.Format, progress)
 }
 
-// FinishDiskCopy copies the remaining data of a disk relocation while the guest is paused. Both
+// FinishRelocationCopy copies the remaining data of a disk relocation while the guest is paused. Both
 // images then durably hold the same content until the guest resumes.
-func (m *Machine) FinishDiskCopy(ctx context.Context, i int) error {
-	return m.blockDevice(i).FinishCopy(ctx)
+func (m *Machine) FinishRelocationCopy(ctx context.Context, diskIndex int) error {
+	return m.blockDevice(diskIndex).FinishRelocationCopy(ctx)
 }
 
-// StreamDisk copies all missing data from a disk's backing image; see
+// StreamFromBacking copies all missing data from a disk's backing image; see
 // BlockDevice.StreamFromBacking.
-func (m *Machine) StreamDisk(ctx context.Context, i int, progress func(done, total int64)) error {
-	return m.blockDevice(i).Stream(ctx, progress)
+func (m *Machine) StreamFromBacking(ctx context.Context, diskIndex int, progress func(done, total int64)) error {
+	return m.blockDevice(diskIndex).StreamFromBacking(ctx, progress)
 }
 
-// SettleRelocation completes or rolls back the relocation of a disk. wantedPath is the image that
+// CommitOrAbortRelocation completes or rolls back the relocation of a disk. wantedPath is the image that
 // the caller has durably recorded for the disk; a paused guest is switched to that image. current
 // is the image in use, and is set even if the cleanup fails. Its path is empty if the image in use
 // is unknown.
-func (m *Machine) SettleRelocation(ctx context.Context, i int, path string) (current DiskFile, err error) {
-	current.Path, current.Format, err = m.blockDevice(i).SettleRelocation(ctx, path)
+func (m *Machine) CommitOrAbortRelocation(ctx context.Context, diskIndex int, wantedPath string) (current DiskFile, err error) {
+	current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
 	return current, err
 }

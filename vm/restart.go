@@ -17,7 +17,7 @@ const maxBackoff = 10 * time.Minute
 //   - A guest killed at lease expiry has not failed and always restarts.
 //   - A guest terminated by another program, such as the service manager, restarts a limited number
 //     of times.
-func DecideRestart(policy Restart, history []time.Time, now time.Time, exit ExitReason) (restart bool, after time.Duration, reason string) {
+func DecideRestart(policy Restart, earlierRestarts []time.Time, now time.Time, exit ExitReason) (restart bool, delay time.Duration, reason string) {
 	switch {
 	case exit == ExitStopped:
 		return false, 0, "it was stopped on request"
@@ -36,7 +36,7 @@ func DecideRestart(policy Restart, history []time.Time, now time.Time, exit Exit
 	}
 	window := seconds(policy.WindowSeconds)
 	recent := 0
-	for _, t := range history {
+	for _, t := range earlierRestarts {
 		if now.Sub(t) < window {
 			recent++
 		}
@@ -44,16 +44,16 @@ func DecideRestart(policy Restart, history []time.Time, now time.Time, exit Exit
 	if recent >= policy.Attempts {
 		return false, 0, fmt.Sprintf("it was restarted %d times within %v. Look at its log, then start it by hand", recent, window)
 	}
-	after = min(seconds(policy.BackoffSeconds), maxBackoff)
+	delay = min(seconds(policy.BackoffSeconds), maxBackoff)
 	for range recent {
-		after = min(2*after, maxBackoff)
+		delay = min(2*delay, maxBackoff)
 	}
-	return true, after, fmt.Sprintf("%s: restart %d of %d within %v", exit, recent+1, policy.Attempts, window)
+	return true, delay, fmt.Sprintf("%s: restart %d of %d within %v", exit, recent+1, policy.Attempts, window)
 }
 
-// SilenceTimeout returns how long a guest may show no sign of life before it counts as crashed.
+// LivenessTimeout returns how long a guest may show no sign of life before it counts as crashed.
 // Zero disables the check.
-func (r Restart) SilenceTimeout() time.Duration {
+func (r Restart) LivenessTimeout() time.Duration {
 	if r.OnCrash == "" || r.Policy == RestartNever {
 		return 0
 	}

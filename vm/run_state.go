@@ -59,7 +59,7 @@ const runStateDebounce = 500 * time.Millisecond
 type runStateTracker struct {
 	State    RunState
 	Reported RunState
-	Evidence ExitEvidence
+	Evidence exitEvidence
 	IOError  bool
 }
 

@@ -48,38 +48,38 @@ func TestRunStateTracker(t *testing.T) {
 func TestExitReason(t *testing.T) {
 	tests := []struct {
 		name     string
-		evidence ExitEvidence
+		evidence exitEvidence
 		record   *guard.ExitRecord
 		want     ExitReason
 	}{
-		{"nothing known", ExitEvidence{}, nil, ExitLost},
-		{"guard died while it was being stopped", ExitEvidence{Requested: true}, nil, ExitStopped},
-		{"guest shut down", ExitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
-		{"nobody watched", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
-		{"status", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: 1}, ExitCrashed},
-		{"signal", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: -1, Signal: 11}, ExitCrashed},
-		{"crash after the guest shut down", ExitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 6}, ExitCrashed},
-		{"panic", ExitEvidence{Panicked: true}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitPanicked},
-		{"panicked guest stopped by its user", ExitEvidence{Panicked: true, Requested: true}, &guard.ExitRecord{Reason: guard.ReasonKilled}, ExitStopped},
-		{"panicked guest that was given up", ExitEvidence{Panicked: true, Failed: ExitPanicked}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitPanicked},
-		{"its user was faster", ExitEvidence{Requested: true, Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
-		{"it had crashed before", ExitEvidence{Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}, ExitCrashed},
-		{"lease over", ExitEvidence{Requested: true}, &guard.ExitRecord{Reason: guard.ReasonRevoked}, ExitRevoked},
-		{"lease over before the start", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExpired}, ExitRevoked},
-		{"stopped at the lease's end", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonIsolated, Code: -1, Signal: 9}, ExitIsolated},
-		{"killed by another agent", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
-		{"its guard was told to end by a signal", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonTerminated, Signal: 15}, ExitSignaled},
-		{"QEMU was told to end by a signal", ExitEvidence{Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitSignaled},
-		{"asked to end by its user", ExitEvidence{Requested: true, Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonTerminated}, ExitStopped},
-		{"quit by hand", ExitEvidence{Cause: "host-qmp-quit"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitStopped},
-		{"not executable", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonFailed}, ExitFailed},
+		{"nothing known", exitEvidence{}, nil, ExitLost},
+		{"guard died while it was being stopped", exitEvidence{Requested: true}, nil, ExitStopped},
+		{"guest shut down", exitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
+		{"nobody watched", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
+		{"status", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: 1}, ExitCrashed},
+		{"signal", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: -1, Signal: 11}, ExitCrashed},
+		{"crash after the guest shut down", exitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 6}, ExitCrashed},
+		{"panic", exitEvidence{Panicked: true}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitPanicked},
+		{"panicked guest stopped by its user", exitEvidence{Panicked: true, Requested: true}, &guard.ExitRecord{Reason: guard.ReasonKilled}, ExitStopped},
+		{"panicked guest that was given up", exitEvidence{Panicked: true, Failed: ExitPanicked}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitPanicked},
+		{"its user was faster", exitEvidence{Requested: true, Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
+		{"it had crashed before", exitEvidence{Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}, ExitCrashed},
+		{"lease over", exitEvidence{Requested: true}, &guard.ExitRecord{Reason: guard.ReasonRevoked}, ExitRevoked},
+		{"lease over before the start", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExpired}, ExitRevoked},
+		{"stopped at the lease's end", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonIsolated, Code: -1, Signal: 9}, ExitIsolated},
+		{"killed by another agent", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
+		{"its guard was told to end by a signal", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonTerminated, Signal: 15}, ExitSignaled},
+		{"QEMU was told to end by a signal", exitEvidence{Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitSignaled},
+		{"asked to end by its user", exitEvidence{Requested: true, Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonTerminated}, ExitStopped},
+		{"quit by hand", exitEvidence{Cause: "host-qmp-quit"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitStopped},
+		{"not executable", exitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonFailed}, ExitFailed},
 	}
 	for _, test := range tests {
-		if got := test.evidence.Exit(test.record); got.Reason != test.want {
+		if got := test.evidence.ClassifyExit(test.record); got.Reason != test.want {
 			t.Errorf("%s: got %s, want %s", test.name, got.Reason, test.want)
 		}
 	}
-	text := ExitEvidence{}.Exit(&guard.ExitRecord{Reason: guard.ReasonExited, Code: 1, Output: "qemu-system-x86_64: warning: externally provided fw_cfg item names should be prefixed with \"opt/\"\nqemu-system-x86_64: -foo: invalid option\n"}).String()
+	text := exitEvidence{}.ClassifyExit(&guard.ExitRecord{Reason: guard.ReasonExited, Code: 1, Output: "qemu-system-x86_64: warning: externally provided fw_cfg item names should be prefixed with \"opt/\"\nqemu-system-x86_64: -foo: invalid option\n"}).String()
 	if text != "crashed (exit status 1): -foo: invalid option" {
 		t.Errorf("text: %s", text)
 	}

@@ -15,30 +15,30 @@ func seedArguments(s Spec, l Layout) []string {
 		return nil
 	}
 	return []string{
-		"-blockdev", "driver=file,node-name=seed,filename=" + escapeOption(l.Seed()) + ",read-only=on",
+		"-blockdev", "driver=file,node-name=seed,filename=" + escapeOption(l.CloudInitSeedPath()) + ",read-only=on",
 		"-device", rootBusDevice(deviceDisk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init",
 	}
 }
 
-// WriteSeed writes the cloud-init seed disk of a guest that is running or about to start on this
+// WriteCloudInitSeed writes the cloud-init seed disk of a guest that is running or about to start on this
 // host. The file is overwritten in place, so a running guest sees the new content at its next boot.
-func WriteSeed(s Spec, l Layout) (err error) {
+func WriteCloudInitSeed(s Spec, l Layout) (err error) {
 	if s.CloudInit == nil {
 		return nil
 	}
-	guest := cloudinit.Guest{UUID: s.UUID, Name: s.Name}
+	guest := cloudinit.GuestIdentity{UUID: s.UUID, Name: s.Name}
 	for _, n := range s.NICs {
 		guest.MACs = append(guest.MACs, n.MAC)
 	}
-	image, err := s.CloudInit.Image(guest)
+	image, err := s.CloudInit.BuildSeedISO(guest)
 	if err != nil {
 		return fmt.Errorf("write the disk for cloud-init: %w", err)
 	}
 	// Try without O_CREATE first. With fs.protected_regular, which Debian enables, not even root
 	// can use that flag on a file of the sandbox's user.
-	file, err := os.OpenFile(l.Seed(), os.O_WRONLY, 0)
+	file, err := os.OpenFile(l.CloudInitSeedPath(), os.O_WRONLY, 0)
 	if errors.Is(err, os.ErrNotExist) {
-		file, err = os.OpenFile(l.Seed(), os.O_CREATE|os.O_WRONLY, 0o600)
+		file, err = os.OpenFile(l.CloudInitSeedPath(), os.O_CREATE|os.O_WRONLY, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("write the disk for cloud-init: %w", err)

@@ -6,20 +6,24 @@ import (
 	"strings"
 )
 
-// DiskNumber returns the number that determines a disk's PCI slot and its names in QEMU. Unlike the
+// DiskSlotNumber returns the number that determines a disk's PCI slot and its names in QEMU. Unlike the
 // index in Spec.Disks, it does not change when other disks are added or removed.
-func (s Spec) DiskNumber(i int) int { return orDefault(s.Disks[i].Slot, i+1) - 1 }
+func (s Spec) DiskSlotNumber(diskIndex int) int {
+	return orDefault(s.Disks[diskIndex].Slot, diskIndex+1) - 1
+}
 
-// NICNumber is like DiskNumber for a NIC.
-func (s Spec) NICNumber(i int) int { return orDefault(s.NICs[i].Slot, i+1) - 1 }
+// NICSlotNumber is like DiskSlotNumber for a NIC.
+func (s Spec) NICSlotNumber(nicIndex int) int {
+	return orDefault(s.NICs[nicIndex].Slot, nicIndex+1) - 1
+}
 
 // DiskThrottleID returns the device ID by which QEMU throttles a disk, or "" for the UEFI flash and
 // the TPM disk.
-func (s Spec) DiskThrottleID(i int) string {
-	switch id := fmt.Sprint("vd", s.DiskNumber(i)); {
-	case s.Disks[i].IsInternal():
+func (s Spec) DiskThrottleID(diskIndex int) string {
+	switch id := fmt.Sprint("vd", s.DiskSlotNumber(diskIndex)); {
+	case s.Disks[diskIndex].IsFirmwareOrTPM():
 		return ""
-	case s.Disks[i].Bus == BusSATA:
+	case s.Disks[diskIndex].Bus == BusSATA:
 		return id
 	default:
 		return "/machine/peripheral/" + id + "/virtio-backend"
@@ -28,14 +32,14 @@ func (s Spec) DiskThrottleID(i int) string {
 
 func (s Spec) diskNumbers() (numbers []int) {
 	for i := range s.Disks {
-		numbers = append(numbers, s.DiskNumber(i))
+		numbers = append(numbers, s.DiskSlotNumber(i))
 	}
 	return numbers
 }
 
-// RAM returns the size of the machine's RAM. The balloon withholds the part above Spec.Memory from
+// RAMSize returns the size of the machine's RAM. The balloon withholds the part above Spec.Memory from
 // the guest.
-func (s Spec) RAM() Size { return max(s.Memory, s.MaxMemory) }
+func (s Spec) RAMSize() Size { return max(s.Memory, s.MaxMemory) }
 
 // HasHotplug reports whether disks and NICs can be added while the guest runs.
 func (s Spec) HasHotplug() bool { return isTrue(s.Hotplug) }
@@ -92,9 +96,9 @@ func (s Spec) checkSlots(f *problemList, h Host) {
 		}
 	}
 	for i, d := range s.Disks[:min(len(s.Disks), maxDisks)] {
-		check(fmt.Sprintf("disk %q", d.Name), slotDisk, s.DiskNumber(i), maxDisks, d.Removable && (!s.HasHotplug() || orDefault(d.Bus, BusVirtio) != BusVirtio))
+		check(fmt.Sprintf("disk %q", d.Name), slotDisk, s.DiskSlotNumber(i), maxDisks, d.Removable && (!s.HasHotplug() || orDefault(d.Bus, BusVirtio) != BusVirtio))
 	}
 	for i, n := range s.NICs[:min(len(s.NICs), maxNICs)] {
-		check(fmt.Sprintf("nic %d", i), slotNIC, s.NICNumber(i), maxNICs, n.Removable && (!s.HasHotplug() || n.Type != NICBridge))
+		check(fmt.Sprintf("nic %d", i), slotNIC, s.NICSlotNumber(i), maxNICs, n.Removable && (!s.HasHotplug() || n.Type != NICBridge))
 	}
 }

@@ -10,20 +10,20 @@ import (
 // SourceImages maps the disk names of a new guest to the images that provide their initial content.
 type SourceImages map[string]disk.Image
 
-// FindImages inspects the images that a new guest's disks are copied from, and its existing disk
+// InspectSourceImages inspects the images that a new guest's disks are copied from, and its existing disk
 // files.
-func FindImages(ctx context.Context, s Spec, h Host) (SourceImages, error) {
-	tool, images := disk.Tool{Path: h.QEMUImg}, SourceImages{}
+func InspectSourceImages(ctx context.Context, s Spec, h Host) (SourceImages, error) {
+	tool, images := disk.QEMUImg{Path: h.QEMUImg}, SourceImages{}
 	for _, d := range s.Disks {
 		switch {
 		case d.Image != "":
-			source, err := disk.Inspect(ctx, tool, d.Image)
+			source, err := disk.InspectImage(ctx, tool, d.Image)
 			if err != nil {
 				return nil, wrapCreateError(s, err)
 			}
 			images[d.Name] = source
 		case d.Path != "":
-			existing, err := disk.InspectInPlace(ctx, tool, d.Path, orDefault(d.Format, FormatRaw))
+			existing, err := disk.InspectExistingDisk(ctx, tool, d.Path, orDefault(d.Format, FormatRaw))
 			if err != nil {
 				return nil, wrapCreateError(s, err)
 			}
@@ -33,9 +33,9 @@ func FindImages(ctx context.Context, s Spec, h Host) (SourceImages, error) {
 	return images, nil
 }
 
-// Warnings returns a warning for each file that an image refers to, such as a backing file, and
+// ReferencedFileWarnings returns a warning for each file that an image refers to, such as a backing file, and
 // that is read although the user did not name it.
-func (i SourceImages) Warnings(s Spec) (warnings []string) {
+func (i SourceImages) ReferencedFileWarnings(s Spec) (warnings []string) {
 	for _, d := range s.Disks {
 		for _, path := range i[d.Name].Chain {
 			warnings = append(warnings, fmt.Sprintf("disk %s: reading %q too, because %s refers to it", d.Name, path, i[d.Name].Path))
@@ -44,14 +44,14 @@ func (i SourceImages) Warnings(s Spec) (warnings []string) {
 	return warnings
 }
 
-// CheckFileSizes fails if a new disk would exceed the maximum file size of the file system that
+// CheckFileSizeLimit fails if a new disk would exceed the maximum file size of the file system that
 // holds targetPath, regardless of free space.
-func (i SourceImages) CheckFileSizes(s Spec, file string) error {
+func (i SourceImages) CheckFileSizeLimit(s Spec, targetPath string) error {
 	for _, d := range s.Disks {
 		if d.Path != "" || d.Format == FormatQcow2 && !d.Preallocate {
 			continue
 		}
-		if err := disk.CheckMaxFileSize(file, max(int64(d.Size), i[d.Name].Size)); err != nil {
+		if err := disk.CheckMaxFileSize(targetPath, max(int64(d.Size), i[d.Name].Size)); err != nil {
 			return wrapCreateError(s, fmt.Errorf("disk %s: %w", d.Name, err))
 		}
 	}

@@ -31,7 +31,7 @@ func TestRequiredSpace(t *testing.T) {
 		"a disk that is so": {Disk{Path: file}, DiskSpace{}, DiskSpace{3, 20}},
 	} {
 		spec := Spec{Name: "x", Disks: []Disk{c.disk}}
-		images, err := FindImages(t.Context(), spec, Host{})
+		images, err := InspectSourceImages(t.Context(), spec, Host{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -107,7 +107,7 @@ type NIC struct {
 	Model string `yaml:"model,omitempty" json:"model,omitempty" msgpack:"model,omitempty"`
 	// Network names a private network between guests. vmctl creates its Bridge.
 	Network string `yaml:"network,omitempty" json:"network,omitempty" msgpack:"network,omitempty"`
-	// VLAN, Filter and IP restrict the NIC's traffic; see network.Rules.
+	// VLAN, Filter and IP restrict the NIC's traffic; see network.NICRules.
 	VLAN   int      `yaml:"vlan,omitempty" json:"vlan,omitempty" msgpack:"vlan,omitempty"`
 	Filter string   `yaml:"filter,omitempty" json:"filter,omitempty" msgpack:"filter,omitempty"`
 	IP     []string `yaml:"ip,omitempty" json:"ip,omitempty" msgpack:"ip,omitempty"`
@@ -116,9 +116,9 @@ type NIC struct {
 	Slot      int  `yaml:"slot,omitempty" json:"slot,omitempty" msgpack:"slot,omitempty"`
 }
 
-// Rules returns the traffic rules for the NIC's tap.
-func (n NIC) Rules() network.Rules {
-	return network.Rules{MAC: n.MAC, VLAN: n.VLAN, Filter: n.Filter, IP: n.IP}
+// TrafficRules returns the traffic rules for the NIC's tap.
+func (n NIC) TrafficRules() network.NICRules {
+	return network.NICRules{MAC: n.MAC, VLAN: n.VLAN, Filter: n.Filter, IP: n.IP}
 }
 
 // Protection configures replication, and with it what the peer can recover when this host fails.
@@ -143,19 +143,19 @@ type Protection struct {
 	Degraded string `yaml:"degraded,omitempty" json:"degraded,omitempty" msgpack:"degraded,omitempty"`
 }
 
-// Resumes reports whether a failover resumes the guest from a checkpoint, with its memory.
-func (p Protection) Resumes() bool { return p.Level == ProtectResume || p.Level == ProtectFT }
+// ResumesOnFailover reports whether a failover resumes the guest from a checkpoint, with its memory.
+func (p Protection) ResumesOnFailover() bool { return p.Level == ProtectResume || p.Level == ProtectFT }
 
-// Latency returns the target delay of output buffering.
-func (p Protection) Latency() time.Duration {
+// OutputLatencyTarget returns the target delay of output buffering.
+func (p Protection) OutputLatencyTarget() time.Duration {
 	return time.Duration(orDefault(p.LatencySeconds, defaultLatency) * float64(time.Second))
 }
 
-// HotSetLimit returns how many bytes of the disks the activity log may mark as recently written.
-func (p Protection) HotSetLimit() int64 { return int64(orDefault(p.HotSet, 4*GiB)) }
+// ActivityLogHotSetBytes returns how many bytes of the disks the activity log may mark as recently written.
+func (p Protection) ActivityLogHotSetBytes() int64 { return int64(orDefault(p.HotSet, 4*GiB)) }
 
-// Interval returns the time between two checkpoints.
-func (p Protection) Interval() time.Duration {
+// CheckpointInterval returns the time between two checkpoints.
+func (p Protection) CheckpointInterval() time.Duration {
 	return time.Duration(p.IntervalSeconds * float64(time.Second))
 }
 
@@ -257,7 +257,7 @@ const (
 // its file is sparse, because the guest may write all of it. Video memory counts twice: once in
 // QEMU and once in the memory file.
 func (s Spec) ResourceUse() ResourceUse {
-	memory := s.MemoryFileSize().Add(s.VideoMemory()).Add(qemuOverhead).Add(s.RAM() / 256)
+	memory := s.MemoryFileSize().Add(s.VideoMemory()).Add(qemuOverhead).Add(s.RAMSize() / 256)
 	if s.Accel != AccelKVM {
 		memory = memory.Add(tcgCacheSize)
 	}

@@ -68,8 +68,8 @@ func TestParseSpec(t *testing.T) {
 	if !reflect.DeepEqual(s, want) {
 		t.Errorf("got  %+v\nwant %+v", s, want)
 	}
-	if s.Protection.Interval().Milliseconds() != 500 {
-		t.Errorf("interval is %v", s.Protection.Interval())
+	if s.Protection.CheckpointInterval().Milliseconds() != 500 {
+		t.Errorf("interval is %v", s.Protection.CheckpointInterval())
 	}
 }
 
@@ -129,7 +129,7 @@ func TestSpecRoundTrip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := parsed.Defaults(testHost())
+	want := parsed.WithDefaults(testHost())
 	codecs := map[string]func(*Spec) error{
 		"yaml": func(s *Spec) error {
 			data, err := yaml.Marshal(want)
@@ -179,11 +179,11 @@ func TestTagsAgree(t *testing.T) {
 
 func TestDefaults(t *testing.T) {
 	minimal := Spec{Name: "a", Disks: []Disk{{Size: GiB}}, NICs: []NIC{{}, {Bridge: "br0"}, {Tap: "t0"}}}
-	s := minimal.Defaults(testHost())
+	s := minimal.WithDefaults(testHost())
 	if err := s.Validate(testHost()); err != nil {
 		t.Errorf("a minimal spec with defaults is refused: %v", err)
 	}
-	if again := s.Defaults(Host{Accel: AccelKVM}); !reflect.DeepEqual(again, s) {
+	if again := s.WithDefaults(Host{Accel: AccelKVM}); !reflect.DeepEqual(again, s) {
 		t.Errorf("defaults change a complete spec:\n%+v\n%+v", s, again)
 	}
 	if minimal.Disks[0].Name != "" || minimal.NICs[0].MAC != "" {
@@ -196,10 +196,10 @@ func TestDefaults(t *testing.T) {
 		t.Errorf("MAC addresses: %+v", s.NICs)
 	}
 	fixed := Spec{Name: "a", UUID: testUUID, NICs: []NIC{{}}}
-	if a, b := fixed.Defaults(testHost()), fixed.Defaults(testHost()); !reflect.DeepEqual(a, b) {
+	if a, b := fixed.WithDefaults(testHost()), fixed.WithDefaults(testHost()); !reflect.DeepEqual(a, b) {
 		t.Error("defaults of the same UUID differ")
 	}
-	if kvm := (Spec{Accel: AccelAuto}).Defaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != host.BaselineCPU {
+	if kvm := (Spec{Accel: AccelAuto}).WithDefaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != host.BaselineCPU {
 		t.Errorf("on KVM: accel %s, cpu %s", kvm.Accel, kvm.CPU)
 	}
 	if s.Accel != AccelTCG || s.CPU != host.BaselineCPU {
@@ -239,12 +239,12 @@ func FuzzParseSpec(f *testing.F) {
 			}
 			return
 		}
-		s = s.Defaults(testHost())
+		s = s.WithDefaults(testHost())
 		if s.check(testHost()) != nil {
 			return
 		}
 		// An accepted spec must not put a NUL or a newline into any argument.
-		for _, argument := range Cmdline(s, NewLayout("/s", "/r", "/m", s.UUID), testHost(), Options{}) {
+		for _, argument := range Cmdline(s, NewLayout("/s", "/r", "/m", s.UUID), testHost(), StartOptions{}) {
 			if strings.ContainsRune(argument, 0) || strings.ContainsRune(argument, '\n') {
 				t.Errorf("argument %q", argument)
 			}

@@ -5,7 +5,7 @@ package vm
 // or queue packets long before the guest arrives.
 func (s Spec) NoStandbyReason() string {
 	switch {
-	case !s.Protection.Resumes():
+	case !s.Protection.ResumesOnFailover():
 		return "the guest has no checkpoints (protection " + s.Protection.Level + ")"
 	case !isTrueOrUnset(s.Standby):
 		return "the guest's spec says standby: false"

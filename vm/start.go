@@ -24,7 +24,7 @@ type StartRequest struct {
 	Spec    Spec // must be complete and valid
 	Layout  Layout
 	Host    Host
-	Options Options
+	Options StartOptions
 	// UsedDisks lists the disk files of all other guests on this host; see DiskPaths.
 	UsedDisks []string
 	// Epoch and DeadlineNS (CLOCK_BOOTTIME, in nanoseconds) describe the lease under which the
@@ -35,7 +35,7 @@ type StartRequest struct {
 	// calls it just before launching QEMU, because DeadlineNS may have passed during the
 	// preparations.
 	CurrentDeadline func() int64
-	Limits          guard.Limits
+	Limits          guard.ProcessPriorities
 	// OnGuardStarted, if set, is called as soon as the guard is running, so that the caller can
 	// renew the lease. QEMU may take longer to start than the lease lasts.
 	OnGuardStarted func(Guard)
@@ -49,52 +49,52 @@ type StartRequest struct {
 // device state. It returns once the monitor answers. A failed start leaves nothing behind. The
 // error wraps ErrRunning if the guest is already running, and includes QEMU's message if QEMU
 // refused to start.
-func Start(ctx context.Context, p Platform, r StartRequest) (_ *Machine, err error) {
+func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, err error) {
 	var undo undoList
 	defer func() {
 		if err != nil && isKVMInitFailure(err.Error()) {
 			err = fmt.Errorf("%w: %w", ErrMissingPrerequisite, err)
 		}
 		if err != nil {
-			err = fmt.Errorf("start guest %q: %w", r.Spec.Name, errors.Join(err, undo.run()))
+			err = fmt.Errorf("start guest %q: %w", request.Spec.Name, errors.Join(err, undo.run()))
 		}
 	}()
-	if err := checkStart(r); err != nil {
+	if err := checkStart(request); err != nil {
 		return nil, err
 	}
-	if err := p.CheckPrerequisites(r.Spec); err != nil {
+	if err := p.CheckPrerequisites(request.Spec); err != nil {
 		return nil, err
 	}
-	if err := prepareRuntime(r.Layout); err != nil {
+	if err := prepareRuntime(request.Layout); err != nil {
 		return nil, err
 	}
-	undo.add(func() error { return clearRuntime(r.Layout) })
-	if err := errors.Join(WriteSeed(r.Spec, r.Layout), prepareTPM(ctx, r)); err != nil {
+	undo.add(func() error { return clearRuntime(request.Layout) })
+	if err := errors.Join(WriteCloudInitSeed(request.Spec, request.Layout), prepareTPM(ctx, request)); err != nil {
 		return nil, err
 	}
-	r.Options.CDs = CDPaths(r.Spec, r.Layout)
-	if r.Options.NoVhost = isTrue(r.Spec.Vhost) && !r.Host.Capabilities.HasVhost(); r.Options.NoVhost {
-		p.Log.Warn("the guest's NICs run without vhost-net; load the module vhost_net", "vm", r.Spec.Name)
+	request.Options.CDs = CDImagePaths(request.Spec, request.Layout)
+	if request.Options.NoVhost = isTrue(request.Spec.Vhost) && !request.Host.Capabilities.HasVhost(); request.Options.NoVhost {
+		p.Log.Warn("the guest's NICs run without vhost-net; load the module vhost_net", "vm", request.Spec.Name)
 	}
-	if r.Options.Incoming && !r.Options.Postcopy {
-		if err := checkRAMFile(r.Layout.RAM(), r.Spec.MemoryFileSize()); err != nil {
+	if request.Options.Incoming && !request.Options.Postcopy {
+		if err := checkRAMFile(request.Layout.RAMPath(), request.Spec.MemoryFileSize()); err != nil {
 			return nil, err
 		}
 	} else {
-		if err := createRAMFile(r.Layout.RAM(), r.Spec.MemoryFileSize()); err != nil {
+		if err := createRAMFile(request.Layout.RAMPath(), request.Spec.MemoryFileSize()); err != nil {
 			return nil, err
 		}
-		undo.add(func() error { return removeFile(r.Layout.RAM()) })
+		undo.add(func() error { return removeFile(request.Layout.RAMPath()) })
 	}
-	if err := attachNICs(p.Network, r.Spec, r.Options.ReuseTaps, &undo); err != nil {
+	if err := attachNICs(p.Network, request.Spec, request.Options.ReuseTaps, &undo); err != nil {
 		return nil, err
 	}
-	if r.Options.Disconnected {
+	if request.Options.Disconnected {
 		link := network.LinkReady
-		if r.Options.Postcopy { // keep the link down, as QEMU announces the guest's MACs before the switchover
+		if request.Options.Postcopy { // keep the link down, as QEMU announces the guest's MACs before the switchover
 			link = network.LinkDown
 		}
-		if err := setLinks(p.Network, r.Spec, link); err != nil {
+		if err := setLinks(p.Network, request.Spec, link); err != nil {
 			return nil, err
 		}
 	}
@@ -102,22 +102,22 @@ func Start(ctx context.Context, p Platform, r StartRequest) (_ *Machine, err err
 	// In particular, no guest code may run while QEMU holds /dev/userfaultfd for synchronous
 	// tracking.
 	tracking := p.trackingMode()
-	tracked := r.OnWritesTracked != nil && len(r.Spec.Disks) > 0
-	pausedForSetup := (tracking == uffd.Sync || tracked) && !r.Options.Paused && !r.Options.Incoming
-	r.Options.Paused = r.Options.Paused || pausedForSetup
-	launch := launchConfig(r)
-	if launch.Jail, err = jailFor(p, r); err != nil {
+	tracked := request.OnWritesTracked != nil && len(request.Spec.Disks) > 0
+	pausedForSetup := (tracking == uffd.Sync || tracked) && !request.Options.Paused && !request.Options.Incoming
+	request.Options.Paused = request.Options.Paused || pausedForSetup
+	launch := launchConfig(request)
+	if launch.Jail, err = jailFor(p, request); err != nil {
 		return nil, err
 	}
-	if r.CurrentDeadline != nil {
-		launch.DeadlineNS = cmp.Or(r.CurrentDeadline(), launch.DeadlineNS)
+	if request.CurrentDeadline != nil {
+		launch.DeadlineNS = cmp.Or(request.CurrentDeadline(), launch.DeadlineNS)
 	}
 	guardConn, err := p.Launch(ctx, launch)
 	if err != nil {
 		return nil, launchError(err)
 	}
-	if r.OnGuardStarted != nil {
-		r.OnGuardStarted(guardConn)
+	if request.OnGuardStarted != nil {
+		request.OnGuardStarted(guardConn)
 	}
 	undo.add(func() error {
 		if err := killAndWait(guardConn); err != nil {
@@ -125,14 +125,14 @@ func Start(ctx context.Context, p Platform, r StartRequest) (_ *Machine, err err
 		}
 		return guardConn.Close()
 	})
-	monitor, err := dialUntilUp(ctx, p, guardConn, r.Layout.AgentQMP())
+	monitor, err := dialUntilUp(ctx, p, guardConn, request.Layout.AgentQMPSocket())
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errLaunch, err)
 	}
-	m := NewMachine(p, r.Spec, r.Layout, guardConn)
+	m := NewMachine(p, request.Spec, request.Layout, guardConn)
 	if err = m.prepareTracking(ctx, monitor, tracking); err == nil && tracked {
-		if _, err = m.writeTrackerOn(monitor, "", "").Rotate(ctx); err == nil && !r.Options.Incoming {
-			err = r.OnWritesTracked()
+		if _, err = m.writeTrackerOn(monitor, "", "").RotateBitmaps(ctx); err == nil && !request.Options.Incoming {
+			err = request.OnWritesTracked()
 		}
 	}
 	if err == nil && pausedForSetup {
@@ -165,7 +165,7 @@ func (m *Machine) Adopt(ctx context.Context) (err error) {
 			err = fmt.Errorf("%w: %w", ErrStopped, err)
 		}
 	}()
-	monitor, err := dialUntilUp(ctx, m.platform, m.guard, m.layout.AgentQMP())
+	monitor, err := dialUntilUp(ctx, m.platform, m.guard, m.layout.AgentQMPSocket())
 	if err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ func (m *Machine) Adopt(ctx context.Context) (err error) {
 }
 
 func checkStart(r StartRequest) error {
-	if err := r.Layout.Check(); err != nil {
+	if err := r.Layout.CheckSocketPathLength(); err != nil {
 		return err
 	}
 	if isGuardRunning(r.Layout) {
@@ -205,7 +205,7 @@ const guardExitTimeout = time.Second
 // stopped or busy.
 func isGuardRunning(l Layout) bool {
 	for deadline := time.Now().Add(guardExitTimeout); ; time.Sleep(10 * time.Millisecond) {
-		conn, err := net.Dial("unixpacket", l.Guard())
+		conn, err := net.Dial("unixpacket", l.GuardSocket())
 		if err != nil {
 			return false
 		}
@@ -225,12 +225,12 @@ func prepareRuntime(l Layout) error {
 	if err := clearRuntime(l); err != nil {
 		return err
 	}
-	return removeFile(l.Exit())
+	return removeFile(l.ExitRecordPath())
 }
 
 func clearRuntime(l Layout) error {
-	return errors.Join(removeFile(l.AgentQMP()), removeFile(l.GuardQMP()), removeFile(l.Serial()),
-		removeFile(l.GuestAgent()), removeFile(l.VNC()), removeFile(l.Seed()), removeFile(l.TPMSocket()), removeFile(l.GuardConfig()), removeFile(l.DistrustMarker()), removeFile(l.Sentinel()))
+	return errors.Join(removeFile(l.AgentQMPSocket()), removeFile(l.GuardQMPSocket()), removeFile(l.SerialSocket()),
+		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogWatchSocket()))
 }
 
 func attachNICs(n Network, s Spec, reuse bool, undo *undoList) error {
@@ -250,7 +250,7 @@ func attachNICs(n Network, s Spec, reuse bool, undo *undoList) error {
 		default:
 			continue
 		}
-		if err := n.Restrict(s.TapName(i), guard.JailUID(s.UUID), nic.Rules()); err != nil {
+		if err := n.Restrict(s.TapName(i), guard.JailUID(s.UUID), nic.TrafficRules()); err != nil {
 			return fmt.Errorf("nic %d: %w", i, err)
 		}
 	}
@@ -267,7 +267,7 @@ func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
 		joined, nicErr := p.Network.Rejoin(s.TapName(i), nic.Bridge)
 		if joined {
 			bridges = append(bridges, nic.Bridge)
-			nicErr = nic.Rules().AddBridgeVLAN(s.TapName(i))
+			nicErr = nic.TrafficRules().AddBridgeVLAN(s.TapName(i))
 		}
 		if nicErr != nil {
 			err = errors.Join(err, fmt.Errorf("nic %d: %w", i, nicErr))
@@ -279,7 +279,7 @@ func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
 // ConnectNICs brings up the links of a machine that was started with StartOptions.Disconnected.
 func (m *Machine) ConnectNICs() error { return setLinks(m.platform.Network, m.Spec(), network.LinkUp) }
 
-func setLinks(n Network, s Spec, to network.LinkState) error {
+func setLinks(n Network, s Spec, to network.TapLinkState) error {
 	for i, nic := range s.NICs {
 		if nic.Type == NICBridge {
 			if err := n.SetLink(s.TapName(i), to); err != nil {
@@ -290,22 +290,22 @@ func setLinks(n Network, s Spec, to network.LinkState) error {
 	return nil
 }
 
-func launchConfig(r StartRequest) guard.Launch {
+func launchConfig(r StartRequest) guard.LaunchConfig {
 	l := r.Layout
-	return guard.Launch{
-		Guest:      guard.Guest{Name: r.Spec.Name, UUID: r.Spec.UUID},
+	return guard.LaunchConfig{
+		Guest:      guard.GuestIdentity{Name: r.Spec.Name, UUID: r.Spec.UUID},
 		Argv:       Cmdline(r.Spec, l, r.Host, r.Options),
-		ConfigPath: l.GuardConfig(),
-		LogPath:    l.QEMULog(),
-		Socket:     l.Guard(),
-		QMPSocket:  l.GuardQMP(),
-		ExitPath:   l.Exit(),
+		ConfigPath: l.GuardConfigPath(),
+		LogPath:    l.QEMULogPath(),
+		Socket:     l.GuardSocket(),
+		QMPSocket:  l.GuardQMPSocket(),
+		ExitPath:   l.ExitRecordPath(),
 		Epoch:      r.Epoch,
 		DeadlineNS: r.DeadlineNS,
 		Standby:    r.Options.Incoming,
-		Isolation:  guard.Isolation(r.Spec.Isolation),
+		Isolation:  guard.IsolationPolicy(r.Spec.Isolation),
 		Limits:     r.Limits,
-		Sentinel:   &guard.Sentinel{Socket: l.Sentinel(), File: l.ActivityLog()},
+		Sentinel:   &guard.ActivityLogSentinel{Socket: l.ActivityLogWatchSocket(), File: l.ActivityLogPath()},
 	}
 }
 
@@ -323,7 +323,7 @@ func dialUntilUp(ctx context.Context, p Platform, guardConn Guard, socket string
 		}
 		select {
 		case <-guardConn.Done():
-			return nil, &exitedError{ExitEvidence{}.ExitFromGuard(guardConn)}
+			return nil, &exitedError{exitEvidence{}.ClassifyExitFromGuard(guardConn)}
 		case <-ctx.Done():
 			return nil, fmt.Errorf("its monitor %s does not answer: %w", filepath.Base(socket), err)
 		case <-retry.C:
@@ -343,7 +343,7 @@ func launchError(err error) error {
 	}
 	var gone *guard.GoneError
 	if errors.As(err, &gone) && gone.Record != nil {
-		return fmt.Errorf("%w: %s", errLaunch, ExitEvidence{}.Exit(gone.Record))
+		return fmt.Errorf("%w: %s", errLaunch, exitEvidence{}.ClassifyExit(gone.Record))
 	}
 	return fmt.Errorf("%w: %w", errLaunch, err)
 }

@@ -36,9 +36,9 @@ cd /; shift 2; exec "$@"`
 // TPMDir is swtpm's state directory for one guest.
 type TPMDir string
 
-// WrapCommand returns a command line that starts swtpm on socket and then runs qemuCmdline.
-func (d TPMDir) WrapCommand(socket string, qemu []string) []string {
-	return append([]string{"/bin/sh", "-c", swtpmWrapperScript, "tpm", string(d), socket}, qemu...)
+// CmdlineWithSwtpm returns a command line that starts swtpm on socket and then runs qemuCmdline.
+func (d TPMDir) CmdlineWithSwtpm(socket string, qemuCmdline []string) []string {
+	return append([]string{"/bin/sh", "-c", swtpmWrapperScript, "tpm", string(d), socket}, qemuCmdline...)
 }
 
 // statePath returns the path of swtpm's persistent state.
@@ -53,8 +53,8 @@ func (d TPMDir) Clear() error { return os.RemoveAll(string(d)) }
 // PrepareBoot restores swtpm's state from diskContent, the content of the TPM disk. If the disk is
 // unchanged since this host last wrote it, swtpm's file is retained, because that file may hold
 // newer changes.
-func (d TPMDir) PrepareBoot(content []byte) error {
-	record, state, err := newestTPMRecord(content)
+func (d TPMDir) PrepareBoot(diskContent []byte) error {
+	record, state, err := newestTPMRecord(diskContent)
 	if err != nil {
 		return err
 	}
@@ -76,10 +76,10 @@ func (d TPMDir) HasUnsavedChanges() bool {
 	return err == nil && !bytes.Equal(stored[min(tpmRecordHeaderSize, len(stored)):], state)
 }
 
-// Store writes swtpm's state to the TPM disk. The guest must have run in this QEMU. Store verifies
+// SaveToTPMDisk writes swtpm's state to the TPM disk. The guest must have run in this QEMU. Store verifies
 // each write with readTPMDisk, which returns the disk's content, because the monitor does not
 // report write errors.
-func (d TPMDir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func() ([]byte, error)) error {
+func (d TPMDir) SaveToTPMDisk(ctx context.Context, monitor qmp.Executor, qemuPID int, readTPMDisk func() ([]byte, error)) error {
 	state, err := os.ReadFile(d.statePath()) // swtpm replaces the file atomically
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func (d TPMDir) Store(ctx context.Context, monitor qmp.Executor, pid int, read f
 		return err
 	}
 	defer file.Close()
-	name, err := guard.ExposeFile(pid, file, record) // qemu-io cannot take a path with spaces
+	name, err := guard.ExposeFileToProcess(qemuPID, file, record) // qemu-io cannot take a path with spaces
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func (d TPMDir) Store(ctx context.Context, monitor qmp.Executor, pid int, read f
 		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output); err != nil {
 			return err
 		}
-		content, err := read()
+		content, err := readTPMDisk()
 		if err != nil {
 			return err
 		}

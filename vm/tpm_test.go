@@ -77,7 +77,7 @@ func TestTPMStoreVerifiesWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	for written, content := range [][]byte{tpmDiskOf(nil, nil), tpmDiskOf(record, nil), tpmDiskOf(record, record)} {
-		err := d.Store(t.Context(), silentMonitor{}, 0, func() ([]byte, error) { return content, nil })
+		err := d.SaveToTPMDisk(t.Context(), silentMonitor{}, 0, func() ([]byte, error) { return content, nil })
 		if incomplete := written < len(tpmRecordOffsets); (err != nil) != incomplete || d.HasUnsavedChanges() != incomplete {
 			t.Errorf("%d copies were written: %v, still to be stored: %v", written, err, d.HasUnsavedChanges())
 		}

@@ -14,11 +14,11 @@ import (
 // on which QEMU runs guests.
 const clockTick = time.Second / 100
 
-// SystemStats reads counters from /proc and /sys under Root. The zero value reads those of this
+// ProcFS reads counters from /proc and /sys under Root. The zero value reads those of this
 // host.
-type SystemStats struct{ Root string }
+type ProcFS struct{ Root string }
 
-func (s SystemStats) path(name string) string { return filepath.Join("/", s.Root, name) }
+func (s ProcFS) path(name string) string { return filepath.Join("/", s.Root, name) }
 
 // ProcessUsage is the resource usage of a process.
 type ProcessUsage struct {
@@ -26,8 +26,8 @@ type ProcessUsage struct {
 	Resident int64         // current resident memory, in bytes
 }
 
-// Process returns the resource usage of the process pid.
-func (s SystemStats) Process(pid int) (p ProcessUsage, err error) {
+// ProcessUsage returns the resource usage of the process pid.
+func (s ProcFS) ProcessUsage(pid int) (p ProcessUsage, err error) {
 	stat, err := os.ReadFile(s.path(fmt.Sprintf("/proc/%d/stat", pid)))
 	if err != nil {
 		return p, err
@@ -54,16 +54,16 @@ type NICStats struct {
 	Errors, Dropped              int64 // both directions
 }
 
-// Reversed swaps the sent and received counters, which turns a tap's counters into the guest's.
-func (c NICStats) Reversed() NICStats {
+// SwapDirections swaps the sent and received counters, which turns a tap's counters into the guest's.
+func (c NICStats) SwapDirections() NICStats {
 	c.ReceivedBytes, c.SentBytes = c.SentBytes, c.ReceivedBytes
 	c.ReceivedPackets, c.SentPackets = c.SentPackets, c.ReceivedPackets
 	return c
 }
 
-// NICs returns the counters of all network interfaces, including taps, by name. It reads the single
+// NICStats returns the counters of all network interfaces, including taps, by name. It reads the single
 // file /proc/net/dev, whereas /sys would need eight files per interface.
-func (s SystemStats) NICs() map[string]NICStats {
+func (s ProcFS) NICStats() map[string]NICStats {
 	table, _ := os.ReadFile(s.path("/proc/net/dev")) // an error yields an empty result
 	nics := map[string]NICStats{}
 	for line := range strings.Lines(string(table)) {

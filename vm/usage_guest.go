@@ -18,29 +18,29 @@ type GuestUsage struct {
 // ReadGuestUsage returns the guest's resource usage. hostNICs holds the counters of all host
 // interfaces. If cached is not nil and covers the guest's current disks, it is used instead of
 // querying QEMU.
-func ReadGuestUsage(ctx context.Context, m *Machine, nics map[string]NICStats, cached *DiskStatsSample) (g GuestUsage, err error) {
-	if g.ProcessUsage, err = (SystemStats{}).Process(m.Guard().PID()); err != nil {
-		return g, err
+func ReadGuestUsage(ctx context.Context, m *Machine, hostNICs map[string]NICStats, cached *DiskStatsSample) (usage GuestUsage, err error) {
+	if usage.ProcessUsage, err = (ProcFS{}).ProcessUsage(m.Guard().PID()); err != nil {
+		return usage, err
 	}
 	spec := m.Spec()
 	for i := range spec.NICs {
 		var nic *NICStats
-		if stats, ok := nics[spec.TapName(i)]; ok {
-			stats = stats.Reversed()
+		if stats, ok := hostNICs[spec.TapName(i)]; ok {
+			stats = stats.SwapDirections()
 			nic = &stats
 		}
-		g.NICs = append(g.NICs, nic)
+		usage.NICs = append(usage.NICs, nic)
 	}
 	var devices []string
 	for i := range spec.Disks {
-		devices = append(devices, fmt.Sprintf("vd%d", spec.DiskNumber(i)))
+		devices = append(devices, fmt.Sprintf("vd%d", spec.DiskSlotNumber(i)))
 	}
 	if cached == nil || !slices.Equal(cached.devices, devices) {
 		cached = &DiskStatsSample{QueriedAt: time.Now(), devices: devices}
 		if cached.stats, err = queryDiskStats(ctx, m.Monitor(), devices); err != nil {
-			return g, err
+			return usage, err
 		}
 	}
-	g.Disks, g.DiskSample = cached.stats, cached
-	return g, nil
+	usage.Disks, usage.DiskSample = cached.stats, cached
+	return usage, nil
 }

@@ -25,8 +25,8 @@ type HostUsage struct {
 	NICs    map[string]NICStats // physical interfaces only
 }
 
-// Host returns the resource usage of the host.
-func (s SystemStats) Host() (h HostUsage, err error) {
+// HostUsage returns the resource usage of the host.
+func (s ProcFS) HostUsage() (h HostUsage, err error) {
 	stat, err := os.ReadFile(s.path("/proc/stat"))
 	if err != nil {
 		return h, err
@@ -80,7 +80,7 @@ func meminfoBytes(text, key string) int64 {
 
 // memoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
 // avg60=...".
-func (s SystemStats) memoryPressure() *float64 {
+func (s ProcFS) memoryPressure() *float64 {
 	data, err := os.ReadFile(s.path("/proc/pressure/memory"))
 	if err != nil {
 		return nil
@@ -95,7 +95,7 @@ func (s SystemStats) memoryPressure() *float64 {
 	return &part
 }
 
-func (s SystemStats) celsius() (hottest *float64) {
+func (s ProcFS) celsius() (hottest *float64) {
 	sensors, _ := filepath.Glob(s.path("/sys/class/hwmon/hwmon*/temp*_input"))
 	zones, _ := filepath.Glob(s.path("/sys/class/thermal/thermal_zone*/temp"))
 	for _, path := range append(sensors, zones...) {
@@ -117,8 +117,8 @@ func (s SystemStats) celsius() (hottest *float64) {
 
 // physicalNICs returns the counters of the interfaces that have a device, which excludes bridges
 // and taps.
-func (s SystemStats) physicalNICs() map[string]NICStats {
-	nics, all := map[string]NICStats{}, s.NICs()
+func (s ProcFS) physicalNICs() map[string]NICStats {
+	nics, all := map[string]NICStats{}, s.NICStats()
 	devices, _ := filepath.Glob(s.path("/sys/class/net/*/device"))
 	for _, path := range devices {
 		name := filepath.Base(filepath.Dir(path))

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func fakeSystemStats(t *testing.T, files map[string]string) SystemStats {
+func fakeSystemStats(t *testing.T, files map[string]string) ProcFS {
 	t.Helper()
 	root := t.TempDir()
 	for name, content := range files {
@@ -21,7 +21,7 @@ func fakeSystemStats(t *testing.T, files map[string]string) SystemStats {
 			t.Fatal(err)
 		}
 	}
-	return SystemStats{Root: root}
+	return ProcFS{Root: root}
 }
 
 func TestProcessUsage(t *testing.T) {
@@ -29,24 +29,24 @@ func TestProcessUsage(t *testing.T) {
 		"/proc/7/stat": "7 (vm-a) b (c)) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 5 0 1000 900000 1024 18446744073709551615 1 1 0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0",
 		"/proc/8/stat": "8 (x) S 1",
 	})
-	got, err := s.Process(7)
+	got, err := s.ProcessUsage(7)
 	if want := (ProcessUsage{CPU: 3 * time.Second, Resident: 1024 * int64(os.Getpagesize())}); err != nil || got != want {
 		t.Errorf("got %+v, %v, want %+v", got, err, want)
 	}
 	for _, pid := range []int{8, 9} {
-		if _, err := s.Process(pid); err == nil {
+		if _, err := s.ProcessUsage(pid); err == nil {
 			t.Errorf("process %d: no error", pid)
 		}
 	}
 }
 
 func TestOwnProcessUsage(t *testing.T) {
-	before, err := SystemStats{}.Process(os.Getpid())
+	before, err := ProcFS{}.ProcessUsage(os.Getpid())
 	if err != nil || before.Resident < 1<<20 {
 		t.Fatalf("%+v, %v", before, err)
 	}
 	for {
-		now, err := SystemStats{}.Process(os.Getpid())
+		now, err := ProcFS{}.ProcessUsage(os.Getpid())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func TestHostUsage(t *testing.T) {
 		"/sys/class/net/eth0/device/vendor":     "0x1\n",
 	}
 	files["/proc/net/dev"] = "Inter-| Receive | Transmit\n face |bytes packets\n  eth0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n   br0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n"
-	h, err := fakeSystemStats(t, files).Host()
+	h, err := fakeSystemStats(t, files).HostUsage()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,13 +83,13 @@ func TestHostUsage(t *testing.T) {
 	delete(files, "/proc/pressure/memory")
 	delete(files, "/sys/class/hwmon/hwmon0/temp1_input")
 	delete(files, "/sys/class/thermal/thermal_zone0/temp")
-	if h, err = fakeSystemStats(t, files).Host(); err != nil || h.MemoryPressure != nil || h.Celsius != nil {
+	if h, err = fakeSystemStats(t, files).HostUsage(); err != nil || h.MemoryPressure != nil || h.Celsius != nil {
 		t.Errorf("what is not known is %v, %v: %v", h.MemoryPressure, h.Celsius, err)
 	}
 }
 
 func TestLocalNICStats(t *testing.T) {
-	if _, ok := (SystemStats{}).NICs()["lo"]; !ok {
-		t.Errorf("no loopback among %v", SystemStats{}.NICs())
+	if _, ok := (ProcFS{}).NICStats()["lo"]; !ok {
+		t.Errorf("no loopback among %v", ProcFS{}.NICStats())
 	}
 }

@@ -40,8 +40,8 @@ func (s Spec) Validate(h Host) error {
 // ValidateChange checks a complete spec that replaces oldSpec. It reports only the problems that
 // the change introduces, because a guest may run on a smaller host than it was created on, and its
 // source files may be gone.
-func (s Spec) ValidateChange(before Spec, h Host) error {
-	existing := before.check(h)
+func (s Spec) ValidateChange(oldSpec Spec, h Host) error {
+	existing := oldSpec.check(h)
 	f := slices.DeleteFunc(s.check(h), func(problem string) bool { return slices.Contains(existing, problem) })
 	return f.err(s.Name)
 }
@@ -71,9 +71,9 @@ func (s Spec) check(h Host) problemList {
 	return f
 }
 
-// CheckName returns a *SpecError if name is not a valid guest name. The syntax is strict because
+// CheckGuestName returns a *SpecError if name is not a valid guest name. The syntax is strict because
 // the name appears in process names and command lines.
-func CheckName(name string) error {
+func CheckGuestName(name string) error {
 	if name == "" {
 		return &SpecError{Problems: []string{"name is missing"}}
 	}
@@ -85,7 +85,7 @@ func CheckName(name string) error {
 }
 
 func (s Spec) checkIdentity(f *problemList) {
-	if err := CheckName(s.Name); err != nil {
+	if err := CheckGuestName(s.Name); err != nil {
 		*f = append(*f, err.(*SpecError).Problems...)
 	}
 	// The UUID is used in paths, so only the canonical form is accepted.
@@ -136,7 +136,7 @@ func (s Spec) checkMachine(f *problemList, h Host) {
 		if s.Accel != AccelKVM {
 			f.add("cpu host needs accel kvm")
 		}
-		if s.Protection.Resumes() {
+		if s.Protection.ResumesOnFailover() {
 			f.add("cpu host cannot be resumed on another host; use a CPU model that both hosts support")
 		}
 	}
@@ -164,7 +164,7 @@ func (s Spec) checkProtection(f *problemList) {
 	if p.ResyncRate != 0 && p.ResyncRate < MiB {
 		f.add("protection resync_rate %v: use at least 1M, or 0 for no limit", p.ResyncRate)
 	}
-	if (p.Resumes() || p.IntervalSeconds != 0) && !(p.IntervalSeconds >= 0.01 && p.IntervalSeconds <= 86400) {
+	if (p.ResumesOnFailover() || p.IntervalSeconds != 0) && !(p.IntervalSeconds >= 0.01 && p.IntervalSeconds <= 86400) {
 		f.add("protection interval_seconds %v: use 0.01 to 86400", p.IntervalSeconds)
 	}
 	if p.Level == ProtectFT || p.LatencySeconds != 0 {
@@ -204,7 +204,7 @@ func (s Spec) checkRestart(f *problemList) {
 	switch r.OnCrash {
 	case "", CrashRestart, CrashSnapshot:
 	case CrashResume:
-		if !s.Protection.Resumes() {
+		if !s.Protection.ResumesOnFailover() {
 			f.add("restart on_crash resume: only a guest with protection resume has checkpoints, use snapshot or restart")
 		}
 	default:

@@ -84,7 +84,7 @@ func (s Spec) checkNICs(f *problemList) {
 		}
 		taps[n.Tap] = true
 		for _, text := range n.Forward {
-			port, err := ParsePortForward(text)
+			port, err := parsePortForward(text)
 			if err != nil {
 				f.add("nic %d: %v", i, err)
 				continue
@@ -99,7 +99,7 @@ func (s Spec) checkNICs(f *problemList) {
 }
 
 func (n NIC) check(f *problemList, i int) {
-	if err := cmp.Or(network.CheckPrivate(n.Network, n.Bridge), n.Rules().Check(n.Type == NICBridge)); err != nil {
+	if err := cmp.Or(network.CheckPrivateNetwork(n.Network, n.Bridge), n.TrafficRules().Validate(n.Type == NICBridge)); err != nil {
 		f.add("nic %d: %v", i, err)
 		return
 	}

@@ -109,7 +109,7 @@ func TestValidateRefuses(t *testing.T) {
 	}
 	for _, test := range tests {
 		base := Spec{Name: "web", UUID: testUUID, Disks: []Disk{{Name: "root", Size: GiB}}, NICs: []NIC{{Type: "user"}}}
-		s := base.Defaults(testHost())
+		s := base.WithDefaults(testHost())
 		test.change(&s)
 		err := s.Validate(testHost())
 		switch {
@@ -122,7 +122,7 @@ func TestValidateRefuses(t *testing.T) {
 }
 
 func TestValidateReportsAll(t *testing.T) {
-	s := Spec{Name: "a/b", Memory: 1, Kernel: "/nowhere"}.Defaults(testHost())
+	s := Spec{Name: "a/b", Memory: 1, Kernel: "/nowhere"}.WithDefaults(testHost())
 	var bad *SpecError
 	if err := s.Validate(testHost()); !errors.As(err, &bad) || len(bad.Problems) != 3 {
 		t.Errorf("want three problems, got %v", err)
@@ -132,7 +132,7 @@ func TestValidateReportsAll(t *testing.T) {
 // TestValidateChange checks that a guest can still be changed after a failover to a smaller host
 // that lacks its source image.
 func TestValidateChange(t *testing.T) {
-	before := Spec{Name: "a", CPUs: 8, Disks: []Disk{{Image: "/gone.qcow2"}}, Kernel: "/gone"}.Defaults(testHost())
+	before := Spec{Name: "a", CPUs: 8, Disks: []Disk{{Image: "/gone.qcow2"}}, Kernel: "/gone"}.WithDefaults(testHost())
 	if before.Validate(testHost()) == nil {
 		t.Fatal("a new guest may be like that")
 	}
@@ -156,14 +156,14 @@ func TestValidateChange(t *testing.T) {
 
 func TestLayout(t *testing.T) {
 	l := NewLayout("/var/lib/vmctl", "/run/vmctl", "/run/vmctl/ram", testUUID)
-	if err := l.Check(); err != nil {
+	if err := l.CheckSocketPathLength(); err != nil {
 		t.Error(err)
 	}
-	if l.RAM() != "/run/vmctl/ram/"+testUUID+".ram" || l.AgentQMP() != "/run/vmctl/g/1b4e28ba/qmp.sock" {
+	if l.RAMPath() != "/run/vmctl/ram/"+testUUID+".ram" || l.AgentQMPSocket() != "/run/vmctl/g/1b4e28ba/qmp.sock" {
 		t.Errorf("%+v", l)
 	}
 	deep := NewLayout("/s", "/"+strings.Repeat("d", 90), "/m", testUUID)
-	if err := deep.Check(); err == nil {
+	if err := deep.CheckSocketPathLength(); err == nil {
 		t.Error("a socket path over the limit was accepted")
 	}
 	d := Disk{Name: "root", Format: FormatQcow2}
@@ -174,13 +174,13 @@ func TestLayout(t *testing.T) {
 		got  DiskFile
 		want DiskFile
 	}{
-		{moved.Disk(d, false), moved.Relocated["root"]},
-		{moved.Disk(d, true), moved.Relocated["root"]},
-		{moved.Disk(outside, false), DiskFile{"/srv/data.qcow2", "qcow2"}},
-		{l.Disk(d, false), DiskFile{l.State + "/disks/root.qcow2", "qcow2"}},
-		{l.Disk(d, true), DiskFile{l.State + "/disks/root.raw", "raw"}},
-		{l.Disk(outside, false), DiskFile{"/srv/data.qcow2", "qcow2"}},
-		{l.Disk(outside, true), DiskFile{l.State + "/disks/data.raw", "raw"}},
+		{moved.DiskFile(d, false), moved.Relocated["root"]},
+		{moved.DiskFile(d, true), moved.Relocated["root"]},
+		{moved.DiskFile(outside, false), DiskFile{"/srv/data.qcow2", "qcow2"}},
+		{l.DiskFile(d, false), DiskFile{l.State + "/disks/root.qcow2", "qcow2"}},
+		{l.DiskFile(d, true), DiskFile{l.State + "/disks/root.raw", "raw"}},
+		{l.DiskFile(outside, false), DiskFile{"/srv/data.qcow2", "qcow2"}},
+		{l.DiskFile(outside, true), DiskFile{l.State + "/disks/data.raw", "raw"}},
 	} {
 		if test.got != test.want {
 			t.Errorf("got %v, want %v", test.got, test.want)

@@ -43,7 +43,7 @@ func findVRAM(ctx context.Context, c qmp.Executor, device string, size int64) (u
 // vramHostAddress translates a guest-physical address of the video memory to an address in the QEMU
 // process.
 func vramHostAddress(ctx context.Context, c qmp.Executor, address int64) (uint64, error) {
-	at, err := qmp.HostAddress(ctx, c, address, "vga.vram")
+	at, err := qmp.HostAddressInRegion(ctx, c, address, "vga.vram")
 	if errors.Is(err, qmp.ErrNotMapped) { // the guest has moved the BAR or disabled decoding
 		err = fmt.Errorf("%w: %w", ErrVRAMUnmapped, err)
 	}

@@ -42,7 +42,7 @@ type VRAMMirror struct {
 // OpenVRAMMirror locates size bytes of VGA memory in the QEMU process behind monitor, and mirrors
 // them to the memory file at offset. The file must be large enough. ErrVRAMUnmapped is transient,
 // so the caller may retry later.
-func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file string, offset, size int64) (_ *VRAMMirror, err error) {
+func OpenVRAMMirror(ctx context.Context, monitor qmp.Executor, pid int, vgaID, ramPath string, offset, size int64) (_ *VRAMMirror, err error) {
 	m := &VRAMMirror{pid: pid, offset: offset, shadow: make([]byte, size), blank: make([]bool, size/videoPage), readBuf: make([]byte, vramReadSize)}
 	defer func() {
 		if err != nil {
@@ -58,10 +58,10 @@ func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file s
 	if m.pagemap, err = os.Open(filepath.Join(proc, "pagemap")); err != nil {
 		return nil, fmt.Errorf("copy the video memory: %w", err)
 	}
-	if m.address, err = findVRAM(ctx, c, device, size); err != nil {
+	if m.address, err = findVRAM(ctx, monitor, vgaID, size); err != nil {
 		return nil, err
 	}
-	if m.file, err = os.OpenFile(file, os.O_RDWR, 0); err != nil {
+	if m.file, err = os.OpenFile(ramPath, os.O_RDWR, 0); err != nil {
 		return nil, fmt.Errorf("copy the video memory: %w", err)
 	}
 	if _, err := io.ReadFull(io.NewSectionReader(m.file, offset, size), m.shadow); err != nil {
@@ -73,9 +73,9 @@ func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file s
 // Refresh brings the copy up to date with the video memory. The guest must stay paused until
 // Refresh returns. onPageChanged receives the file offset of every changed page, because dirty page
 // tracking of QEMU does not see these writes.
-func (m *VRAMMirror) Refresh(written func(offset int64)) error {
+func (m *VRAMMirror) Refresh(onPageChanged func(offset int64)) error {
 	for at := 0; at < len(m.shadow); at += vramReadSize {
-		if err := m.refreshRange(at, min(at+vramReadSize, len(m.shadow)), written); err != nil {
+		if err := m.refreshRange(at, min(at+vramReadSize, len(m.shadow)), onPageChanged); err != nil {
 			return fmt.Errorf("copy the video memory: %w", err)
 		}
 	}
@@ -158,8 +158,8 @@ func (m *VRAMMirror) Close() (err error) {
 }
 
 // ReadVRAMCopy returns the copy of the video memory at offset in a memory file.
-func ReadVRAMCopy(file string, offset, size int64) ([]byte, error) {
-	f, err := os.Open(file)
+func ReadVRAMCopy(ramPath string, offset, size int64) ([]byte, error) {
+	f, err := os.Open(ramPath)
 	if err != nil {
 		return nil, fmt.Errorf("read the video memory: %w", err)
 	}

@@ -28,9 +28,9 @@ type guest struct {
 	monitor *qmp.Client
 }
 
-func launch(t *testing.T, o vm.Options) *guest {
+func launch(t *testing.T, o vm.StartOptions) *guest {
 	t.Helper()
-	host, err := vm.FindHost(vm.AccelTCG)
+	host, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,9 +39,9 @@ func launch(t *testing.T, o vm.Options) *guest {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	g := &guest{spec: vm.Spec{Name: "video", Memory: 64 * vm.MiB, Accel: vm.AccelTCG, Display: vm.DisplayVNC}.Defaults(host)}
+	g := &guest{spec: vm.Spec{Name: "video", Memory: 64 * vm.MiB, Accel: vm.AccelTCG, Display: vm.DisplayVNC}.WithDefaults(host)}
 	g.layout = vm.Layout{State: dir, Runtime: dir, RAMFile: filepath.Join(dir, "ram")}
-	if err := errors.Join(os.WriteFile(g.layout.RAM(), nil, 0o600), os.Truncate(g.layout.RAM(), int64(g.spec.MemoryFileSize()))); err != nil {
+	if err := errors.Join(os.WriteFile(g.layout.RAMPath(), nil, 0o600), os.Truncate(g.layout.RAMPath(), int64(g.spec.MemoryFileSize()))); err != nil {
 		t.Fatal(err)
 	}
 	line := vm.Cmdline(g.spec, g.layout, host, o)
@@ -59,7 +59,7 @@ func launch(t *testing.T, o vm.Options) *guest {
 	})
 	g.pid = qemu.Process.Pid
 	await(t, func() (err error) {
-		g.monitor, err = qmp.Dial(t.Context(), g.layout.AgentQMP(), slog.New(slog.DiscardHandler))
+		g.monitor, err = qmp.Dial(t.Context(), g.layout.AgentQMPSocket(), slog.New(slog.DiscardHandler))
 		return err
 	})
 	t.Cleanup(func() { _ = g.monitor.Close() })
@@ -83,7 +83,7 @@ func await(t *testing.T, try func() error) {
 }
 
 func (g *guest) open(ctx context.Context) (*vm.VRAMMirror, error) {
-	return vm.OpenVRAMMirror(ctx, g.monitor, g.pid, "vga0", g.layout.RAM(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
+	return vm.OpenVRAMMirror(ctx, g.monitor, g.pid, "vga0", g.layout.RAMPath(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
 }
 
 // copied refreshes the mirror and returns the video memory as stored in the memory file.
@@ -92,7 +92,7 @@ func (g *guest) copied(t *testing.T, m *vm.VRAMMirror) []byte {
 	if err := m.Refresh(func(int64) {}); err != nil {
 		t.Fatal(err)
 	}
-	content, err := vm.ReadVRAMCopy(g.layout.RAM(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
+	content, err := vm.ReadVRAMCopy(g.layout.RAMPath(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,7 @@ func (g *guest) draw(t *testing.T, m *vm.VRAMMirror) {
 // guest is saved and loaded into another QEMU.
 func TestScreenSurvives(t *testing.T) {
 	ctx := t.Context()
-	from := launch(t, vm.Options{Paused: true})
+	from := launch(t, vm.StartOptions{Paused: true})
 	if _, err := from.open(ctx); !errors.Is(err, vm.ErrVRAMUnmapped) {
 		t.Errorf("before the firmware has run: %v", err)
 	}
@@ -162,7 +162,7 @@ func TestScreenSurvives(t *testing.T) {
 	}
 	from.draw(t, m)
 	want, pixels := from.copied(t, m), from.pixels(t)
-	state, err := qmp.NewStateFile(ctx, from.monitor)
+	state, err := qmp.NewDeviceStateFile(ctx, from.monitor)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,12 +175,12 @@ func TestScreenSurvives(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	to := launch(t, vm.Options{Incoming: true})
-	ram, err := os.ReadFile(from.layout.RAM())
+	to := launch(t, vm.StartOptions{Incoming: true})
+	ram, err := os.ReadFile(from.layout.RAMPath())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := rewrite(to.layout.RAM(), ram[:from.spec.Memory]); err != nil {
+	if err := rewrite(to.layout.RAMPath(), ram[:from.spec.Memory]); err != nil {
 		t.Fatal(err)
 	}
 	if err := qmp.LoadDeviceState(ctx, to.monitor, bytes.NewReader(withVRAM)); err != nil {
@@ -234,7 +234,7 @@ func rewrite(path string, data []byte) error {
 // TestRefreshKeepsUp checks that Refresh picks up changes, and that a new mirror corrects the copy
 // left by an earlier one.
 func TestRefreshKeepsUp(t *testing.T) {
-	g := launch(t, vm.Options{})
+	g := launch(t, vm.StartOptions{})
 	var m *vm.VRAMMirror
 	await(t, func() (err error) { m, err = g.open(t.Context()); return err })
 	if err := qmp.Stop(t.Context(), g.monitor); err != nil {

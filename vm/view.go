@@ -1,7 +1,7 @@
 package vm
 
-// DiskViews returns the DiskViews for point-in-time captures of the running machine's disks.
-func (m *Machine) DiskViews() (views DiskViews) {
+// PointInTimeViews returns the PointInTimeViews for point-in-time captures of the running machine's disks.
+func (m *Machine) PointInTimeViews() (views PointInTimeViews) {
 	for i := range m.Spec().Disks {
 		views = append(views, m.blockDevice(i))
 	}

@@ -9,16 +9,16 @@ import (
 // vncWriteTimeout limits how long a write to an unresponsive QEMU can delay a checkpoint.
 const vncWriteTimeout = 250 * time.Millisecond
 
-// ExclusiveRunner runs a function while no other operation can pause the guest. Machine implements
+// RunStateLocker runs a function while no other operation can pause the guest. Machine implements
 // it.
-type ExclusiveRunner interface {
+type RunStateLocker interface {
 	Exclusive(ctx context.Context, do func(context.Context) error) error
 }
 
-// NewVNCConn wraps a connection to a guest's VNC socket so that each write waits for the current
+// NewPauseAwareVNCConn wraps a connection to a guest's VNC socket so that each write waits for the current
 // checkpoint pause, or ctx, to end. QEMU drops input that arrives while the guest is paused.
-func NewVNCConn(ctx context.Context, m ExclusiveRunner, vnc net.Conn) net.Conn {
-	return vncConn{Conn: vnc, exclusive: func(do func(context.Context) error) error { return m.Exclusive(ctx, do) }}
+func NewPauseAwareVNCConn(ctx context.Context, machine RunStateLocker, vnc net.Conn) net.Conn {
+	return vncConn{Conn: vnc, exclusive: func(do func(context.Context) error) error { return machine.Exclusive(ctx, do) }}
 }
 
 type vncConn struct {

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 )
 
-// fakeExclusive is an ExclusiveRunner that counts as paused while the channel holds a token.
+// fakeExclusive is an RunStateLocker that counts as paused while the channel holds a token.
 type fakeExclusive chan struct{}
 
 func (m fakeExclusive) Exclusive(ctx context.Context, do func(context.Context) error) error {
@@ -23,7 +23,7 @@ func TestKeysWaitForThePause(t *testing.T) {
 		ours, qemu := net.Pipe()
 		defer ours.Close()
 		m, read, written := make(fakeExclusive, 1), make(chan string, 1), make(chan error, 1)
-		keys := NewVNCConn(t.Context(), m, ours)
+		keys := NewPauseAwareVNCConn(t.Context(), m, ours)
 		go func() { p := make([]byte, 9); n, _ := qemu.Read(p); read <- string(p[:n]) }()
 		m <- struct{}{}
 		go func() { _, err := keys.Write([]byte("key")); written <- err }()

@@ -98,7 +98,7 @@ func (w *watcher) finish() {
 	default:
 	}
 	w.tracker.Evidence.Failed, _ = w.machine.failureReason.Load().(ExitReason)
-	w.machine.exit = w.tracker.Evidence.ExitFromGuard(w.machine.guard)
+	w.machine.exit = w.tracker.Evidence.ClassifyExitFromGuard(w.machine.guard)
 	w.tracker.State = StateStopped
 	close(w.machine.done)
 	w.machine.log.Info("guest ended", "reason", w.machine.exit.Reason, "code", w.machine.exit.Code, "signal", w.machine.exit.Signal)

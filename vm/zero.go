@@ -25,7 +25,7 @@ func formatNumber(n float64) string { return strconv.FormatFloat(n, 'g', -1, 64)
 // select a default.
 func zeroValueProblems(data []byte) (problems []string) {
 	var document yaml.Node
-	if parse.Unmarshal(data, &document) != nil || len(document.Content) != 1 {
+	if parse.UnmarshalUntrustedYAML(data, &document) != nil || len(document.Content) != 1 {
 		return nil // the decoder reports syntax errors
 	}
 	top := document.Content[0]

@@ -28,7 +28,7 @@ func TestExplicitZeroIsRejected(t *testing.T) {
 		{"cpus:", ""}, // no value given
 	} {
 		_, parsed := ParseSpec([]byte(test.text))
-		_, changed := ChangeSpec(Spec{Name: "web", CPUs: 2}, []byte(test.text))
+		_, changed := PatchSpec(Spec{Name: "web", CPUs: 2}, []byte(test.text))
 		for what, err := range map[string]error{"a spec": parsed, "a change": changed} {
 			if (err == nil) != (test.wantText == "") || err != nil && (!errors.Is(err, ErrBadSpec) || !strings.Contains(err.Error(), test.wantText)) {
 				t.Errorf("%s %q: %v, want %q", what, test.text, err, test.wantText)

@@ -9,17 +9,17 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// Updating reports whether -update is set, for tests that store their expectations in their own
+// IsUpdateFlagSet reports whether -update is set, for tests that store their expectations in their own
 // format.
-func Updating() bool { return *update }
+func IsUpdateFlagSet() bool { return *update }
 
 // Compare fails the test if got differs from the file name in testdata. With -update it rewrites
 // the file instead.
-func Compare(t testing.TB, name, got string) {
+func Compare(t testing.TB, goldenFile, got string) {
 	t.Helper()
-	file := filepath.Join("testdata", name)
+	file := filepath.Join("testdata", goldenFile)
 	if *update {
-		Write(t, file, got)
+		WriteFile(t, file, got)
 		return
 	}
 	want, err := os.ReadFile(file)
@@ -31,13 +31,13 @@ func Compare(t testing.TB, name, got string) {
 	}
 }
 
-// Write writes a file, creating its parent directories.
-func Write(t testing.TB, file, content string) {
+// WriteFile writes a file, creating its parent directories.
+func WriteFile(t testing.TB, path, content string) {
 	t.Helper()
-	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(file, []byte(content), 0o644); err != nil {
+	if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -3,7 +3,7 @@ package model
 import "vmctl/ha"
 
 // apply performs one transition and checks the resulting state.
-func (w *world) apply(c Choice) {
+func (w *world) apply(c Transition) {
 	a, b := int(c.A), int(c.B)
 	if c.Kind >= Cut {
 		w.faults++
@@ -41,7 +41,7 @@ func (w *world) apply(c Choice) {
 		w.feed(i, ha.Switchover{Guest: guests[a]})
 	case SetMode:
 		w.gen++
-		n := ha.Cluster{Gen: w.gen, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeNone}
+		n := ha.ClusterConfig{Gen: w.gen, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeNone}
 		if a == 1 {
 			n.Mode, n.Witness = ha.ModeWitness, ids[witnessIndex]
 		}
@@ -57,7 +57,7 @@ func (w *world) apply(c Choice) {
 	w.check()
 }
 
-func (w *world) hostEvent(k Kind, i, r int) {
+func (w *world) hostEvent(k TransitionKind, i, r int) {
 	h := &w.host[i]
 	switch k {
 	case Start:
@@ -94,7 +94,7 @@ func (w *world) hostEvent(k Kind, i, r int) {
 }
 
 // fenceEvent performs a transition of the fencing device that node i is using.
-func (w *world) fenceEvent(k Kind, i int) {
+func (w *world) fenceEvent(k TransitionKind, i int) {
 	s := &w.fences[i]
 	if k == FenceExecute {
 		if s.id != 0 && !s.executed {
@@ -169,7 +169,7 @@ func (w *world) resync(g int) {
 
 // initialState returns the state at which a search begins: every guest runs on its owner, and its
 // replica is in sync.
-func initialState(b Bounds) *world {
+func initialState(b SearchBounds) *world {
 	v, count := b.Variant, max(b.Guests, 1)
 	w := &world{variant: v, guestCount: count, gen: 1, mode: b.Mode}
 	if w.mode == "" {
@@ -178,7 +178,7 @@ func initialState(b Bounds) *world {
 	for i := range w.host {
 		h := &w.host[i]
 		h.now, h.power = ha.Time(100e9), true
-		h.cluster = ha.Cluster{Gen: 1, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeWitness, Witness: ids[witnessIndex]}
+		h.cluster = ha.ClusterConfig{Gen: 1, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeWitness, Witness: ids[witnessIndex]}
 		switch {
 		case v == NoArbiter:
 			h.cluster.Mode, h.cluster.Witness = ha.ModeNone, ""
@@ -189,7 +189,7 @@ func initialState(b Bounds) *world {
 	}
 	w.passSecond()
 	for g := range count {
-		w.feed(g, ha.AddGuest{Record: ha.Record{Guest: guests[g], Run: true, Level: ha.LevelResume}})
+		w.feed(g, ha.AddGuest{Record: ha.GuestRecord{Guest: guests[g], Run: true, Level: ha.LevelResume}})
 	}
 	for range 8 {
 		w.passSecond()

@@ -7,39 +7,39 @@ import (
 	"vmctl/ha"
 )
 
-// Kind says what happens in a transition of the model: time passes, a message arrives, a fault
+// TransitionKind says what happens in a transition of the model: time passes, a message arrives, a fault
 // occurs, and so on.
-type Kind uint8
+type TransitionKind uint8
 
 // Kinds of transition. In the comments below, A and B are the operands of the transition: indexes
 // of hosts, guests or delayed messages. The kinds from Cut onwards are faults and operator actions,
 // whose number on a path is limited.
 const (
-	PassSecond   Kind = iota // one second passes on every clock
-	Write                    // guest A makes a write that cannot be replicated
-	Heal                     // restore the link between A and B, both ways
-	Deliver                  // deliver the delayed message with index A
-	Start                    // power on host A and start its agent
-	Resume                   // resume the paused agent or suspended host A
-	FreeStore                // the store of A has free space again
-	FenceExecute             // the fence request of A powers off the other node
-	FenceConfirm             // the device confirms to A that the other node is off
-	Cut                      // cut the link between A and B, both ways
-	Isolate                  // cut all links of A
-	CutOneWay                // cut the link from A to B
-	Hold                     // delay the messages from host A to host B until a Deliver
-	Duplicate                // deliver the delayed message with index A and keep a copy
-	Crash                    // crash the agent of A
-	Restart                  // restart the agent of A immediately
-	PowerOff                 // power off host A
-	Pause                    // pause the agent of A
-	Suspend                  // suspend host A
-	FillStore                // fill the store of A
-	Drift                    // switch the clocks to rates[A]
-	Switchover               // switch guest A over to the peer
-	SetMode                  // add (A=1) or remove (A=0) the witness
-	SetLease                 // set the lease length to leaseLengths[A]; only if the search's Only list includes it
-	FenceFail                // the device reports failure to A, but may still power the node off
+	PassSecond   TransitionKind = iota // one second passes on every clock
+	Write                              // guest A makes a write that cannot be replicated
+	Heal                               // restore the link between A and B, both ways
+	Deliver                            // deliver the delayed message with index A
+	Start                              // power on host A and start its agent
+	Resume                             // resume the paused agent or suspended host A
+	FreeStore                          // the store of A has free space again
+	FenceExecute                       // the fence request of A powers off the other node
+	FenceConfirm                       // the device confirms to A that the other node is off
+	Cut                                // cut the link between A and B, both ways
+	Isolate                            // cut all links of A
+	CutOneWay                          // cut the link from A to B
+	Hold                               // delay the messages from host A to host B until a Deliver
+	Duplicate                          // deliver the delayed message with index A and keep a copy
+	Crash                              // crash the agent of A
+	Restart                            // restart the agent of A immediately
+	PowerOff                           // power off host A
+	Pause                              // pause the agent of A
+	Suspend                            // suspend host A
+	FillStore                          // fill the store of A
+	Drift                              // switch the clocks to rates[A]
+	Switchover                         // switch guest A over to the peer
+	SetMode                            // add (A=1) or remove (A=0) the witness
+	SetLease                           // set the lease length to leaseLengths[A]; only if the search's Only list includes it
+	FenceFail                          // the device reports failure to A, but may still power the node off
 )
 
 var kindNames = [...]string{
@@ -51,15 +51,15 @@ var kindNames = [...]string{
 	"hand %s over", "mode %s", "leases of %s", "the shot of %s fails",
 }
 
-// Choice is one transition from a state of the model. The meaning of its operands A and B depends
+// Transition is one transition from a state of the model. The meaning of its operands A and B depends
 // on Kind.
-type Choice struct {
-	Kind Kind
+type Transition struct {
+	Kind TransitionKind
 	A, B uint8
 }
 
 // describe returns a description of a transition from the current state.
-func (w *world) describe(c Choice) string {
+func (w *world) describe(c Transition) string {
 	text := kindNames[c.Kind]
 	switch c.Kind {
 	case PassSecond:
@@ -72,7 +72,7 @@ func (w *world) describe(c Choice) string {
 	case Drift:
 		return fmt.Sprintf(text, fmt.Sprint(rates[c.A]))
 	case SetMode:
-		return fmt.Sprintf(text, []ha.Mode{ha.ModeNone, ha.ModeWitness}[c.A])
+		return fmt.Sprintf(text, []ha.TiebreakerMode{ha.ModeNone, ha.ModeWitness}[c.A])
 	case SetLease:
 		return fmt.Sprintf(text, leaseLengths[c.A])
 	case Heal, Cut, CutOneWay, Hold:
@@ -83,12 +83,12 @@ func (w *world) describe(c Choice) string {
 
 // choices returns the possible transitions from a state, in a fixed order. Every path begins with a
 // fault, because without faults every second is like the one before.
-func (w *world) choices(b Bounds) []Choice {
+func (w *world) choices(b SearchBounds) []Transition {
 	if w.faults == 0 {
 		return w.appendFaults(nil, b.Only)
 	}
-	list := append(make([]Choice, 0, 40), Choice{Kind: PassSecond})
-	add := func(k Kind, a, b int) { list = append(list, Choice{k, uint8(a), uint8(b)}) }
+	list := append(make([]Transition, 0, 40), Transition{Kind: PassSecond})
+	add := func(k TransitionKind, a, b int) { list = append(list, Transition{k, uint8(a), uint8(b)}) }
 	for g := range w.guestCount {
 		if w.mayWrite(g) {
 			add(Write, g, 0)
@@ -130,10 +130,10 @@ func (w *world) choices(b Bounds) []Choice {
 
 // appendFaults appends the possible faults to list. If only is not nil, it appends only those
 // kinds.
-func (w *world) appendFaults(list []Choice, only []Kind) []Choice {
-	add := func(k Kind, a, b int) {
+func (w *world) appendFaults(list []Transition, only []TransitionKind) []Transition {
+	add := func(k TransitionKind, a, b int) {
 		if only == nil || slices.Contains(only, k) {
-			list = append(list, Choice{k, uint8(a), uint8(b)})
+			list = append(list, Transition{k, uint8(a), uint8(b)})
 		}
 	}
 	for i := range w.hostCount() {

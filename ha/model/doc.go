@@ -1,5 +1,5 @@
 // Package model is a bounded model checker for the lease protocol. It explores every sequence of
-// events within small bounds, breadth first, over the production ha.Core and ha.Witness. In every
+// events within small bounds, breadth first, over the production ha.LeaseCore and ha.Witness. In every
 // state it checks that no guest runs twice, that epochs only increase, that a replica which lacks
 // acknowledged writes is not promoted automatically, and that nothing stale is acknowledged.
 //

@@ -13,30 +13,30 @@ import (
 // TestUnsafe checks that the search finds a shortest counterexample for each protocol variant that
 // lacks one rule. A search that cannot fail proves nothing.
 func TestUnsafe(t *testing.T) {
-	for v, u := range map[Variant]struct {
-		mode  ha.Mode
+	for v, u := range map[UnsafeVariant]struct {
+		mode  ha.TiebreakerMode
 		depth int
-		only  []Kind
+		only  []TransitionKind
 	}{
-		LeaseFromReceipt: {ha.ModeWitness, 12, []Kind{Isolate, Hold}},
-		RelativeTimer:    {ha.ModeWitness, 12, []Kind{Cut, Suspend}},
-		AgentEnforced:    {ha.ModeWitness, 12, []Kind{Pause, Crash, Isolate}},
-		ForgetfulWitness: {ha.ModeWitness, 12, []Kind{Isolate, Restart}},
-		GatewayArbiter:   {ha.ModeWitness, 12, []Kind{Cut, Isolate, Crash}},
-		NoArbiter:        {ha.ModeWitness, 12, []Kind{Cut, Isolate, Crash}},
-		UnconfirmedFence: {ha.ModeFence, 12, []Kind{Cut, Pause}},
-		OldHeartbeat:     {ha.ModeFence, 20, []Kind{Cut}},
+		LeaseFromReceipt: {ha.ModeWitness, 12, []TransitionKind{Isolate, Hold}},
+		RelativeTimer:    {ha.ModeWitness, 12, []TransitionKind{Cut, Suspend}},
+		AgentEnforced:    {ha.ModeWitness, 12, []TransitionKind{Pause, Crash, Isolate}},
+		ForgetfulWitness: {ha.ModeWitness, 12, []TransitionKind{Isolate, Restart}},
+		GatewayArbiter:   {ha.ModeWitness, 12, []TransitionKind{Cut, Isolate, Crash}},
+		NoArbiter:        {ha.ModeWitness, 12, []TransitionKind{Cut, Isolate, Crash}},
+		UnconfirmedFence: {ha.ModeFence, 12, []TransitionKind{Cut, Pause}},
+		OldHeartbeat:     {ha.ModeFence, 20, []TransitionKind{Cut}},
 	} {
 		only := u.only
 		t.Run(string(v), func(t *testing.T) {
 			t.Parallel()
-			b := Bounds{Mode: u.mode, Depth: u.depth, Faults: 2, Variant: v, Only: only}
-			r := Search(b)
+			b := SearchBounds{Mode: u.mode, Depth: u.depth, Faults: 2, Variant: v, Only: only}
+			r := SearchForViolation(b)
 			if r.Violation == "" {
 				t.Fatalf("no counterexample in %d states", r.States)
 			}
 			if r.States < 20_000 { // larger searches are too expensive to run twice
-				if safe := Search(Bounds{Mode: u.mode, Depth: r.Depth, Faults: 2, Only: only}); safe.Violation != "" {
+				if safe := SearchForViolation(SearchBounds{Mode: u.mode, Depth: r.Depth, Faults: 2, Only: only}); safe.Violation != "" {
 					t.Errorf("the whole protocol fails too: %s", strings.Join(safe.Trace, "\n"))
 				}
 			}

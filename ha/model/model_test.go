@@ -20,35 +20,35 @@ var deep bool
 
 // TestSafe checks that the search finds no violation in the unmodified protocol.
 func TestSafe(t *testing.T) {
-	bounds := []Bounds{
+	bounds := []SearchBounds{
 		{Depth: 11, Faults: 1},
 		{Depth: 6, Faults: 2},
-		{Depth: 9, Faults: 2, Only: []Kind{Isolate, Restart, Pause, Drift}},
+		{Depth: 9, Faults: 2, Only: []TransitionKind{Isolate, Restart, Pause, Drift}},
 		{Depth: 7, Faults: 1, Guests: 2},
-		{Depth: 9, Faults: 3, Only: []Kind{SetLease, Isolate}},
-		{Depth: 6, Faults: 3, Only: []Kind{SetLease, Isolate, Restart}},
-		{Mode: ha.ModeBias, Depth: 9, Faults: 2, Only: []Kind{SetLease, Cut}},
+		{Depth: 9, Faults: 3, Only: []TransitionKind{SetLease, Isolate}},
+		{Depth: 6, Faults: 3, Only: []TransitionKind{SetLease, Isolate, Restart}},
+		{Mode: ha.ModeBias, Depth: 9, Faults: 2, Only: []TransitionKind{SetLease, Cut}},
 		{Mode: ha.ModeFence, Depth: 12, Faults: 1},
 		{Mode: ha.ModeFence, Depth: 7, Faults: 2},
-		{Mode: ha.ModeFence, Depth: 18, Faults: 1, Only: []Kind{Cut, Isolate}},
+		{Mode: ha.ModeFence, Depth: 18, Faults: 1, Only: []TransitionKind{Cut, Isolate}},
 		{Mode: ha.ModeFence, Depth: 8, Faults: 1, Guests: 2},
 		{Mode: ha.ModeBias, Depth: 11, Faults: 1, Guests: 2},
 		{Mode: ha.ModeBias, Depth: 6, Faults: 2},
 	}
 	if !deep {
-		bounds = []Bounds{
+		bounds = []SearchBounds{
 			{Depth: 7, Faults: 1}, {Depth: 3, Faults: 2}, {Depth: 5, Faults: 1, Guests: 2},
 			{Mode: ha.ModeFence, Depth: 8, Faults: 1}, {Mode: ha.ModeBias, Depth: 6, Faults: 1, Guests: 2},
 		}
 	}
 	if *depth > 0 {
-		bounds = []Bounds{{Depth: *depth, Faults: *faults}}
+		bounds = []SearchBounds{{Depth: *depth, Faults: *faults}}
 	}
 	for _, b := range bounds {
 		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
 			t.Parallel()
 			at := time.Now()
-			r := Search(b)
+			r := SearchForViolation(b)
 			t.Logf("%d states, %d transitions, depth %d, at most %d at once, %v",
 				r.States, r.Transitions, r.Depth, r.MaxWidth, time.Since(at).Round(time.Millisecond))
 			if r.Violation != "" {

@@ -8,18 +8,18 @@ import (
 	"vmctl/ha"
 )
 
-// Bounds limits a search.
-type Bounds struct {
+// SearchBounds limits a search.
+type SearchBounds struct {
 	Depth   int // maximum transitions from the initial state
 	Faults  int // maximum faults and operator actions on one path
 	Guests  int // 1 or 2; 0 means 1
-	Variant Variant
-	Mode    ha.Mode // "" means ModeWitness
-	Only    []Kind  // fault kinds to inject; nil means all
+	Variant UnsafeVariant
+	Mode    ha.TiebreakerMode // "" means ModeWitness
+	Only    []TransitionKind  // fault kinds to inject; nil means all
 }
 
-// Result is what a search found.
-type Result struct {
+// SearchResult is what a search found.
+type SearchResult struct {
 	States, Transitions, Depth int
 	MaxWidth                   int      // most states at any one depth
 	Violation                  string   // "" if none was found
@@ -29,35 +29,35 @@ type Result struct {
 // pathNode links a visited state to its predecessor.
 type pathNode struct {
 	parent int32
-	choice Choice
+	choice Transition
 }
 
 type successor struct {
 	world  *world
-	choice Choice
+	choice Transition
 	key    [16]byte
 }
 
-// Search visits every state within the bounds, breadth first, and stops at the first violation. The
+// SearchForViolation visits every state within the bounds, breadth first, and stops at the first violation. The
 // result does not depend on the number of CPUs.
-func Search(b Bounds) Result {
-	w := initialState(b)
+func SearchForViolation(bounds SearchBounds) SearchResult {
+	w := initialState(bounds)
 	seen := map[[16]byte]struct{}{digest(w.key(nil)): {}}
 	path := []pathNode{{parent: -1}}
 	level, index := []*world{w}, []int32{0}
-	r := Result{States: 1}
+	r := SearchResult{States: 1}
 	if w.violation != "" {
 		r.Violation = w.violation
 		return r
 	}
-	for depth := 1; depth <= b.Depth && len(level) > 0; depth++ {
+	for depth := 1; depth <= bounds.Depth && len(level) > 0; depth++ {
 		r.Depth = depth
 		var nextLevel []*world
 		var nextIndex []int32
-		last := depth == b.Depth
+		last := depth == bounds.Depth
 		for at := 0; at < len(level); at += batchSize {
 			batch := level[at:min(at+batchSize, len(level))]
-			for i, list := range expand(batch, b) {
+			for i, list := range expand(batch, bounds) {
 				for _, n := range list {
 					r.Transitions++
 					if _, old := seen[n.key]; old {
@@ -68,7 +68,7 @@ func Search(b Bounds) Result {
 					if n.world.violation != "" {
 						r.Violation = n.world.violation
 						r.States = len(path)
-						r.Trace = trace(b, path)
+						r.Trace = trace(bounds, path)
 						return r
 					}
 					if !last {
@@ -89,7 +89,7 @@ func Search(b Bounds) Result {
 const batchSize = 1024
 
 // expand returns the successors of each of the states, in order.
-func expand(states []*world, b Bounds) [][]successor {
+func expand(states []*world, b SearchBounds) [][]successor {
 	out := make([][]successor, len(states))
 	var wait sync.WaitGroup
 	workers := runtime.GOMAXPROCS(0)
@@ -118,8 +118,8 @@ func digest(key []byte) (k [16]byte) {
 }
 
 // trace replays the path to the last state and returns a line for each transition.
-func trace(b Bounds, path []pathNode) []string {
-	var choices []Choice
+func trace(b SearchBounds, path []pathNode) []string {
+	var choices []Transition
 	for at := int32(len(path) - 1); path[at].parent >= 0; at = path[at].parent {
 		choices = append(choices, path[at].choice)
 	}

@@ -2,24 +2,24 @@ package model
 
 import "vmctl/ha"
 
-// Variant is a version of the protocol with one safety rule broken. The model breaks the rule; the
+// UnsafeVariant is a version of the protocol with one safety rule broken. The model breaks the rule; the
 // production state machines are unchanged.
-type Variant string
+type UnsafeVariant string
 
 // Variants that are known to be unsafe.
 const (
-	LeaseFromReceipt Variant = "lease-from-receipt"      // leases count from receipt, not from the send time
-	RelativeTimer    Variant = "relative-timer"          // the guard's timer stops while the host is suspended
-	AgentEnforced    Variant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
-	ForgetfulWitness Variant = "witness-forgets"         // the witness loses its records when it restarts
-	GatewayArbiter   Variant = "gateway-as-arbiter"      // the tiebreaker is a stateless ping target
-	NoArbiter        Variant = "no-arbiter"              // an unreachable peer is assumed to be dead
-	UnconfirmedFence Variant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
-	OldHeartbeat     Variant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
+	LeaseFromReceipt UnsafeVariant = "lease-from-receipt"      // leases count from receipt, not from the send time
+	RelativeTimer    UnsafeVariant = "relative-timer"          // the guard's timer stops while the host is suspended
+	AgentEnforced    UnsafeVariant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
+	ForgetfulWitness UnsafeVariant = "witness-forgets"         // the witness loses its records when it restarts
+	GatewayArbiter   UnsafeVariant = "gateway-as-arbiter"      // the tiebreaker is a stateless ping target
+	NoArbiter        UnsafeVariant = "no-arbiter"              // an unreachable peer is assumed to be dead
+	UnconfirmedFence UnsafeVariant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
+	OldHeartbeat     UnsafeVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
 )
 
 // Variants lists all unsafe variants of the protocol.
-var Variants = []Variant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
+var Variants = []UnsafeVariant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
 
 // extendFromReceipt implements LeaseFromReceipt: it counts a lease from the arrival of its
 // acknowledgement.

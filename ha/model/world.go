@@ -71,7 +71,7 @@ type engine struct {
 }
 
 type slot struct {
-	rec ha.Record
+	rec ha.GuestRecord
 	ok  bool
 }
 
@@ -83,7 +83,7 @@ type host struct {
 	paused    bool
 	suspended bool
 	full      bool // the store is full
-	cluster   ha.Cluster
+	cluster   ha.ClusterConfig
 	store     [maxGuests]slot
 	machine   [maxGuests]machine
 	replica   [maxGuests]replica
@@ -112,9 +112,9 @@ type fenceRequest struct {
 // world is one state of the model. Copies share the state machines until they step them (copy on
 // write).
 type world struct {
-	variant       Variant
+	variant       UnsafeVariant
 	guestCount    int // number of guests
-	core          [nodes]*ha.Core
+	core          [nodes]*ha.LeaseCore
 	witness       *ha.Witness
 	exclusive     [hosts]bool   // the state machine is not shared with another copy
 	agentKeys     [hosts]string // each agent's cached part of world.key; "" if stale
@@ -123,7 +123,7 @@ type world struct {
 	held          []envelope
 	engine        [maxGuests]engine
 	fences        [nodes]fenceRequest
-	mode          ha.Mode
+	mode          ha.TiebreakerMode
 	lastHeartbeat [nodes]ha.Heartbeat // the peer's last heartbeat, for OldHeartbeat
 	topEpoch      [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
 	rate          int
@@ -191,9 +191,9 @@ func (w *world) agentKey(i int) string {
 	case !h.agent:
 		return fmt.Sprintf("%v%v", h.store, h.cluster)
 	case i == witnessIndex && w.witness != nil:
-		return w.witness.Digest(h.now)
+		return w.witness.StateDigest(h.now)
 	case i != witnessIndex && w.core[i] != nil:
-		return w.core[i].Digest(h.now)
+		return w.core[i].StateDigest(h.now)
 	}
 	return "" // the agent failed to start, which is already a violation
 }

@@ -9,10 +9,10 @@ import (
 // Action is an instruction to the caller of Step, which must execute actions in list order.
 type Action interface{ action() }
 
-// Start tells the caller to make one attempt to start the guest, as soon as its lease allows. The
+// AttemptStart tells the caller to make one attempt to start the guest, as soon as its lease allows. The
 // caller answers with GuestReport (with Running set), StartFailed or GuestExited, even if the user
 // no longer wants the guest running. If the epoch has changed, the caller drops the action.
-type Start struct {
+type AttemptStart struct {
 	ID    ha.GuestID
 	Epoch uint64
 	How   StartMethod // Resume or Restart
@@ -24,13 +24,13 @@ type Start struct {
 
 // IsFailedStart reports whether a guest that failed after the given uptime counts as having failed
 // to start.
-func (s Start) IsFailedStart(ran time.Duration, t Timing) bool {
-	return s.Counts && ran < t.StableAfter
+func (s AttemptStart) IsFailedStart(uptime time.Duration, timing Timing) bool {
+	return s.Counts && uptime < timing.StableAfter
 }
 
-// PersistGaveUp tells the caller to store durably why the planner stopped trying to start a guest,
+// PersistGiveUpReason tells the caller to store durably why the planner stopped trying to start a guest,
 // so that the reason survives an agent restart. An empty GaveUp clears the stored reason.
-type PersistGaveUp struct {
+type PersistGiveUpReason struct {
 	ID     ha.GuestID
 	GaveUp string
 }
@@ -44,43 +44,43 @@ type StartFailback struct {
 
 // Alarm is emitted once when a condition begins (On is true) and once when it ends.
 type Alarm struct {
-	Kind Kind
+	Kind NoticeKind
 	ID   ha.GuestID
 	On   bool
 	Text string
 }
 
-// Note explains to the user why a start or failback is happening, or is not happening yet. It is
+// DecisionNote explains to the user why a start or failback is happening, or is not happening yet. It is
 // emitted whenever the explanation changes.
-type Note struct {
+type DecisionNote struct {
 	ID   ha.GuestID
-	Word Kind
+	Word NoticeKind
 	Text string
 }
 
-// Kind is the machine-readable name of an alarm or a note.
-type Kind string
+// NoticeKind is the machine-readable name of an alarm or a note.
+type NoticeKind string
 
 // Kinds of alarms and notes.
 const (
 	// Alarms.
-	KindRecoveryFailed Kind = "recovery-failed" // every start attempt failed
-	KindRecoveryLeft   Kind = "recovery-left"   // the recovery policy leaves the guest stopped until the user starts it
+	KindRecoveryFailed NoticeKind = "recovery-failed" // every start attempt failed
+	KindRecoveryLeft   NoticeKind = "recovery-left"   // the recovery policy leaves the guest stopped until the user starts it
 
 	// Notes.
-	KindRecoveryWaits     Kind = "recovery-waits"     // the guest waits for other guests to start first
-	KindRecoveryStarts    Kind = "recovery-starts"    // a start begins
-	KindRecoveryUnordered Kind = "recovery-unordered" // the guest starts although a guest that it depends on is not running
-	KindResumeFailed      Kind = "resume-failed"      // the resume from a checkpoint failed, so the guest boots
-	KindRecoveryRetry     Kind = "recovery-retry"     // a start failed and will be retried
-	KindFailbackWaits     Kind = "failback-waits"     // a failback is waiting
-	KindFailbackStarts    Kind = "failback-starts"    // a failback begins
-	KindFailbackDone      Kind = "failback-done"      // a failback succeeded
-	KindFailbackFailed    Kind = "failback-failed"    // a failback failed
+	KindRecoveryWaits     NoticeKind = "recovery-waits"     // the guest waits for other guests to start first
+	KindRecoveryStarts    NoticeKind = "recovery-starts"    // a start begins
+	KindRecoveryUnordered NoticeKind = "recovery-unordered" // the guest starts although a guest that it depends on is not running
+	KindResumeFailed      NoticeKind = "resume-failed"      // the resume from a checkpoint failed, so the guest boots
+	KindRecoveryRetry     NoticeKind = "recovery-retry"     // a start failed and will be retried
+	KindFailbackWaits     NoticeKind = "failback-waits"     // a failback is waiting
+	KindFailbackStarts    NoticeKind = "failback-starts"    // a failback begins
+	KindFailbackDone      NoticeKind = "failback-done"      // a failback succeeded
+	KindFailbackFailed    NoticeKind = "failback-failed"    // a failback failed
 )
 
-func (Start) action()         {}
-func (PersistGaveUp) action() {}
-func (StartFailback) action() {}
-func (Alarm) action()         {}
-func (Note) action()          {}
+func (AttemptStart) action()        {}
+func (PersistGiveUpReason) action() {}
+func (StartFailback) action()       {}
+func (Alarm) action()               {}
+func (DecisionNote) action()        {}

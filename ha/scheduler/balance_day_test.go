@@ -19,10 +19,10 @@ type outcome struct{ moves, bounces, forbidden, above, imbalance, gigabytes floa
 func simulateDay(seed uint64, sum *outcome, decide func(mean, last BalanceInput, now time.Time) int) {
 	const guests, minutes, giga = 30, 24 * 60, 1 << 30
 	random := rand.New(rand.NewPCG(seed, 1))
-	p := BalanceInput{Hosts: [2]Host{{Name: "a", Capacity: Load{16, 96 * giga}}, {Name: "b", Capacity: Load{16, 96 * giga}}}, Thresholds: Thresholds{0.8, 0.9, 10 * time.Minute}}
+	p := BalanceInput{Hosts: [2]HostLoad{{Name: "a", Capacity: CPUAndMemory{16, 96 * giga}}, {Name: "b", Capacity: CPUAndMemory{16, 96 * giga}}}, Thresholds: BalanceThresholds{0.8, 0.9, 10 * time.Minute}}
 	var work [guests][minutes]float64
 	for i := range guests {
-		g := BalanceGuest{Name: fmt.Sprint(i), Host: i % 3 / 2, Usage: Load{Memory: float64(int(1)<<random.IntN(4)) * giga}}
+		g := BalanceGuest{Name: fmt.Sprint(i), Host: i % 3 / 2, Usage: CPUAndMemory{Memory: float64(int(1)<<random.IntN(4)) * giga}}
 		switch g.CopyBytes = g.Usage.Memory; i % 10 {
 		case 0:
 			g.PinReason = "it is pinned"
@@ -59,7 +59,7 @@ func simulateDay(seed uint64, sum *outcome, decide func(mean, last BalanceInput,
 	for m := 10; m < minutes; m++ {
 		now, last := time.Unix(int64(m)*60, 0), meanLoad(m-1, m)
 		sum.imbalance += 100 * math.Abs(last.Hosts[0].Used.CPU-last.Hosts[1].Used.CPU) / 16 / minutes
-		if max(last.Pressure(last.Hosts[0]), last.Pressure(last.Hosts[1])) > 1 {
+		if max(last.LoadToThresholdRatio(last.Hosts[0]), last.LoadToThresholdRatio(last.Hosts[1])) > 1 {
 			sum.above++
 		}
 		if i := decide(meanLoad(m-10, m), last, now); i >= 0 {
@@ -78,7 +78,7 @@ func simulateDay(seed uint64, sum *outcome, decide func(mean, last BalanceInput,
 // byCPU is a naive balancer: whenever a host is busy, it migrates the guest that evens out CPU load
 // best.
 func byCPU(p BalanceInput) int {
-	busiest := func(h [2]Host) float64 { return max(h[0].Used.CPU, h[1].Used.CPU) }
+	busiest := func(h [2]HostLoad) float64 { return max(h[0].Used.CPU, h[1].Used.CPU) }
 	best, least := -1, busiest(p.Hosts)
 	for i, g := range p.Guests {
 		if left := busiest(p.hostsAfter(g)); left < least && busiest(p.Hosts) > 0.8*16 {
@@ -96,8 +96,8 @@ func TestBalanceOverADay(t *testing.T) {
 		simulateDay(seed, &cpu, func(_, last BalanceInput, _ time.Time) int { return byCPU(last) })
 		simulateDay(seed, &byMean, func(mean, _ BalanceInput, _ time.Time) int { return byCPU(mean) })
 		simulateDay(seed, &ours, func(p, _ BalanceInput, now time.Time) int {
-			a := p.Decide(now)
-			if a.Guest >= 0 && max(p.Pressure(p.Hosts[0]), p.Pressure(p.Hosts[1])) <= 1 {
+			a := p.ChooseMigration(now)
+			if a.Guest >= 0 && max(p.LoadToThresholdRatio(p.Hosts[0]), p.LoadToThresholdRatio(p.Hosts[1])) <= 1 {
 				t.Errorf("day %d: a move below the thresholds", seed)
 			}
 			return a.Guest

@@ -16,7 +16,7 @@ func TestDecide(t *testing.T) {
 	}{
 		"a busy host": {func(*BalanceInput, *BalanceGuest) {}, true, "a is above", ""},
 		"short of memory": {func(p *BalanceInput, web *BalanceGuest) {
-			p.Hosts[0].Used, web.Usage = Load{3, 62 * giga}, Load{0, 8 * giga}
+			p.Hosts[0].Used, web.Usage = CPUAndMemory{3, 62 * giga}, CPUAndMemory{0, 8 * giga}
 		}, true, "a is above", ""},
 		"at its threshold": {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[0].Used.CPU = 8 }, false, "both hosts are below", ""},
 		"both are busy":    {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[1].Used.CPU = 7 }, false, "none of its guests", "no better off"},
@@ -30,12 +30,12 @@ func TestDecide(t *testing.T) {
 		"one at a time":    {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].LastMigrated = now.Add(-9 * time.Minute) }, false, "db was migrated a moment ago", ""},
 	} {
 		p := BalanceInput{
-			Hosts:      [2]Host{{"a", Load{10, 64 * giga}, Load{9.5, 20 * giga}}, {"b", Load{10, 64 * giga}, Load{1, 20 * giga}}},
-			Guests:     []BalanceGuest{{Name: "web", Usage: Load{3, 4 * giga}, CopyBytes: 4 * giga}, {Name: "db", Host: 1}},
-			Thresholds: Thresholds{0.8, 0.9, 10 * time.Minute},
+			Hosts:      [2]HostLoad{{"a", CPUAndMemory{10, 64 * giga}, CPUAndMemory{9.5, 20 * giga}}, {"b", CPUAndMemory{10, 64 * giga}, CPUAndMemory{1, 20 * giga}}},
+			Guests:     []BalanceGuest{{Name: "web", Usage: CPUAndMemory{3, 4 * giga}, CopyBytes: 4 * giga}, {Name: "db", Host: 1}},
+			Thresholds: BalanceThresholds{0.8, 0.9, 10 * time.Minute},
 		}
 		c.change(&p, &p.Guests[0])
-		if a := p.Decide(now); (a.Guest == 0) != c.moves || a.Guest > 0 || !strings.Contains(a.Reason, c.why) || !strings.Contains(a.StayReasons["web"], c.stays) {
+		if a := p.ChooseMigration(now); (a.Guest == 0) != c.moves || a.Guest > 0 || !strings.Contains(a.Reason, c.why) || !strings.Contains(a.StayReasons["web"], c.stays) {
 			t.Errorf("%s: %+v", name, a)
 		}
 	}

@@ -13,12 +13,12 @@ type Event interface{ event() }
 // returns when the next Tick is due.
 type Tick struct{}
 
-// Guest reports the full current state of one guest and replaces any earlier report. The caller
+// GuestReport reports the full current state of one guest and replaces any earlier report. The caller
 // must report the peer's guests too, because local guests may depend on them.
-type Guest struct {
+type GuestReport struct {
 	ID     ha.GuestID
 	Name   string
-	Policy Policy
+	Policy RecoveryPolicy
 	Home   string // the node where the guest was created or last placed; "" if unknown
 	Run    bool   // the user wants the guest running
 
@@ -36,7 +36,7 @@ type Guest struct {
 	// running on this node, or while no lease has arrived. The planner decides nothing about the
 	// guest while Looking is set.
 	Looking bool
-	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistGaveUp, or "".
+	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistGiveUpReason, or "".
 	GaveUp string
 	Synced bool   // while Running: the peer's replica is in sync, including memory
 	Alarm  string // the guest's alarm, or ""
@@ -45,8 +45,8 @@ type Guest struct {
 // GuestRemoved reports that the guest was removed.
 type GuestRemoved struct{ ID ha.GuestID }
 
-// Peer reports the current state of the other node.
-type Peer struct {
+// PeerReport reports the current state of the other node.
+type PeerReport struct {
 	Name        string
 	Up          bool // the peer is reachable
 	Maintenance bool // the peer accepts no guests
@@ -54,8 +54,8 @@ type Peer struct {
 	Alarm       string // the peer's alarm, or ""
 }
 
-// Health reports this node's alarm, or "" if it has none.
-type Health struct{ Alarm string }
+// NodeAlarmReport reports this node's alarm, or "" if it has none.
+type NodeAlarmReport struct{ Alarm string }
 
 // StartFailed reports that an attempt to start a guest failed.
 type StartFailed struct {
@@ -64,13 +64,13 @@ type StartFailed struct {
 	Reason string
 }
 
-// Exited reports that the guest's QEMU has exited, or that a start was aborted through no fault of
+// GuestExited reports that the guest's QEMU has exited, or that a start was aborted through no fault of
 // the guest. The guest may be started again as soon as it should run.
-type Exited struct{ ID ha.GuestID }
+type GuestExited struct{ ID ha.GuestID }
 
-// UserStart reports that the user asked to start the guest. The start waits for no other guest, and
+// UserRequestedStart reports that the user asked to start the guest. The start waits for no other guest, and
 // the attempt count is reset. Send this event before the GuestReport that sets Run.
-type UserStart struct{ ID ha.GuestID }
+type UserRequestedStart struct{ ID ha.GuestID }
 
 // FailbackDone answers StartFailback. Err is empty if the guest now runs on its home node.
 type FailbackDone struct {
@@ -78,15 +78,15 @@ type FailbackDone struct {
 	Err string
 }
 
-func (Tick) event()         {}
-func (Guest) event()        {}
-func (GuestRemoved) event() {}
-func (Peer) event()         {}
-func (Health) event()       {}
-func (StartFailed) event()  {}
-func (Exited) event()       {}
-func (UserStart) event()    {}
-func (FailbackDone) event() {}
+func (Tick) event()               {}
+func (GuestReport) event()        {}
+func (GuestRemoved) event()       {}
+func (PeerReport) event()         {}
+func (NodeAlarmReport) event()    {}
+func (StartFailed) event()        {}
+func (GuestExited) event()        {}
+func (UserRequestedStart) event() {}
+func (FailbackDone) event()       {}
 
 // Timing holds the planner's durations.
 type Timing struct {

@@ -16,7 +16,7 @@ func (p *Planner) planFailback() {
 		if !p.wantsFailback(g) {
 			g.healthySince = 0
 			if g.lastNote.Word.isPendingFailback() && g.ID != p.failingBack { // the user changed the policy
-				g.lastNote = Note{}
+				g.lastNote = DecisionNote{}
 			}
 			continue
 		}

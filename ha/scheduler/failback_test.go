@@ -9,15 +9,15 @@ func TestFailbackNeverClearsState(t *testing.T) {
 	b.peerDies()
 	b.takeOver("web")
 	b.run(2 * second)
-	if state := b.planner.State("web"); state.Phase != PhaseRunning || state.Text == "" {
+	if state := b.planner.RecoveryStatus("web"); state.Phase != PhaseRunning || state.Text == "" {
 		t.Fatalf("away from home: %+v", state)
 	}
-	b.change("web", func(g *Guest) { g.Policy.Failback = FailbackNever })
-	if state := b.planner.State("web"); state != (State{Phase: PhaseRunning}) {
+	b.change("web", func(g *GuestReport) { g.Policy.Failback = FailbackNever })
+	if state := b.planner.RecoveryStatus("web"); state != (RecoveryStatus{Phase: PhaseRunning}) {
 		t.Errorf("its user lets it stay: %+v", state)
 	}
-	b.change("web", func(g *Guest) { g.Policy.Failback = FailbackWhenSynced })
-	if state := b.planner.State("web"); state.Text == "" {
+	b.change("web", func(g *GuestReport) { g.Policy.Failback = FailbackWhenSynced })
+	if state := b.planner.RecoveryStatus("web"); state.Text == "" {
 		t.Errorf("and has it move home again: %+v", state)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"vmctl/ha/golden"
 )
 
-func withFailback(p *Policy) { p.Failback = FailbackWhenSynced }
+func withFailback(p *RecoveryPolicy) { p.Failback = FailbackWhenSynced }
 
 // TestDecisions runs short scenarios and compares every decision with the golden logs in testdata.
 func TestDecisions(t *testing.T) {
@@ -36,7 +36,7 @@ func TestDecisions(t *testing.T) {
 		},
 		"priority-of-the-waiting": func(b *harness) {
 			b.addPeerGuest("db", priority(-1))
-			b.addPeerGuest("web", func(p *Policy) { p.Priority, p.After = 100, []string{"db"} })
+			b.addPeerGuest("web", func(p *RecoveryPolicy) { p.Priority, p.After = 100, []string{"db"} })
 			b.addPeerGuest("mid", priority(50))
 			b.peerDies()
 			b.takeOver("mid", "web", "db")
@@ -72,7 +72,7 @@ func TestDecisions(t *testing.T) {
 			b.run(60 * second)
 			b.logf("-- the user starts db")
 			b.fails["db"] = ""
-			b.feed(UserStart{ID: "db"})
+			b.feed(UserRequestedStart{ID: "db"})
 			b.run(3 * second)
 		},
 		"cannot-be-resumed": func(b *harness) {
@@ -93,24 +93,24 @@ func TestDecisions(t *testing.T) {
 			b.feed(StartFailed{ID: "db", How: Resume, Reason: "it panicked after 1 s"})
 			b.run(15 * second)
 			b.logf("-- db crashes: its restart policy has the word")
-			b.change("db", func(g *Guest) { g.Running = false })
-			b.feed(Exited{ID: "db"})
+			b.change("db", func(g *GuestReport) { g.Running = false })
+			b.feed(GuestExited{ID: "db"})
 			b.run(2 * second)
 		},
 		"restart-and-leave": func(b *harness) {
-			b.addPeerGuest("db", func(p *Policy) { p.Action = Restart })
-			b.addPeerGuest("app", func(p *Policy) { p.Action = Leave })
+			b.addPeerGuest("db", func(p *RecoveryPolicy) { p.Action = Restart })
+			b.addPeerGuest("app", func(p *RecoveryPolicy) { p.Action = Leave })
 			b.addPeerGuest("web", after("app"))
 			b.peerDies()
 			b.takeOver("db", "app", "web")
 			b.run(5 * second)
 			b.logf("-- the user starts app")
-			b.feed(UserStart{ID: "app"})
+			b.feed(UserRequestedStart{ID: "app"})
 			b.run(3 * second)
 		},
 		"handed-over": func(b *harness) {
-			b.addPeerGuest("db", func(p *Policy) { p.Action = Restart })
-			b.addPeerGuest("app", func(p *Policy) { p.Action = Leave })
+			b.addPeerGuest("db", func(p *RecoveryPolicy) { p.Action = Restart })
+			b.addPeerGuest("app", func(p *RecoveryPolicy) { p.Action = Leave })
 			b.takeOver("db", "app")
 			b.run(2 * second)
 		},
@@ -121,28 +121,28 @@ func TestDecisions(t *testing.T) {
 			b.takeOver("web")
 			b.run(3 * second)
 			b.logf("-- the user starts web")
-			b.feed(UserStart{ID: "web"})
+			b.feed(UserRequestedStart{ID: "web"})
 			b.run(3 * second)
 		},
 		"own-guests-after-a-boot": func(b *harness) {
-			b.guests["db"] = &Guest{ID: "db", Name: "db", Policy: policy(priority(1)), Run: true, Mine: true, Epoch: 3, Looking: true}
-			b.guests["run"] = &Guest{ID: "run", Name: "run", Policy: policy(nil), Run: true, Mine: true, Epoch: 3, Looking: true}
-			b.guests["web"] = &Guest{ID: "web", Name: "web", Policy: policy(after("db")), Run: true, Mine: true, Epoch: 1, Looking: true}
-			b.guests["bad"] = &Guest{ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times"}
+			b.guests["db"] = &GuestReport{ID: "db", Name: "db", Policy: policy(priority(1)), Run: true, Mine: true, Epoch: 3, Looking: true}
+			b.guests["run"] = &GuestReport{ID: "run", Name: "run", Policy: policy(nil), Run: true, Mine: true, Epoch: 3, Looking: true}
+			b.guests["web"] = &GuestReport{ID: "web", Name: "web", Policy: policy(after("db")), Run: true, Mine: true, Epoch: 1, Looking: true}
+			b.guests["bad"] = &GuestReport{ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times"}
 			for _, id := range []string{"bad", "db", "run", "web"} {
-				b.change(id, func(*Guest) {})
+				b.change(id, func(*GuestReport) {})
 			}
 			b.logf("-- web and bad: nothing runs here; run: adopted")
-			b.change("web", func(g *Guest) { g.Looking = false })
-			b.change("bad", func(g *Guest) { g.Looking = false })
-			b.change("run", func(g *Guest) { g.Looking, g.Running = false, true })
+			b.change("web", func(g *GuestReport) { g.Looking = false })
+			b.change("bad", func(g *GuestReport) { g.Looking = false })
+			b.change("run", func(g *GuestReport) { g.Looking, g.Running = false, true })
 			b.run(second)
-			b.change("db", func(g *Guest) { g.Looking = false })
+			b.change("db", func(g *GuestReport) { g.Looking = false })
 			b.run(4 * second)
 			b.logf("-- the user stops bad, then starts it")
-			b.change("bad", func(g *Guest) { g.Run = false })
-			b.feed(UserStart{ID: "bad"})
-			b.change("bad", func(g *Guest) { g.Run = true })
+			b.change("bad", func(g *GuestReport) { g.Run = false })
+			b.feed(UserRequestedStart{ID: "bad"})
+			b.change("bad", func(g *GuestReport) { g.Run = true })
 			b.run(3 * second)
 		},
 		"failback": func(b *harness) {
@@ -152,17 +152,17 @@ func TestDecisions(t *testing.T) {
 			b.peerDies()
 			b.takeOver("one", "two", "stays")
 			b.run(5 * second)
-			b.changePeer(func(p *Peer) { p.Up, p.Maintenance = true, true })
+			b.changePeer(func(p *PeerReport) { p.Up, p.Maintenance = true, true })
 			b.run(second)
-			b.changePeer(func(p *Peer) { p.Maintenance = false })
+			b.changePeer(func(p *PeerReport) { p.Maintenance = false })
 			for _, name := range []string{"one", "two", "stays"} {
-				b.change(name, func(g *Guest) { g.Synced = true })
+				b.change(name, func(g *GuestReport) { g.Synced = true })
 			}
 			b.run(30 * second)
 			b.logf("-- an alarm comes and goes: the settling time begins anew")
-			b.feed(Health{Alarm: "the witness is not heard"})
+			b.feed(NodeAlarmReport{Alarm: "the witness is not heard"})
 			b.run(second)
-			b.feed(Health{})
+			b.feed(NodeAlarmReport{})
 			b.run(70 * second)
 		},
 		"failback-fails": func(b *harness) {
@@ -171,8 +171,8 @@ func TestDecisions(t *testing.T) {
 			b.peerDies()
 			b.takeOver("one")
 			b.run(2 * second)
-			b.changePeer(func(p *Peer) { p.Up = true })
-			b.change("one", func(g *Guest) { g.Synced = true })
+			b.changePeer(func(p *PeerReport) { p.Up = true })
+			b.change("one", func(g *GuestReport) { g.Synced = true })
 			b.run(6 * time.Minute)
 			b.failbackErr = ""
 			b.run(10 * time.Minute)
@@ -183,8 +183,8 @@ func TestDecisions(t *testing.T) {
 				b.peerDies()
 				b.takeOver("one")
 				b.run(2 * second)
-				b.changePeer(func(p *Peer) { p.Up = true })
-				b.change("one", func(g *Guest) { g.Synced = true })
+				b.changePeer(func(p *PeerReport) { p.Up = true })
+				b.change("one", func(g *GuestReport) { g.Synced = true })
 				b.run(5 * time.Minute)
 			}
 		},

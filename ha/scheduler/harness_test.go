@@ -18,13 +18,13 @@ type harness struct {
 	t           *testing.T
 	now         ha.Time
 	planner     *Planner
-	guests      map[ha.GuestID]*Guest
-	peer        Peer
+	guests      map[ha.GuestID]*GuestReport
+	peer        PeerReport
 	fails       map[ha.GuestID]string // why each start fails; "resume:..." fails only resumes
 	failbackErr string
 	startTime   time.Duration
 	pending     []pending
-	starts      []Start
+	starts      []AttemptStart
 	log         strings.Builder
 }
 
@@ -34,29 +34,29 @@ type pending struct {
 }
 
 func newHarness(t *testing.T) *harness {
-	return &harness{t: t, now: ha.Time(100 * second), planner: New("b", DefaultTiming()), guests: map[ha.GuestID]*Guest{},
-		fails: map[ha.GuestID]string{}, startTime: second, peer: Peer{Name: "a", Up: true}}
+	return &harness{t: t, now: ha.Time(100 * second), planner: NewPlanner("b", DefaultTiming()), guests: map[ha.GuestID]*GuestReport{},
+		fails: map[ha.GuestID]string{}, startTime: second, peer: PeerReport{Name: "a", Up: true}}
 }
 
-func policy(change func(*Policy)) Policy {
-	p := Policy{Action: Resume, Attempts: 3, Backoff: 5 * second, Failback: FailbackNever, Settle: 60 * second}
+func policy(change func(*RecoveryPolicy)) RecoveryPolicy {
+	p := RecoveryPolicy{Action: Resume, Attempts: 3, Backoff: 5 * second, Failback: FailbackNever, Settle: 60 * second}
 	if change != nil {
 		change(&p)
 	}
 	return p
 }
 
-func after(names ...string) func(*Policy) { return func(p *Policy) { p.After = names } }
-func priority(n int) func(*Policy)        { return func(p *Policy) { p.Priority = n } }
+func after(names ...string) func(*RecoveryPolicy) { return func(p *RecoveryPolicy) { p.After = names } }
+func priority(n int) func(*RecoveryPolicy)        { return func(p *RecoveryPolicy) { p.Priority = n } }
 
 func (b *harness) logf(format string, args ...any) {
 	fmt.Fprintf(&b.log, "%7.2f "+format+"\n", append([]any{float64(b.now)/1e9 - 100}, args...)...)
 }
 
 // addPeerGuest adds a guest that the peer owns and runs.
-func (b *harness) addPeerGuest(name string, change func(*Policy)) {
+func (b *harness) addPeerGuest(name string, change func(*RecoveryPolicy)) {
 	id := ha.GuestID(name)
-	b.guests[id] = &Guest{ID: id, Name: name, Policy: policy(change), Home: "a", Run: true, Epoch: 1, Covered: true}
+	b.guests[id] = &GuestReport{ID: id, Name: name, Policy: policy(change), Home: "a", Run: true, Epoch: 1, Covered: true}
 	b.peer.Running = append(b.peer.Running, id)
 	b.report(id)
 	b.feed(b.peer)
@@ -64,24 +64,24 @@ func (b *harness) addPeerGuest(name string, change func(*Policy)) {
 
 func (b *harness) report(id ha.GuestID) { b.feed(*b.guests[id]) }
 
-func (b *harness) change(name string, change func(*Guest)) {
+func (b *harness) change(name string, change func(*GuestReport)) {
 	change(b.guests[ha.GuestID(name)])
 	b.report(ha.GuestID(name))
 }
 
-func (b *harness) changePeer(change func(*Peer)) {
+func (b *harness) changePeer(change func(*PeerReport)) {
 	change(&b.peer)
 	b.logf("peer up=%v maintenance=%v alarm=%q running=%v", b.peer.Up, b.peer.Maintenance, b.peer.Alarm, b.peer.Running)
 	b.feed(b.peer)
 }
 
-func (b *harness) peerDies() { b.changePeer(func(p *Peer) { p.Up, p.Running = false, nil }) }
+func (b *harness) peerDies() { b.changePeer(func(p *PeerReport) { p.Up, p.Running = false, nil }) }
 
 // takeOver makes this node the owner of the guests, in order, as the lease core would.
 func (b *harness) takeOver(names ...string) {
 	for _, name := range names {
 		b.logf("-- %s is taken over", name)
-		b.change(name, func(g *Guest) { g.Mine, g.Epoch, g.Taking, g.Resumable = true, g.Epoch+1, true, true })
+		b.change(name, func(g *GuestReport) { g.Mine, g.Epoch, g.Taking, g.Resumable = true, g.Epoch+1, true, true })
 	}
 }
 
@@ -94,16 +94,16 @@ func (b *harness) feed(ev Event) {
 
 func (b *harness) execute(action Action) {
 	switch a := action.(type) {
-	case Start:
+	case AttemptStart:
 		b.logf("%s: start by %s, counts %v: %s", a.ID, a.How, a.Counts, a.Reason)
 		b.starts = append(b.starts, a)
 		b.later(b.startTime, func() { b.finishStart(a) })
-	case PersistGaveUp:
+	case PersistGiveUpReason:
 		b.logf("%s: remember %q", a.ID, a.GaveUp)
 		b.guests[a.ID].GaveUp = a.GaveUp
 	case Alarm:
 		b.logf("%s: alarm %s on=%v %s", a.ID, a.Kind, a.On, a.Text)
-	case Note:
+	case DecisionNote:
 		b.logf("%s: %s: %s", a.ID, a.Word, a.Text)
 	case StartFailback:
 		b.logf("%s: go home to %s", a.ID, a.To)
@@ -116,7 +116,7 @@ func (b *harness) later(d time.Duration, f func()) {
 }
 
 // finishStart reports the result of a start attempt to the planner.
-func (b *harness) finishStart(s Start) {
+func (b *harness) finishStart(s AttemptStart) {
 	g := b.guests[s.ID]
 	if g.Epoch != s.Epoch || !g.Mine {
 		return
@@ -131,12 +131,12 @@ func (b *harness) finishStart(s Start) {
 		return
 	}
 	b.logf("-- %s runs", s.ID)
-	b.change(string(s.ID), func(g *Guest) { g.Running, g.Taking = true, false })
+	b.change(string(s.ID), func(g *GuestReport) { g.Running, g.Taking = true, false })
 }
 
 func (b *harness) finishFailback(a StartFailback) {
 	if b.failbackErr == "" {
-		b.change(string(a.ID), func(g *Guest) { g.Mine, g.Running, g.Synced, g.Epoch = false, false, false, g.Epoch+1 })
+		b.change(string(a.ID), func(g *GuestReport) { g.Mine, g.Running, g.Synced, g.Epoch = false, false, false, g.Epoch+1 })
 		b.peer.Running = append(b.peer.Running, a.ID)
 		b.feed(b.peer)
 	}

@@ -15,8 +15,8 @@ type Planner struct {
 	timing Timing
 	now    ha.Time
 	guests []*guest // sorted by ID
-	peer   Peer
-	health Health
+	peer   PeerReport
+	health NodeAlarmReport
 
 	failingBack      ha.GuestID // the guest that is failing back, or ""
 	failbackRetryAt  ha.Time    // no failback starts before this
@@ -39,7 +39,7 @@ const (
 )
 
 type guest struct {
-	Guest
+	GuestReport
 	phase        phase
 	since        ha.Time // when waiting or running began
 	until        ha.Time // when the back-off ends
@@ -53,44 +53,44 @@ type guest struct {
 
 	healthySince  ha.Time // since when nothing has blocked a failback; 0 while something does
 	failbackTimes []ha.Time
-	lastNote      Note
-	alarm         Kind
+	lastNote      DecisionNote
+	alarm         NoticeKind
 	alarmText     string
 }
 
-// New returns a planner for the named local node, with no guests yet.
-func New(self string, t Timing) *Planner { return &Planner{self: self, timing: t} }
+// NewPlanner returns a planner for the named local node, with no guests yet.
+func NewPlanner(localNode string, t Timing) *Planner { return &Planner{self: localNode, timing: t} }
 
 // Step handles one event that happened at local time now and returns the actions to execute. If the
 // clock goes back, the planner's time stands still.
-func (p *Planner) Step(now ha.Time, ev Event) []Action {
+func (p *Planner) Step(now ha.Time, event Event) []Action {
 	p.now = max(p.now, now)
 	p.out = nil
-	p.handle(ev)
+	p.handle(event)
 	p.reconcile()
 	return p.out
 }
 
 func (p *Planner) handle(ev Event) {
 	switch e := ev.(type) {
-	case Guest:
+	case GuestReport:
 		p.updateGuest(e)
 	case GuestRemoved:
 		p.removeGuest(e.ID)
-	case Peer:
+	case PeerReport:
 		p.peer = e
-	case Health:
+	case NodeAlarmReport:
 		p.health = e
 	case StartFailed:
 		p.startFailed(e)
-	case Exited:
+	case GuestExited:
 		if g := p.find(e.ID); g != nil {
 			g.startPending = false
 			if g.phase == running || g.phase == starting { // start the guest again at once, without waiting for other guests
 				g.phase, g.since, g.skipWait = waiting, p.now, true
 			}
 		}
-	case UserStart:
+	case UserRequestedStart:
 		if g := p.find(e.ID); g != nil {
 			p.onUserStart(g)
 		}
@@ -101,15 +101,15 @@ func (p *Planner) handle(ev Event) {
 
 // updateGuest records a guest's state and applies the transitions that follow from that state
 // alone.
-func (p *Planner) updateGuest(e Guest) {
+func (p *Planner) updateGuest(e GuestReport) {
 	g := p.find(e.ID)
 	if g == nil {
 		g = &guest{}
 		at := sort.Search(len(p.guests), func(i int) bool { return p.guests[i].ID >= e.ID })
 		p.guests = slices.Insert(p.guests, at, g)
 	}
-	before := g.Guest
-	g.Guest = e
+	before := g.GuestReport
+	g.GuestReport = e
 	if before.Mine && (before.Epoch != e.Epoch || !e.Mine) {
 		g.skipWait, g.byUser, g.startPending = false, false, false
 		p.resetToIdle(g)
@@ -140,10 +140,10 @@ func (p *Planner) updateGuest(e Guest) {
 func (p *Planner) resetToIdle(g *guest) {
 	p.clearAlarm(g)
 	if g.GaveUp != "" && g.Mine && !g.Looking {
-		p.emit(PersistGaveUp{ID: g.ID})
+		p.emit(PersistGiveUpReason{ID: g.ID})
 		g.GaveUp = ""
 	}
-	g.phase, g.failed, g.resumeErr, g.isRecovery, g.lastNote, g.healthySince = idle, 0, "", false, Note{}, 0
+	g.phase, g.failed, g.resumeErr, g.isRecovery, g.lastNote, g.healthySince = idle, 0, "", false, DecisionNote{}, 0
 }
 
 func (p *Planner) removeGuest(id ha.GuestID) {
@@ -160,7 +160,7 @@ func (p *Planner) removeGuest(id ha.GuestID) {
 func (p *Planner) onUserStart(g *guest) {
 	p.clearAlarm(g)
 	if g.GaveUp != "" {
-		p.emit(PersistGaveUp{ID: g.ID})
+		p.emit(PersistGiveUpReason{ID: g.ID})
 		g.GaveUp = ""
 	}
 	g.failed = 0
@@ -190,8 +190,8 @@ func (p *Planner) reconcile() {
 	p.planFailback()
 }
 
-// Next returns the time by which the caller must send the next Tick, or 0 if none is needed.
-func (p *Planner) Next() (next ha.Time) {
+// NextTickAt returns the time by which the caller must send the next Tick, or 0 if none is needed.
+func (p *Planner) NextTickAt() (next ha.Time) {
 	sooner := func(at ha.Time) {
 		if at > p.now && (next == 0 || at < next) {
 			next = at
@@ -236,8 +236,8 @@ func (p *Planner) findByName(name string) *guest {
 func (p *Planner) emit(a Action) { p.out = append(p.out, a) }
 
 // note emits a DecisionNote unless it repeats the guest's previous one.
-func (p *Planner) note(g *guest, kind Kind, text string) {
-	n := Note{ID: g.ID, Word: kind, Text: text}
+func (p *Planner) note(g *guest, kind NoticeKind, text string) {
+	n := DecisionNote{ID: g.ID, Word: kind, Text: text}
 	if g.lastNote == n {
 		return
 	}
@@ -245,7 +245,7 @@ func (p *Planner) note(g *guest, kind Kind, text string) {
 	p.emit(n)
 }
 
-func (p *Planner) raiseAlarm(g *guest, kind Kind, text string) {
+func (p *Planner) raiseAlarm(g *guest, kind NoticeKind, text string) {
 	if g.alarm == kind {
 		return
 	}

@@ -16,40 +16,40 @@ const (
 	Leave   StartMethod = "leave"   // take ownership, raise an alarm and let the user decide
 )
 
-// Failback selects when a guest returns to its home node after a failover.
-type Failback string
+// FailbackPolicy selects when a guest returns to its home node after a failover.
+type FailbackPolicy string
 
 // Values of RecoveryPolicy.Failback.
 const (
-	FailbackNever      Failback = "never"
-	FailbackWhenSynced Failback = "when-synced"
+	FailbackNever      FailbackPolicy = "never"
+	FailbackWhenSynced FailbackPolicy = "when-synced"
 )
 
-// Policy is a guest's recovery policy, as the user set it. Guest names are cluster-wide.
-type Policy struct {
+// RecoveryPolicy is a guest's recovery policy, as the user set it. Guest names are cluster-wide.
+type RecoveryPolicy struct {
 	Action   StartMethod
 	Priority int      // higher starts first
 	After    []string // guests that must run first, on either node
 	Attempts int      // consecutive failed starts before giving up
 	Backoff  time.Duration
-	Failback Failback
+	Failback FailbackPolicy
 	Settle   time.Duration // how long everything must be healthy before a failback
 }
 
 // maxBackoff is the longest delay between two start attempts.
 const maxBackoff = 10 * time.Minute
 
-// CheckOrder returns why the named guest cannot be made to start after the guests in after, or ""
+// StartOrderProblem returns why the named guest cannot be made to start after the guests in after, or ""
 // if it can. dependenciesByGuest maps every guest in the cluster to the guests that it currently
 // starts after.
-func CheckOrder(name string, after []string, known map[string][]string) string {
+func StartOrderProblem(guest string, after []string, dependenciesByGuest map[string][]string) string {
 	for _, other := range after {
-		if _, ok := known[other]; !ok {
+		if _, ok := dependenciesByGuest[other]; !ok {
 			return fmt.Sprintf("recovery after %q: there is no guest of that name", other)
 		}
-		if path := pathTo(other, name, known, map[string]bool{}); path != nil {
+		if path := pathTo(other, guest, dependenciesByGuest, map[string]bool{}); path != nil {
 			return fmt.Sprintf("recovery after %q: they would wait for each other (%s)", other,
-				strings.Join(append([]string{name}, path...), " after "))
+				strings.Join(append([]string{guest}, path...), " after "))
 		}
 	}
 	return ""

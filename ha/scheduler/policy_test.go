@@ -20,15 +20,15 @@ func TestOrderRefusesCyclesAndUnknownNames(t *testing.T) {
 		{"db", []string{"cache"}, `recovery after "cache": they would wait for each other (db after cache after db)`},
 		{"web", []string{"bd"}, `recovery after "bd": there is no guest of that name`},
 	} {
-		if got := CheckOrder(test.name, test.after, known); got != test.want {
+		if got := StartOrderProblem(test.name, test.after, known); got != test.want {
 			t.Errorf("%s after %v: %q, want %q", test.name, test.after, got, test.want)
 		}
 	}
 }
 
 func TestBackOffIsCapped(t *testing.T) {
-	p := New("b", DefaultTiming())
-	g := &guest{Guest: Guest{Policy: policy(nil)}}
+	p := NewPlanner("b", DefaultTiming())
+	g := &guest{GuestReport: GuestReport{Policy: policy(nil)}}
 	for failed, want := range map[int]time.Duration{1: 5 * second, 2: 10 * second, 3: 20 * second, 8: maxBackoff, 1000: maxBackoff} {
 		g.failed = failed
 		if got := p.backOffFor(g); got != want {
@@ -48,7 +48,7 @@ func TestIsFailedStart(t *testing.T) {
 		ran    time.Duration
 		want   bool
 	}{{true, 0, true}, {true, timing.StableAfter - 1, true}, {true, timing.StableAfter, false}, {false, 0, false}} {
-		if got := (Start{Counts: test.counts}).IsFailedStart(test.ran, timing); got != test.want {
+		if got := (AttemptStart{Counts: test.counts}).IsFailedStart(test.ran, timing); got != test.want {
 			t.Errorf("counts %v, ran %v: %v", test.counts, test.ran, got)
 		}
 	}

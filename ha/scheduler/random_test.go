@@ -46,10 +46,10 @@ type world struct {
 	rand          *rand.Rand
 	now           ha.Time
 	planner       *Planner
-	peer          Peer
-	guests        []*Guest
-	pendingStarts map[ha.GuestID]*Start // unanswered starts
-	resumed       map[ha.GuestID]uint64 // epoch of the last resume attempt
+	peer          PeerReport
+	guests        []*GuestReport
+	pendingStarts map[ha.GuestID]*AttemptStart // unanswered starts
+	resumed       map[ha.GuestID]uint64        // epoch of the last resume attempt
 	ordered       map[ha.GuestID]bool
 	switchedOver  map[ha.GuestID]bool // the peer was up at the takeover
 	failingBack   ha.GuestID
@@ -63,12 +63,12 @@ var names = []string{"a", "b", "c", "d", "e"}
 func newWorld(seed uint64, verbose bool) *world {
 	w := &world{
 		verbose: verbose,
-		rand:    rand.New(rand.NewPCG(seed, 1)), now: ha.Time(time.Hour), planner: New("here", DefaultTiming()), peer: Peer{Name: "there", Up: true},
-		pendingStarts: map[ha.GuestID]*Start{}, resumed: map[ha.GuestID]uint64{}, ordered: map[ha.GuestID]bool{}, switchedOver: map[ha.GuestID]bool{},
+		rand:    rand.New(rand.NewPCG(seed, 1)), now: ha.Time(time.Hour), planner: NewPlanner("here", DefaultTiming()), peer: PeerReport{Name: "there", Up: true},
+		pendingStarts: map[ha.GuestID]*AttemptStart{}, resumed: map[ha.GuestID]uint64{}, ordered: map[ha.GuestID]bool{}, switchedOver: map[ha.GuestID]bool{},
 	}
 	for _, name := range names {
-		g := &Guest{ID: ha.GuestID(name), Name: name, Run: true, Epoch: 1, Covered: true, Home: []string{"here", "there", ""}[w.rand.IntN(3)]}
-		g.Policy = policy(func(p *Policy) {
+		g := &GuestReport{ID: ha.GuestID(name), Name: name, Run: true, Epoch: 1, Covered: true, Home: []string{"here", "there", ""}[w.rand.IntN(3)]}
+		g.Policy = policy(func(p *RecoveryPolicy) {
 			p.Action = []StartMethod{Resume, Resume, Restart, Leave}[w.rand.IntN(4)]
 			p.Priority = w.rand.IntN(3)
 			if w.rand.IntN(2) == 0 {
@@ -101,7 +101,7 @@ func (w *world) record(arrow string, what any) {
 	}
 }
 
-func (w *world) find(id ha.GuestID) *Guest {
+func (w *world) find(id ha.GuestID) *GuestReport {
 	for _, g := range w.guests {
 		if g.ID == id {
 			return g
@@ -112,9 +112,9 @@ func (w *world) find(id ha.GuestID) *Guest {
 
 func (w *world) check(action Action) string {
 	switch a := action.(type) {
-	case PersistGaveUp:
+	case PersistGiveUpReason:
 		w.find(a.ID).GaveUp = a.GaveUp
-	case Start:
+	case AttemptStart:
 		return w.checkStart(a)
 	case StartFailback:
 		g := w.find(a.ID)
@@ -129,7 +129,7 @@ func (w *world) check(action Action) string {
 	return ""
 }
 
-func (w *world) checkStart(a Start) string {
+func (w *world) checkStart(a AttemptStart) string {
 	g := w.find(a.ID)
 	if old := w.pendingStarts[a.ID]; old != nil && old.Epoch == a.Epoch {
 		return "a second start"
@@ -167,14 +167,14 @@ func (w *world) act() {
 	case 6:
 		if g.Mine && !g.Run {
 			w.ordered[g.ID] = true
-			w.feed(UserStart{ID: g.ID})
+			w.feed(UserRequestedStart{ID: g.ID})
 		}
 		g.Run = !g.Run
 		w.feed(*g)
 	case 7:
 		if g.Mine {
 			w.ordered[g.ID] = true
-			w.feed(UserStart{ID: g.ID})
+			w.feed(UserRequestedStart{ID: g.ID})
 		}
 	case 8:
 		if g.Running {
@@ -188,7 +188,7 @@ func (w *world) act() {
 }
 
 // answer reports the result of an outstanding start attempt.
-func (w *world) answer(g *Guest, succeed bool) {
+func (w *world) answer(g *GuestReport, succeed bool) {
 	s := w.pendingStarts[g.ID]
 	if s == nil || s.Epoch != g.Epoch || !g.Mine {
 		return
@@ -197,7 +197,7 @@ func (w *world) answer(g *Guest, succeed bool) {
 	g.Taking = false
 	switch {
 	case !g.Run:
-		w.feed(Exited{ID: g.ID})
+		w.feed(GuestExited{ID: g.ID})
 	case succeed:
 		g.Running = true
 		w.ordered[g.ID] = false
@@ -208,7 +208,7 @@ func (w *world) answer(g *Guest, succeed bool) {
 }
 
 // changeOwner makes this node gain or lose ownership of a guest.
-func (w *world) changeOwner(g *Guest, mine bool) {
+func (w *world) changeOwner(g *GuestReport, mine bool) {
 	g.Epoch++
 	g.Mine, g.Taking, g.Resumable, g.Running, g.Synced, g.GaveUp = mine, mine, mine && w.rand.IntN(3) > 0, false, false, ""
 	delete(w.pendingStarts, g.ID)
@@ -221,7 +221,7 @@ func (w *world) changeOwner(g *Guest, mine bool) {
 }
 
 // crash crashes a running guest.
-func (w *world) crash(g *Guest) {
+func (w *world) crash(g *GuestReport) {
 	if !g.Running {
 		return
 	}
@@ -230,7 +230,7 @@ func (w *world) crash(g *Guest) {
 	if w.rand.IntN(2) == 0 {
 		w.feed(StartFailed{ID: g.ID, How: Restart, Reason: "it panicked"})
 	} else {
-		w.feed(Exited{ID: g.ID})
+		w.feed(GuestExited{ID: g.ID})
 	}
 }
 
@@ -249,7 +249,7 @@ func (w *world) heal() {
 		}
 	}
 	for _, g := range w.guests {
-		if state := w.planner.State(g.ID); g.Run && !g.Running && state.Phase != PhaseLeft && state.Phase != PhaseFailed && w.violation == "" {
+		if state := w.planner.RecoveryStatus(g.ID); g.Run && !g.Running && state.Phase != PhaseLeft && state.Phase != PhaseFailed && w.violation == "" {
 			w.violation = fmt.Sprintf("%s never runs: %+v", g.ID, state)
 		}
 	}

@@ -29,7 +29,7 @@ func (p *Planner) startReady() {
 }
 
 func (p *Planner) start(g *guest) {
-	s := Start{ID: g.ID, Epoch: g.Epoch, How: p.startMethod(g), Counts: g.isRecovery, Reason: p.startReason(g)}
+	s := AttemptStart{ID: g.ID, Epoch: g.Epoch, How: p.startMethod(g), Counts: g.isRecovery, Reason: p.startReason(g)}
 	g.phase, g.startPending = starting, true
 	if g.isRecovery {
 		p.note(g, KindRecoveryStarts, fmt.Sprintf("starting %s (%s): %s", g.Name, s.How, s.Reason))
@@ -91,7 +91,7 @@ func (p *Planner) startFailed(e StartFailed) {
 		text := fmt.Sprintf("%s failed to start %d times and stays stopped: %s. See `vmctl vm logs %s`, then try again with `vmctl vm start %s`", g.Name, g.failed, e.Reason, g.Name, g.Name)
 		g.phase, g.skipWait = gaveUp, false
 		g.GaveUp = text
-		p.emit(PersistGaveUp{ID: g.ID, GaveUp: text})
+		p.emit(PersistGiveUpReason{ID: g.ID, GaveUp: text})
 		p.raiseAlarm(g, KindRecoveryFailed, text)
 		return
 	}

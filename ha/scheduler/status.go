@@ -2,9 +2,9 @@ package scheduler
 
 import "vmctl/ha"
 
-// State is a guest's recovery state, for display. Phase is one of the Phase constants, and Text
+// RecoveryStatus is a guest's recovery state, for display. Phase is one of the Phase constants, and Text
 // gives the reason.
-type State struct {
+type RecoveryStatus struct {
 	Phase string
 	Text  string
 }
@@ -20,14 +20,14 @@ const (
 	PhaseLeft     = "left"
 )
 
-// State returns a guest's current recovery state.
-func (p *Planner) State(id ha.GuestID) State {
+// RecoveryStatus returns a guest's current recovery state.
+func (p *Planner) RecoveryStatus(id ha.GuestID) RecoveryStatus {
 	g := p.find(id)
 	if g == nil {
-		return State{Phase: PhaseIdle}
+		return RecoveryStatus{Phase: PhaseIdle}
 	}
 	phaseNames := [...]string{PhaseIdle, PhaseWaiting, PhaseStarting, PhaseRunning, PhaseRetrying, PhaseFailed, PhaseLeft}
-	s := State{Phase: phaseNames[g.phase], Text: g.lastNote.Text}
+	s := RecoveryStatus{Phase: phaseNames[g.phase], Text: g.lastNote.Text}
 	switch {
 	case g.alarm != "":
 		s.Text = g.alarmText
@@ -38,6 +38,6 @@ func (p *Planner) State(id ha.GuestID) State {
 }
 
 // isPendingFailback reports whether the kind describes a failback that has not completed yet.
-func (k Kind) isPendingFailback() bool {
+func (k NoticeKind) isPendingFailback() bool {
 	return k == KindFailbackWaits || k == KindFailbackStarts || k == KindFailbackFailed
 }

@@ -15,23 +15,23 @@ import (
 func TestBrokenWorlds(t *testing.T) {
 	const splitBrain, lostWrites = " and on node-", "was acknowledged"
 	for name, c := range map[string]struct {
-		broken Broken
-		mode   ha.Mode
+		broken BrokenAssumptions
+		mode   ha.TiebreakerMode
 		races  bool
-		mix    []Kind
+		mix    []FaultKind
 		want   []string
 	}{
-		"agent enforces the deadline":                         {broken: Broken{NoGuard: true}, races: true, want: []string{splitBrain}},
-		"witness forgets over a restart":                      {broken: Broken{ForgetfulVoter: true}, mode: ha.ModeWitness, races: true, want: []string{splitBrain, lostWrites, "stores epoch", "after epoch", "outdated"}},
-		"guard and agent stopped together":                    {broken: Broken{BothStopped: true}, mode: ha.ModeWitness, mix: []Kind{StopGuard, PauseAgent, CutLink}, want: []string{splitBrain}},
-		"guest before guard after a suspension":               {broken: Broken{LateGuard: true}, mode: ha.ModeWitness, mix: []Kind{Suspend, CrashAgent, CutLink}, want: []string{splitBrain}},
-		"voter's store loses writes":                          {broken: Broken{LossyStore: true}, mode: ha.ModeWitness, mix: []Kind{LossyStore, PowerOff, CutLink, Switchover}, want: []string{splitBrain, lostWrites, "after epoch", "now node-", "outdated", "checkpoint", "after healing"}},
-		"clock jumps forward":                                 {broken: Broken{JumpingClock: true}, mode: ha.ModeWitness, mix: []Kind{ClockJump, CutLink}, want: []string{splitBrain, "after epoch"}},
-		"output leaves before the standby has its checkpoint": {broken: Broken{EarlyOutput: true}, want: []string{"others have heard"}},
-		"checkpoint counts before it is complete":             {broken: Broken{TornCheckpoint: true}, want: []string{"not complete"}},
-		"disks are not rolled back":                           {broken: Broken{MixedCheckpoint: true}, want: []string{"the disks of write"}},
-		"number of a checkpoint is used again":                {broken: Broken{ReusedNumber: true}, want: []string{"again"}},
-		"boot before the replica is outdated":                 {broken: Broken{SilentBoot: true}, mix: []Kind{KillQEMU, PowerOff, CutLink, StopGuest}, want: []string{"void checkpoint", lostWrites}},
+		"agent enforces the deadline":                         {broken: BrokenAssumptions{NoGuard: true}, races: true, want: []string{splitBrain}},
+		"witness forgets over a restart":                      {broken: BrokenAssumptions{ForgetfulVoter: true}, mode: ha.ModeWitness, races: true, want: []string{splitBrain, lostWrites, "stores epoch", "after epoch", "outdated"}},
+		"guard and agent stopped together":                    {broken: BrokenAssumptions{BothStopped: true}, mode: ha.ModeWitness, mix: []FaultKind{StopGuard, PauseAgent, CutLink}, want: []string{splitBrain}},
+		"guest before guard after a suspension":               {broken: BrokenAssumptions{LateGuard: true}, mode: ha.ModeWitness, mix: []FaultKind{Suspend, CrashAgent, CutLink}, want: []string{splitBrain}},
+		"voter's store loses writes":                          {broken: BrokenAssumptions{LossyStore: true}, mode: ha.ModeWitness, mix: []FaultKind{LossyStore, PowerOff, CutLink, Switchover}, want: []string{splitBrain, lostWrites, "after epoch", "now node-", "outdated", "checkpoint", "after healing"}},
+		"clock jumps forward":                                 {broken: BrokenAssumptions{JumpingClock: true}, mode: ha.ModeWitness, mix: []FaultKind{ClockJump, CutLink}, want: []string{splitBrain, "after epoch"}},
+		"output leaves before the standby has its checkpoint": {broken: BrokenAssumptions{EarlyOutput: true}, want: []string{"others have heard"}},
+		"checkpoint counts before it is complete":             {broken: BrokenAssumptions{TornCheckpoint: true}, want: []string{"not complete"}},
+		"disks are not rolled back":                           {broken: BrokenAssumptions{MixedCheckpoint: true}, want: []string{"the disks of write"}},
+		"number of a checkpoint is used again":                {broken: BrokenAssumptions{ReusedNumber: true}, want: []string{"again"}},
+		"boot before the replica is outdated":                 {broken: BrokenAssumptions{SilentBoot: true}, mix: []FaultKind{KillQEMU, PowerOff, CutLink, StopGuest}, want: []string{"void checkpoint", lostWrites}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -39,7 +39,7 @@ func TestBrokenWorlds(t *testing.T) {
 				opt := Options{Seed: seed, Broken: c.broken, Mode: c.mode, Races: c.races, Mix: c.mix}
 				if _, err := Run(opt); err != nil {
 					checkViolation(t, err.Error(), c.want)
-					opt.Broken = Broken{}
+					opt.Broken = BrokenAssumptions{}
 					if _, err := Run(opt); err != nil && !c.broken.LossyStore && !c.broken.JumpingClock {
 						t.Errorf("the schedule fails in a sound world, too: %v", err)
 					}

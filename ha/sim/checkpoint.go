@@ -130,7 +130,7 @@ func (v *volume) reportCandidate(h *host) {
 // restore promotes a host's replica at a takeover, and reports whether the guest resumes with its
 // memory. A resumed guest's disks roll back to the checkpoint. A restarted guest keeps the newest
 // write.
-func (v *volume) restore(h *host, epoch uint64, level ha.Level) (machine, bool) {
+func (v *volume) restore(h *host, epoch uint64, level ha.ProtectionLevel) (machine, bool) {
 	r := &v.replica[h.index]
 	c := r.last
 	if level != ha.LevelResume && level != ha.LevelFT || !r.hasMemory {

@@ -29,7 +29,7 @@ func (w *world) create(v *volume) {
 	}
 	n := len(w.attempts)
 	w.attempts = append(w.attempts, createAttempt{v: v, id: v.id})
-	h.deliver(ha.AddGuest{ID: uint64(idCreate + n), Record: ha.Record{Guest: v.id, Run: true, Level: v.protectedLevel}})
+	h.deliver(ha.AddGuest{ID: uint64(idCreate + n), Record: ha.GuestRecord{Guest: v.id, Run: true, Level: v.protectedLevel}})
 	if v.exists {
 		return
 	}

@@ -44,7 +44,7 @@ func downgradeMessage(m ha.Message) ha.Message {
 	return m
 }
 
-func downgradeRecords(list []ha.Record) []ha.Record {
+func downgradeRecords(list []ha.GuestRecord) []ha.GuestRecord {
 	list = slices.Clone(list)
 	for i := range list {
 		list[i].Lease = 0

@@ -5,54 +5,54 @@ import (
 	"time"
 )
 
-// Kind is a kind of fault or operator action.
-type Kind string
+// FaultKind is a kind of fault or operator action.
+type FaultKind string
 
 // Kinds of fault. In the comments below, Where, Other and For are the fields of Fault: a host, a
 // second host or a guest, and a duration.
 const (
-	CutLink       Kind = "cut"      // cut the link between hosts Where and Other, both ways
-	CutOneWay     Kind = "cut1"     // cut the link from Where to Other
-	Isolate       Kind = "isolate"  // cut all links of host Where
-	CrashAgent    Kind = "crash"    // crash the agent of Where; it restarts after For
-	PowerOff      Kind = "power"    // power off host Where; it boots after For
-	PauseAgent    Kind = "pause"    // stop the agent of Where, then continue it
-	Suspend       Kind = "suspend"  // suspend host Where; its clock keeps running
-	LaggyLink     Kind = "lag"      // delay messages from Where to Other by up to For
-	DuplicateLink Kind = "copy"     // duplicate messages from Where to Other, delayed by up to For
-	NoisyLink     Kind = "noise"    // drop half and duplicate half of the messages from host Where to host Other
-	FailStore     Kind = "store"    // the store of Where fails intermittently
-	FullStore     Kind = "full"     // the store of Where is full, for the replica too
-	SlowStore     Kind = "slow"     // the store of Where is slow
-	StaleClock    Kind = "stale"    // the agent of Where reads the clock late and out of order
-	ClockRate     Kind = "rate"     // the clock of Where changes its rate, within the bound
-	StopGuard     Kind = "guard"    // stop the guard of guest Other on node Where, then continue it
-	KillQEMU      Kind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
-	DropWitness   Kind = "none"     // node Where sets mode none
-	AddWitness    Kind = "witness"  // node Where sets mode witness, with host Other
-	SetFence      Kind = "fence"    // node Where sets mode fence
-	SetBias       Kind = "bias"     // node Where sets mode bias
-	SetLease      Kind = "length"   // node Where sets the lease length to For; 0 is the default
-	FailFence     Kind = "device"   // the fencing device of node Where fails
-	LoseWitness   Kind = "lost"     // the witness is powered off and stays off; a spare witness replaces it after For
-	StopGuest     Kind = "stop"     // the user stops guest Other and starts it after For
-	Unprotect     Kind = "level"    // the user sets guest Other's level to none, and back after For
-	Switchover    Kind = "handover" // switch guest Other over to the peer
-	Replace       Kind = "replace"  // remove guest Other; create a new guest after For
-	UnsafePromote Kind = "tempt"    // promote guest Other while its owner may be alive
-	PromoteOff    Kind = "promote"  // node Where is powered off and stays off; after For, an operator promotes its guests on the peer
+	CutLink       FaultKind = "cut"      // cut the link between hosts Where and Other, both ways
+	CutOneWay     FaultKind = "cut1"     // cut the link from Where to Other
+	Isolate       FaultKind = "isolate"  // cut all links of host Where
+	CrashAgent    FaultKind = "crash"    // crash the agent of Where; it restarts after For
+	PowerOff      FaultKind = "power"    // power off host Where; it boots after For
+	PauseAgent    FaultKind = "pause"    // stop the agent of Where, then continue it
+	Suspend       FaultKind = "suspend"  // suspend host Where; its clock keeps running
+	LaggyLink     FaultKind = "lag"      // delay messages from Where to Other by up to For
+	DuplicateLink FaultKind = "copy"     // duplicate messages from Where to Other, delayed by up to For
+	NoisyLink     FaultKind = "noise"    // drop half and duplicate half of the messages from host Where to host Other
+	FailStore     FaultKind = "store"    // the store of Where fails intermittently
+	FullStore     FaultKind = "full"     // the store of Where is full, for the replica too
+	SlowStore     FaultKind = "slow"     // the store of Where is slow
+	StaleClock    FaultKind = "stale"    // the agent of Where reads the clock late and out of order
+	ClockRate     FaultKind = "rate"     // the clock of Where changes its rate, within the bound
+	StopGuard     FaultKind = "guard"    // stop the guard of guest Other on node Where, then continue it
+	KillQEMU      FaultKind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
+	DropWitness   FaultKind = "none"     // node Where sets mode none
+	AddWitness    FaultKind = "witness"  // node Where sets mode witness, with host Other
+	SetFence      FaultKind = "fence"    // node Where sets mode fence
+	SetBias       FaultKind = "bias"     // node Where sets mode bias
+	SetLease      FaultKind = "length"   // node Where sets the lease length to For; 0 is the default
+	FailFence     FaultKind = "device"   // the fencing device of node Where fails
+	LoseWitness   FaultKind = "lost"     // the witness is powered off and stays off; a spare witness replaces it after For
+	StopGuest     FaultKind = "stop"     // the user stops guest Other and starts it after For
+	Unprotect     FaultKind = "level"    // the user sets guest Other's level to none, and back after For
+	Switchover    FaultKind = "handover" // switch guest Other over to the peer
+	Replace       FaultKind = "replace"  // remove guest Other; create a new guest after For
+	UnsafePromote FaultKind = "tempt"    // promote guest Other while its owner may be alive
+	PromoteOff    FaultKind = "promote"  // node Where is powered off and stays off; after For, an operator promotes its guests on the peer
 
 	// Faults that the protocol does not claim to survive. They occur only if Options.Broken enables
 	// them.
-	LossyStore Kind = "lie"  // the store of Where loses its last writes on power loss
-	ClockJump  Kind = "jump" // the clock of Where jumps forward by For
+	LossyStore FaultKind = "lie"  // the store of Where loses its last writes on power loss
+	ClockJump  FaultKind = "jump" // the clock of Where jumps forward by For
 )
 
 // Fault is one entry in a schedule. It begins at At and usually lasts For. Where is the index of a
 // host, and Other is the index of a second host or of a guest, depending on Kind.
 type Fault struct {
 	At    time.Duration
-	Kind  Kind
+	Kind  FaultKind
 	Where int
 	Other int
 	For   time.Duration
@@ -71,7 +71,7 @@ func (w *world) inject(f Fault) {
 	}
 	w.stats.Faults++
 	if w.stats.Kinds == nil {
-		w.stats.Kinds = map[Kind]int{}
+		w.stats.Kinds = map[FaultKind]int{}
 	}
 	w.stats.Kinds[f.Kind]++
 }

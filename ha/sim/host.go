@@ -32,8 +32,8 @@ type host struct {
 	busy        bool   // the agent is blocked on a slow store
 	agentGen    uint64 // changes whenever the agent process starts or exits
 	boot        uint64 // number of starts of the agent; survives a power loss
-	records     map[ha.GuestID]ha.Record
-	cluster     ha.Cluster
+	records     map[ha.GuestID]ha.GuestRecord
+	cluster     ha.ClusterConfig
 	storeFaults int     // active faults that make the store fail
 	full        int     // active faults that fill the store
 	fenceFaults int     // active faults of the device that fences this host
@@ -83,9 +83,9 @@ func (h *host) startAgent() {
 func (h *host) newStepper() error {
 	w := h.w
 	if h.isWitness() && w.opt.Broken.ForgetfulVoter {
-		h.records = map[ha.GuestID]ha.Record{}
+		h.records = map[ha.GuestID]ha.GuestRecord{}
 	}
-	records := slices.SortedFunc(maps.Values(h.records), func(a, b ha.Record) int {
+	records := slices.SortedFunc(maps.Values(h.records), func(a, b ha.GuestRecord) int {
 		return cmp.Compare(a.Guest, b.Guest)
 	})
 	if h.isWitness() {
@@ -99,7 +99,7 @@ func (h *host) newStepper() error {
 		h.core = core
 		return nil
 	}
-	core, err := ha.NewCore(ha.Setup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
+	core, err := ha.NewLeaseCore(ha.CoreSetup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
 	if err != nil {
 		return err
 	}

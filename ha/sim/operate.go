@@ -72,8 +72,8 @@ func (w *world) nextGen() uint64 {
 }
 
 // newConfig returns the next version of a cluster configuration, as made by the node by.
-func (w *world) newConfig(previous ha.Cluster, by ha.NodeID, mode ha.Mode, witness ha.NodeID) ha.Cluster {
-	n := ha.Cluster{Gen: w.nextGen(), By: by, Nodes: previous.Nodes, Mode: mode, Lease: previous.Lease}
+func (w *world) newConfig(previous ha.ClusterConfig, by ha.NodeID, mode ha.TiebreakerMode, witness ha.NodeID) ha.ClusterConfig {
+	n := ha.ClusterConfig{Gen: w.nextGen(), By: by, Nodes: previous.Nodes, Mode: mode, Lease: previous.Lease}
 	switch mode {
 	case ha.ModeWitness:
 		n.Witness = witness
@@ -85,7 +85,7 @@ func (w *world) newConfig(previous ha.Cluster, by ha.NodeID, mode ha.Mode, witne
 	return n
 }
 
-func (w *world) setMode(h *host, mode ha.Mode, witness ha.NodeID) {
+func (w *world) setMode(h *host, mode ha.TiebreakerMode, witness ha.NodeID) {
 	w.stats.Rebinds++
 	h.deliver(ha.SetCluster{Cluster: w.newConfig(h.cluster, h.id, mode, witness)})
 }
@@ -129,7 +129,7 @@ func (w *world) promoteUnsafely(v *volume) bool {
 		h.deliver(ha.Promote{ID: uint64(idUnsafe + v.index), Guest: v.id})
 		return true
 	}
-	core := h.core.(*ha.Core)
+	core := h.core.(*ha.LeaseCore)
 	s := core.Status()
 	witnessUp := s.WitnessLastSeen != 0 && h.local()-s.WitnessLastSeen < s.FailureTimeout-ha.Time(2*w.timing.Tick+w.timing.Heartbeat)
 	if !witnessUp || h.records[v.id].Arbiter == "" {
@@ -172,7 +172,7 @@ func (w *world) owner(v *volume) *host {
 // setRun simulates a user who repeats a start or stop command until the owner has stored it.
 func (w *world) setRun(v *volume, run bool) {
 	v.wantRunning = run
-	w.repeatCommand(v, func(h *host, r ha.Record) (ha.Event, bool) {
+	w.repeatCommand(v, func(h *host, r ha.GuestRecord) (ha.Event, bool) {
 		if !run && v.wantRunning == run {
 			h.killGuest(v)
 		}
@@ -180,16 +180,16 @@ func (w *world) setRun(v *volume, run bool) {
 	}, func() bool { return v.wantRunning == run })
 }
 
-func (w *world) setLevel(v *volume, level ha.Level) {
+func (w *world) setLevel(v *volume, level ha.ProtectionLevel) {
 	v.level = level
-	w.repeatCommand(v, func(_ *host, r ha.Record) (ha.Event, bool) {
+	w.repeatCommand(v, func(_ *host, r ha.GuestRecord) (ha.Event, bool) {
 		return ha.SetLevel{Guest: v.id, Level: level}, r.Level == level
 	}, func() bool { return v.level == level })
 }
 
 // repeatCommand repeats a request to the guest's owner for as long as it is wanted and has not
 // taken effect.
-func (w *world) repeatCommand(v *volume, request func(*host, ha.Record) (ha.Event, bool), wanted func() bool) {
+func (w *world) repeatCommand(v *volume, request func(*host, ha.GuestRecord) (ha.Event, bool), wanted func() bool) {
 	id := v.id
 	w.retryUntil(func() bool {
 		if v.id != id || !v.exists || !wanted() {

@@ -9,7 +9,7 @@ import (
 )
 
 // modes lists each mode in proportion to how often it is drawn.
-var modes = []ha.Mode{
+var modes = []ha.TiebreakerMode{
 	ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness,
 	ha.ModeFence, ha.ModeFence, ha.ModeBias, ha.ModeNone,
 }
@@ -35,12 +35,12 @@ func newWorld(opt Options) *world {
 	}
 	for i, id := range []ha.NodeID{"node-a", "node-b", "witness-1", "witness-2"} {
 		h := &host{
-			w: w, index: i, id: id, power: true, records: map[ha.GuestID]ha.Record{}, machine: make([]machine, n),
+			w: w, index: i, id: id, power: true, records: map[ha.GuestID]ha.GuestRecord{}, machine: make([]machine, n),
 			offset: w.between(time.Second, 1000*time.Second), ppm: w.drawRate(),
 		}
 		w.hosts = append(w.hosts, h)
 	}
-	c := w.newConfig(ha.Cluster{Nodes: [2]ha.NodeID{"node-a", "node-b"}}, "node-a", w.opt.Mode, "witness-1")
+	c := w.newConfig(ha.ClusterConfig{Nodes: [2]ha.NodeID{"node-a", "node-b"}}, "node-a", w.opt.Mode, "witness-1")
 	for _, h := range w.hosts {
 		h.cluster = c
 	}
@@ -241,7 +241,7 @@ func (w *world) healthProblem() string {
 		if h.core == nil {
 			return fmt.Sprintf("the agent of %s does not run", h.id)
 		}
-		for _, a := range h.core.(*ha.Core).Status().Alarms {
+		for _, a := range h.core.(*ha.LeaseCore).Status().Alarms {
 			// Ignore removed guests: one removed while its owner was isolated may have failed over.
 			if a.Guest == "" || w.volume(a.Guest) != nil {
 				return fmt.Sprintf("%s has the alarm %v\n%s", h.id, a, w.dump())

@@ -42,10 +42,10 @@ func runToRest(t *testing.T, s *Scenario) *stage {
 	return st
 }
 
-// TestPredictionsComeTrue checks ha.PredictLoss. At the end of every scenario it asks the cores
+// TestPredictionsComeTrue checks ha.PredictVoterLoss. At the end of every scenario it asks the cores
 // what would happen to each guest without one host, and then powers that host off.
 func TestPredictionsComeTrue(t *testing.T) {
-	seen := map[ha.Outcome]int{}
+	seen := map[ha.LossOutcome]int{}
 	for i, dir := range scenarioDirs(t) {
 		if (underRace || testing.Short()) && i%8 != 0 {
 			continue
@@ -63,10 +63,10 @@ func TestPredictionsComeTrue(t *testing.T) {
 			if !lost.power || lost.isWitness() && st.w.hosts[0].cluster.Witness != lost.id {
 				continue
 			}
-			predicted := map[*host][]ha.Prediction{}
+			predicted := map[*host][]ha.LossPrediction{}
 			for _, h := range st.w.hosts[:nodes] {
 				if h != lost && h.power {
-					predicted[h] = ha.PredictLoss(h.core.(*ha.Core), !lost.isWitness())
+					predicted[h] = ha.PredictVoterLoss(h.core.(*ha.LeaseCore), !lost.isWitness())
 				}
 			}
 			st.powerOff(lost)

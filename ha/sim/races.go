@@ -8,7 +8,7 @@ import "time"
 func (w *world) drawRace(at time.Duration) []Fault {
 	a := w.rng.IntN(nodes)
 	b, witness := 1-a, nodes
-	window := w.timing.Window()
+	window := w.timing.LeaseExpiryWait()
 	switch w.rng.IntN(6) {
 	case 0, 1:
 		return w.restartRace(at, a, b, witness)
@@ -45,7 +45,7 @@ func (w *world) drawRace(at time.Duration) []Fault {
 // restartRace lets the owner run on the witness's leases alone. The witness then restarts and loses
 // contact with the owner.
 func (w *world) restartRace(at time.Duration, a, b, witness int) []Fault {
-	window := w.timing.Window()
+	window := w.timing.LeaseExpiryWait()
 	return []Fault{
 		{At: at, Kind: CutLink, Where: a, Other: b, For: 3 * window},
 		{At: at + window, Kind: CutLink, Where: a, Other: witness, For: 2 * window},
@@ -57,7 +57,7 @@ func (w *world) restartRace(at time.Duration, a, b, witness int) []Fault {
 // the witness refuses the Claim. A duplicate of the Claim stays in the network until the owner runs
 // on the standby's leases alone.
 func (w *world) staleClaimRace(at time.Duration, a, b, witness int) []Fault {
-	window := w.timing.Window()
+	window := w.timing.LeaseExpiryWait()
 	reconnect := window + time.Duration(w.between(100*time.Millisecond, 500*time.Millisecond))
 	again := reconnect + time.Duration(w.between(50*time.Millisecond, 500*time.Millisecond))
 	list := []Fault{
@@ -75,7 +75,7 @@ func (w *world) staleClaimRace(at time.Duration, a, b, witness int) []Fault {
 // incarnationRace restarts the owner's agent twice while acknowledgements are delayed, so that two
 // runs of the agent use the same heartbeat numbers. It then isolates the owner.
 func (w *world) incarnationRace(at time.Duration, a, b, witness int) []Fault {
-	window := w.timing.Window()
+	window := w.timing.LeaseExpiryWait()
 	second := at + time.Second + time.Duration(w.between(200*time.Millisecond, time.Second))
 	return []Fault{
 		{At: at, Kind: CutLink, Where: a, Other: witness, For: 4 * window},

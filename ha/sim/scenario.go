@@ -25,7 +25,7 @@ type Scenario struct {
 
 // settings are the lines of a script before its first event.
 type settings struct {
-	mode       ha.Mode
+	mode       ha.TiebreakerMode
 	bias       ha.NodeID     // for mode bias
 	fenceDelay time.Duration // for mode fence: the delay of the node that fences second
 	guests     []guestLine
@@ -37,9 +37,9 @@ type settings struct {
 type guestLine struct {
 	id     ha.GuestID
 	on     ha.NodeID
-	level  ha.Level
+	level  ha.ProtectionLevel
 	idle   bool // the guest writes nothing
-	policy scheduler.Policy
+	policy scheduler.RecoveryPolicy
 	later  bool // a user creates the guest during the scenario
 }
 

@@ -113,7 +113,7 @@ func (st *stage) checkDowntime(a args, limit time.Duration) string {
 // alarms returns the raised alarms of a node, or nil if its agent is not running.
 func (st *stage) alarms(id ha.NodeID) []string {
 	h := st.host(id)
-	core, ok := h.core.(*ha.Core)
+	core, ok := h.core.(*ha.LeaseCore)
 	if !ok || !h.power || !h.agent {
 		return nil
 	}

@@ -189,7 +189,7 @@ func (s *Scenario) setting(words []string) error {
 
 // mode parses "none", "witness", "bias NODE" or "fence DELAY".
 func (s *Scenario) mode(words []string) (err error) {
-	s.config.mode = ha.Mode(strings.Join(words[:min(1, len(words))], ""))
+	s.config.mode = ha.TiebreakerMode(strings.Join(words[:min(1, len(words))], ""))
 	switch {
 	case len(words) == 1 && (s.config.mode == ha.ModeNone || s.config.mode == ha.ModeWitness):
 	case len(words) == 2 && s.config.mode == ha.ModeBias && slices.Contains(nodeNames, ha.NodeID(words[1])):
@@ -203,7 +203,7 @@ func (s *Scenario) mode(words []string) (err error) {
 }
 
 func (s *Scenario) guest(words []string) error {
-	g := guestLine{id: ha.GuestID(words[1]), on: ha.NodeID(words[3]), level: ha.LevelResume, policy: scheduler.Policy{
+	g := guestLine{id: ha.GuestID(words[1]), on: ha.NodeID(words[3]), level: ha.LevelResume, policy: scheduler.RecoveryPolicy{
 		Action: scheduler.Resume, Attempts: 3, Backoff: 5 * time.Second, Failback: scheduler.FailbackNever,
 	}}
 	if !slices.Contains(nodeNames, g.on) {
@@ -234,7 +234,7 @@ func (g *guestLine) setOption(option, value string) (err error) {
 	p := &g.policy
 	switch option {
 	case "level":
-		g.level, err = ha.Level(value), oneOf(value, "none", "restart", "resume")
+		g.level, err = ha.ProtectionLevel(value), oneOf(value, "none", "restart", "resume")
 	case "priority":
 		p.Priority, err = strconv.Atoi(value)
 	case "after":

@@ -19,8 +19,8 @@ type plannerDriver struct {
 	planner  *scheduler.Planner
 	reported map[ha.GuestID]guestView
 	probing  bool // the agent has just started and does not know yet which guests are running
-	peer     scheduler.Peer
-	health   scheduler.Health
+	peer     scheduler.PeerReport
+	health   scheduler.NodeAlarmReport
 	taking   map[ha.GuestID]ha.TakeOver  // takeovers that are not carried out yet
 	starts   map[ha.GuestID]startedGuest // each guest's last start attempt, and when the guest began to run
 	leases   map[ha.GuestID]lease        // each guest's latest lease
@@ -33,7 +33,7 @@ type lease struct {
 }
 
 type startedGuest struct {
-	scheduler.Start
+	scheduler.AttemptStart
 	since int64
 }
 
@@ -52,7 +52,7 @@ func (st *stage) driverOf(h *host) *plannerDriver {
 	s := st.drivers[h.index]
 	if s == nil || s.agentGen != h.agentGen {
 		s = &plannerDriver{
-			st: st, h: h, agentGen: h.agentGen, planner: scheduler.New(string(h.id), scheduler.DefaultTiming()),
+			st: st, h: h, agentGen: h.agentGen, planner: scheduler.NewPlanner(string(h.id), scheduler.DefaultTiming()),
 			reported: map[ha.GuestID]guestView{}, taking: map[ha.GuestID]ha.TakeOver{}, starts: map[ha.GuestID]startedGuest{}, leases: map[ha.GuestID]lease{}, alarms: map[ha.GuestID][]ha.AlarmKind{},
 		}
 		st.drivers[h.index] = s
@@ -87,13 +87,13 @@ func (s *plannerDriver) step(e scheduler.Event) {
 
 func (s *plannerDriver) reportNodes() {
 	st, other := s.st, s.st.other(s.h)
-	core, ok := s.h.core.(*ha.Core)
+	core, ok := s.h.core.(*ha.LeaseCore)
 	if !ok {
 		return
 	}
 	status := core.Status()
-	peerUp := status.PeerLastSeen != 0 && status.Now-status.PeerLastSeen <= ha.Time(st.w.timing.Window())
-	peer := scheduler.Peer{Name: string(other.id), Up: peerUp, Maintenance: st.maintenance[other]}
+	peerUp := status.PeerLastSeen != 0 && status.Now-status.PeerLastSeen <= ha.Time(st.w.timing.LeaseExpiryWait())
+	peer := scheduler.PeerReport{Name: string(other.id), Up: peerUp, Maintenance: st.maintenance[other]}
 	if peerUp && st.w.linked(s.h, other) {
 		peer.Alarm = st.driverOf(other).alarm("")
 		for _, v := range st.w.guests {
@@ -106,7 +106,7 @@ func (s *plannerDriver) reportNodes() {
 		s.peer = peer
 		s.step(peer)
 	}
-	if health := (scheduler.Health{Alarm: s.alarm("")}); health != s.health {
+	if health := (scheduler.NodeAlarmReport{Alarm: s.alarm("")}); health != s.health {
 		s.health = health
 		s.step(health)
 	}
@@ -140,7 +140,7 @@ func (s *plannerDriver) reportGuests() {
 
 // guestView is the part of a guest's state whose changes are reported to the planner.
 type guestView struct {
-	rec                            ha.Record
+	rec                            ha.GuestRecord
 	taking, alive, probing, synced bool
 	resumable                      bool
 	gaveUp, alarm                  string
@@ -149,7 +149,7 @@ type guestView struct {
 // viewOf returns a guest's current state. For a guest that was just taken over, it sets probing,
 // which makes the planner wait, until the core has emitted TakeOver. Before that, the guest has
 // neither a lease nor its memory.
-func (s *plannerDriver) viewOf(v *volume, r ha.Record) guestView {
+func (s *plannerDriver) viewOf(v *volume, r ha.GuestRecord) guestView {
 	taking, ordered := s.taking[v.id]
 	g := guestView{rec: r, taking: ordered && taking.Epoch == r.Epoch, alive: s.h.machine[v.index].alive, alarm: s.alarm(v.id)}
 	g.rec.Rev = 0
@@ -161,9 +161,9 @@ func (s *plannerDriver) viewOf(v *volume, r ha.Record) guestView {
 }
 
 // guestEvent converts a guest's state into the planner's event.
-func (s *plannerDriver) guestEvent(v *volume, g guestView) scheduler.Guest {
+func (s *plannerDriver) guestEvent(v *volume, g guestView) scheduler.GuestReport {
 	line := s.st.config.guests[v.index]
-	return scheduler.Guest{
+	return scheduler.GuestReport{
 		ID: v.id, Name: string(v.id), Policy: line.policy, Home: string(line.on), Run: g.rec.Run && !g.rec.Gone,
 		Mine: g.rec.Owner == s.h.id && !g.rec.Gone, Epoch: g.rec.Epoch, Covered: g.rec.Level != ha.LevelNone,
 		Taking: g.taking, Resumable: g.resumable, Running: g.alive, Looking: g.probing, GaveUp: g.gaveUp,
@@ -174,9 +174,9 @@ func (s *plannerDriver) guestEvent(v *volume, g guestView) scheduler.Guest {
 func (s *plannerDriver) execute(a scheduler.Action) {
 	st := s.st
 	switch a := a.(type) {
-	case scheduler.Start:
+	case scheduler.AttemptStart:
 		st.after(startTime, func() { s.start(a) })
-	case scheduler.PersistGaveUp:
+	case scheduler.PersistGiveUpReason:
 		if st.gaveUp[s.h] == nil {
 			st.gaveUp[s.h] = map[ha.GuestID]string{}
 		}
@@ -198,8 +198,8 @@ func (s *plannerDriver) execute(a scheduler.Action) {
 			st.plannerAlarms[s.h] += name + "\n"
 		}
 		st.logf(string(s.h.id), "%s", alarmText(ha.Alarm{Kind: ha.AlarmKind(a.Kind), Guest: a.ID, On: a.On, Text: a.Text}))
-	case scheduler.Note:
-		st.verdictCounts[ha.Verdict(a.Word)]++
+	case scheduler.DecisionNote:
+		st.verdictCounts[ha.LeaseVerdict(a.Word)]++
 		st.logf(string(s.h.id), "%s: %s: %s", a.ID, a.Word, a.Text)
 	}
 }

@@ -30,7 +30,7 @@ type stage struct {
 	startErrs     map[ha.GuestID]string // why the guest's starts fail
 	brokenOn      map[ha.GuestID]ha.NodeID
 	resumeOnly    map[ha.GuestID]bool
-	verdictCounts map[ha.Verdict]int                         // how often each verdict was logged
+	verdictCounts map[ha.LeaseVerdict]int                    // how often each verdict was logged
 	severed       [nodes + witnesses][nodes + witnesses]bool // links that were cut individually
 	switchOff     bool                                       // the network switch is off
 	fenceErrs     map[ha.NodeID]string                       // why a host cannot be fenced; "" if it can
@@ -52,7 +52,7 @@ func newStage(s *Scenario) (*stage, error) {
 	w := newWorld(Options{Guests: len(s.config.guests), Quiet: true, Mode: s.config.mode, Timing: ha.DefaultTiming()})
 	st := &stage{
 		w: w, config: s.config, resync: time.Second, woken: map[ha.Time]bool{}, gaveUp: map[*host]map[ha.GuestID]string{}, plannerAlarms: map[*host]string{},
-		startErrs: map[ha.GuestID]string{}, brokenOn: map[ha.GuestID]ha.NodeID{}, resumeOnly: map[ha.GuestID]bool{}, verdictCounts: map[ha.Verdict]int{}, requests: map[uint64]request{},
+		startErrs: map[ha.GuestID]string{}, brokenOn: map[ha.GuestID]ha.NodeID{}, resumeOnly: map[ha.GuestID]bool{}, verdictCounts: map[ha.LeaseVerdict]int{}, requests: map[uint64]request{},
 		maintenance: map[*host]bool{}, switchingOver: map[*volume]bool{}, fenceErrs: map[ha.NodeID]string{},
 		engines: make([]replication, len(w.guests)), observed: make([]observation, len(w.guests)),
 	}
@@ -85,7 +85,7 @@ func newStage(s *Scenario) (*stage, error) {
 }
 
 func addGuestEvent(g guestLine, id uint64) ha.AddGuest {
-	return ha.AddGuest{ID: id, Record: ha.Record{Guest: g.id, Run: true, Level: g.level}}
+	return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: g.id, Run: true, Level: g.level}}
 }
 
 // checkSetup fails unless the guests are running and in sync at the start of the scenario.
@@ -146,7 +146,7 @@ func (st *stage) runsOn(v *volume) []ha.NodeID {
 }
 
 // newest returns the newer of the two nodes' stored records of a guest.
-func (st *stage) newest(id ha.GuestID) (ha.Record, bool) {
+func (st *stage) newest(id ha.GuestID) (ha.GuestRecord, bool) {
 	a, known := st.w.hosts[0].records[id]
 	b, also := st.w.hosts[1].records[id]
 	if also && (!known || b.Epoch > a.Epoch || b.Epoch == a.Epoch && b.Rev > a.Rev) {

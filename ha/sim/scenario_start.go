@@ -8,7 +8,7 @@ import (
 )
 
 // start executes the planner's start action as soon as the lease allows.
-func (s *plannerDriver) start(a scheduler.Start) {
+func (s *plannerDriver) start(a scheduler.AttemptStart) {
 	st, v := s.st, s.st.w.volume(a.ID)
 	r := s.h.records[a.ID]
 	if !s.alive() || v == nil || r.Epoch != a.Epoch || r.Owner != s.h.id || r.Gone {
@@ -16,7 +16,7 @@ func (s *plannerDriver) start(a scheduler.Start) {
 	}
 	deadline := s.leases[a.ID].deadline
 	if !r.Run {
-		s.step(scheduler.Exited{ID: a.ID})
+		s.step(scheduler.GuestExited{ID: a.ID})
 		return
 	}
 	if deadline <= s.h.local() {
@@ -87,7 +87,7 @@ func (st *stage) onCrash(h *host, v *volume, why string) {
 	}
 	st.after(restartDelay, func() {
 		if s.alive() {
-			s.step(scheduler.Exited{ID: v.id})
+			s.step(scheduler.GuestExited{ID: v.id})
 		}
 	})
 }

@@ -48,8 +48,8 @@ func TestScenario(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if golden.Updating() {
-				golden.Write(t, filepath.Join(dir, "log"), log)
+			if golden.IsUpdateFlagSet() {
+				golden.WriteFile(t, filepath.Join(dir, "log"), log)
 				return
 			}
 			if log != s.Log {

@@ -13,7 +13,7 @@ import (
 type moment struct {
 	at      time.Duration // offset from the origin
 	from    origin
-	verdict ha.Verdict // the verdict to wait for, if the time counts from a verdict
+	verdict ha.LeaseVerdict // the verdict to wait for, if the time counts from a verdict
 }
 
 type origin int
@@ -38,8 +38,8 @@ func parseMoment(words []string) (m moment, rest []string, timed bool, err error
 		m = moment{at: d, from: fromLast}
 	case perr == nil && d >= 0:
 		m = moment{at: d, from: fromBeginning}
-	case isWaitable(ha.Verdict(verdict)):
-		m = moment{from: fromVerdict, verdict: ha.Verdict(verdict)}
+	case isWaitable(ha.LeaseVerdict(verdict)):
+		m = moment{from: fromVerdict, verdict: ha.LeaseVerdict(verdict)}
 		if hasOffset {
 			m.at, err = time.ParseDuration(after)
 		}
@@ -53,10 +53,10 @@ func parseMoment(words []string) (m moment, rest []string, timed bool, err error
 }
 
 // isWaitable reports whether a script can wait for the verdict.
-func isWaitable(v ha.Verdict) bool {
+func isWaitable(v ha.LeaseVerdict) bool {
 	switch v {
 	case ha.Asking, ha.Claiming, ha.Granted, ha.TookOver, ha.SwitchedOver, ha.Fencing, ha.Yielded, ha.Promoted,
-		ha.Verdict(scheduler.KindFailbackStarts):
+		ha.LeaseVerdict(scheduler.KindFailbackStarts):
 		return true
 	}
 	return false

@@ -55,7 +55,7 @@ var userVerbs = []verb{
 		v := st.w.volume(a.guests[0])
 		if h, bad := st.ownerFor(v); bad == "" {
 			if s := st.driverOf(h); s != nil {
-				s.step(scheduler.UserStart{ID: v.id})
+				s.step(scheduler.UserRequestedStart{ID: v.id})
 			}
 		}
 		st.sendToOwner("start", v, func(id uint64) ha.Event { return ha.SetRun{ID: id, Guest: v.id, Run: true} }, nil)
@@ -65,7 +65,7 @@ var userVerbs = []verb{
 		st.sendToOwner("remove", v, func(id uint64) ha.Event { return ha.RemoveGuest{ID: id, Guest: v.id} }, st.killOnSuccess(v))
 	}},
 	{pattern: "user level GUEST LEVEL", help: "its protection is changed", do: func(st *stage, a args) {
-		v, level := st.w.volume(a.guests[0]), ha.Level(a.words[0])
+		v, level := st.w.volume(a.guests[0]), ha.ProtectionLevel(a.words[0])
 		st.sendToOwner("level "+a.words[0]+" for", v, func(id uint64) ha.Event { return ha.SetLevel{ID: id, Guest: v.id, Level: level} }, nil)
 	}},
 	{pattern: "user promote GUEST on NODE [confirm-peer-off] [accept-outdated]", help: "an operator's word", do: func(st *stage, a args) {
@@ -98,16 +98,16 @@ var userVerbs = []verb{
 		delete(st.maintenance, st.host(a.hosts[0]))
 	}},
 	{pattern: "user witness add WITNESS on NODE", help: "the cluster's third vote is this witness from now on", do: func(st *stage, a args) {
-		st.configure(a.hosts[1], func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeWitness, a.hosts[0] })
+		st.configure(a.hosts[1], func(c *ha.ClusterConfig) { c.Mode, c.Witness = ha.ModeWitness, a.hosts[0] })
 	}},
 	{pattern: "user witness remove on NODE", help: "the cluster has no third vote from now on", do: func(st *stage, a args) {
-		st.configure(a.hosts[0], func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeNone, "" })
+		st.configure(a.hosts[0], func(c *ha.ClusterConfig) { c.Mode, c.Witness = ha.ModeNone, "" })
 	}},
 	{pattern: "user mode fence TIME on NODE", help: "a fencing device is the third vote; the time is the delay of who does not go first", do: func(st *stage, a args) {
-		st.configure(a.hosts[0], func(c *ha.Cluster) { c.Mode, c.Witness, c.FenceDelay = ha.ModeFence, "", a.times[0] })
+		st.configure(a.hosts[0], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.FenceDelay = ha.ModeFence, "", a.times[0] })
 	}},
 	{pattern: "user mode bias NODE on NODE", help: "the first node alone takes guests over, on its own vote", do: func(st *stage, a args) {
-		st.configure(a.hosts[1], func(c *ha.Cluster) { c.Mode, c.Witness, c.Bias = ha.ModeBias, "", a.hosts[0] })
+		st.configure(a.hosts[1], func(c *ha.ClusterConfig) { c.Mode, c.Witness, c.Bias = ha.ModeBias, "", a.hosts[0] })
 	}},
 }
 
@@ -165,7 +165,7 @@ func (st *stage) killOnSuccess(v *volume) func(ha.Reply) {
 
 // configure changes the cluster configuration on one node. The other node learns of it from
 // heartbeats.
-func (st *stage) configure(on ha.NodeID, change func(*ha.Cluster)) {
+func (st *stage) configure(on ha.NodeID, change func(*ha.ClusterConfig)) {
 	h := st.host(on)
 	n := h.cluster
 	change(&n)
@@ -173,6 +173,6 @@ func (st *stage) configure(on ha.NodeID, change func(*ha.Cluster)) {
 	st.sendRequest(h, clusterText(n), nil, func(id uint64) ha.Event { return ha.SetCluster{ID: id, Cluster: n} })
 }
 
-func clusterText(c ha.Cluster) string {
+func clusterText(c ha.ClusterConfig) string {
 	return strings.TrimSpace(fmt.Sprintf("mode %s %s%s", c.Mode, c.Witness, c.Bias))
 }

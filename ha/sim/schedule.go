@@ -9,7 +9,7 @@ import (
 
 // faultWeights is the relative frequency with which each kind of fault is drawn.
 var faultWeights = []struct {
-	kind Kind
+	kind FaultKind
 	n    int
 }{
 	{CutLink, 10}, {CutOneWay, 8}, {Isolate, 8}, {CrashAgent, 10}, {PowerOff, 8}, {PauseAgent, 10},
@@ -35,11 +35,11 @@ func (w *world) schedule(changeModes bool) []Fault {
 	var list []Fault
 	at := 2 * time.Second
 	steps := []time.Duration{0, 0, 0, 50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, w.timing.Lease,
-		w.timing.Lease + w.timing.Stop, w.timing.Window(), w.timing.Window() + w.timing.Heartbeat}
+		w.timing.Lease + w.timing.Stop, w.timing.LeaseExpiryWait(), w.timing.LeaseExpiryWait() + w.timing.Heartbeat}
 	for !w.isLongEnough(list, at) {
 		if w.opt.Races || w.chance(0.06) {
 			list = append(list, w.drawRace(at)...)
-			at += w.timing.Window()
+			at += w.timing.LeaseExpiryWait()
 			continue
 		}
 		list = append(list, w.draw(at, changeModes))
@@ -49,7 +49,7 @@ func (w *world) schedule(changeModes bool) []Fault {
 }
 
 // isEnabled reports whether a kind of fault may occur in this run.
-func (w *world) isEnabled(k Kind) bool {
+func (w *world) isEnabled(k FaultKind) bool {
 	switch {
 	case w.opt.Mix != nil:
 		return slices.Contains(w.opt.Mix, k)
@@ -85,7 +85,7 @@ func (w *world) draw(at time.Duration, changeModes bool) Fault {
 		n -= m.n
 	}
 	if changeModes && w.chance(0.25) {
-		f.Kind = []Kind{DropWitness, AddWitness, DropWitness, AddWitness, LoseWitness, SetFence, SetBias}[w.rng.IntN(7)]
+		f.Kind = []FaultKind{DropWitness, AddWitness, DropWitness, AddWitness, LoseWitness, SetFence, SetBias}[w.rng.IntN(7)]
 	}
 	voters := nodes + 1
 	if changeModes {

@@ -31,11 +31,11 @@ func TestSchedules(t *testing.T) {
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(1600)) // each run allocates little and briefly, so collect garbage less often
 	begin := time.Now()
-	total, failures := Sweep(*seed, uint64(count), runtime.GOMAXPROCS(0), OptionsForSeed)
+	total, failures := SweepSeeds(*seed, uint64(count), runtime.GOMAXPROCS(0), OptionsForSeed)
 	for _, f := range failures {
 		t.Error(f.Err)
 	}
-	t.Logf("seeds %d..%d in %v: %s", *seed, *seed+uint64(total.Runs)-1, time.Since(begin).Round(time.Millisecond), total.Report(len(failures)))
+	t.Logf("seeds %d..%d in %v: %s", *seed, *seed+uint64(total.Runs)-1, time.Since(begin).Round(time.Millisecond), total.Summary(len(failures)))
 	if total.FewestFaults < minFaults && len(failures) == 0 {
 		t.Errorf("a schedule had %d faults, want at least %d", total.FewestFaults, minFaults)
 	}

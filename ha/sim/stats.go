@@ -16,41 +16,41 @@ type Stats struct {
 	Checkpoints, Resumes, Restarts, GuardStops, AgentKills, Suspensions, Shots int
 	Orphans                                                                    int // create requests that were never confirmed
 	LongestOutage, LongestHealing                                              time.Duration
-	Kinds                                                                      map[Kind]int // faults by kind
+	Kinds                                                                      map[FaultKind]int // faults by kind
 }
 
 // Add adds the counters of o to s.
-func (s *Stats) Add(o Stats) {
-	if s.Runs == 0 || o.FewestFaults < s.FewestFaults {
-		s.FewestFaults = o.FewestFaults
+func (s *Stats) Add(other Stats) {
+	if s.Runs == 0 || other.FewestFaults < s.FewestFaults {
+		s.FewestFaults = other.FewestFaults
 	}
 	for _, n := range []struct {
 		sum *int
 		add int
 	}{
-		{&s.Runs, o.Runs}, {&s.Steps, o.Steps}, {&s.Faults, o.Faults},
-		{&s.TakeOvers, o.TakeOvers}, {&s.Promotions, o.Promotions}, {&s.Handovers, o.Handovers},
-		{&s.Yields, o.Yields}, {&s.Detached, o.Detached}, {&s.Attached, o.Attached},
-		{&s.Claims, o.Claims}, {&s.Refusals, o.Refusals}, {&s.PersistFailures, o.PersistFailures},
-		{&s.Starts, o.Starts}, {&s.Freezes, o.Freezes}, {&s.Rebinds, o.Rebinds}, {&s.Upgrades, o.Upgrades},
-		{&s.Checkpoints, o.Checkpoints}, {&s.Resumes, o.Resumes}, {&s.Restarts, o.Restarts},
-		{&s.GuardStops, o.GuardStops}, {&s.AgentKills, o.AgentKills}, {&s.Suspensions, o.Suspensions}, {&s.Shots, o.Shots},
-		{&s.Orphans, o.Orphans},
+		{&s.Runs, other.Runs}, {&s.Steps, other.Steps}, {&s.Faults, other.Faults},
+		{&s.TakeOvers, other.TakeOvers}, {&s.Promotions, other.Promotions}, {&s.Handovers, other.Handovers},
+		{&s.Yields, other.Yields}, {&s.Detached, other.Detached}, {&s.Attached, other.Attached},
+		{&s.Claims, other.Claims}, {&s.Refusals, other.Refusals}, {&s.PersistFailures, other.PersistFailures},
+		{&s.Starts, other.Starts}, {&s.Freezes, other.Freezes}, {&s.Rebinds, other.Rebinds}, {&s.Upgrades, other.Upgrades},
+		{&s.Checkpoints, other.Checkpoints}, {&s.Resumes, other.Resumes}, {&s.Restarts, other.Restarts},
+		{&s.GuardStops, other.GuardStops}, {&s.AgentKills, other.AgentKills}, {&s.Suspensions, other.Suspensions}, {&s.Shots, other.Shots},
+		{&s.Orphans, other.Orphans},
 	} {
 		*n.sum += n.add
 	}
-	s.LongestOutage = max(s.LongestOutage, o.LongestOutage)
-	s.LongestHealing = max(s.LongestHealing, o.LongestHealing)
+	s.LongestOutage = max(s.LongestOutage, other.LongestOutage)
+	s.LongestHealing = max(s.LongestHealing, other.LongestHealing)
 	if s.Kinds == nil {
-		s.Kinds = map[Kind]int{}
+		s.Kinds = map[FaultKind]int{}
 	}
-	for k, n := range o.Kinds {
+	for k, n := range other.Kinds {
 		s.Kinds[k] += n
 	}
 }
 
-// Report returns a summary of a few lines.
-func (s Stats) Report(violations int) string {
+// Summary returns a summary of a few lines.
+func (s Stats) Summary(violations int) string {
 	text := fmt.Sprintf("%d schedules, %d faults (at least %d each), %d steps of the cores, %d violations\n",
 		s.Runs, s.Faults, s.FewestFaults, s.Steps, violations)
 	text += fmt.Sprintf("  %d takeovers (%d resumed, %d restarted), %d handovers, %d orders to promote, %d yields, %d claims, %d refused, %d shots\n",

@@ -106,8 +106,8 @@ func (h *host) store(a ha.Action) {
 
 // diskState is the state that a host finds on disk after a power loss.
 type diskState struct {
-	records  map[ha.GuestID]ha.Record
-	cluster  ha.Cluster
+	records  map[ha.GuestID]ha.GuestRecord
+	cluster  ha.ClusterConfig
 	boot     uint64
 	replicas []replica
 }

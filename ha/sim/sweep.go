@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// Failure is a schedule that violated an invariant.
-type Failure struct {
+// FailedSeed is a schedule that violated an invariant.
+type FailedSeed struct {
 	Seed uint64
 	Err  error
 }
@@ -15,28 +15,28 @@ type Failure struct {
 // as informative as a thousand.
 const maxFailures = 5
 
-// Sweep runs one fault schedule for each of seedCount consecutive seeds, starting at firstSeed, on
+// SweepSeeds runs one fault schedule for each of seedCount consecutive seeds, starting at firstSeed, on
 // several workers. The totals do not depend on the order in which the runs finish.
-func Sweep(first, count uint64, workers int, options func(seed uint64) Options) (Stats, []Failure) {
+func SweepSeeds(firstSeed, seedCount uint64, workers int, options func(seed uint64) Options) (Stats, []FailedSeed) {
 	var (
 		next     atomic.Uint64
 		mu       sync.Mutex
 		total    Stats
-		failures []Failure
+		failures []FailedSeed
 		wait     sync.WaitGroup
 	)
 	for range workers {
 		wait.Go(func() {
 			for {
 				n := next.Add(1) - 1
-				if n >= count {
+				if n >= seedCount {
 					return
 				}
-				stats, err := Run(options(first + n))
+				stats, err := Run(options(firstSeed + n))
 				mu.Lock()
 				total.Add(stats)
 				if err != nil {
-					failures = append(failures, Failure{first + n, err})
+					failures = append(failures, FailedSeed{firstSeed + n, err})
 				}
 				stop := len(failures) >= maxFailures
 				mu.Unlock()

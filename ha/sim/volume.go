@@ -16,11 +16,11 @@ type volume struct {
 	renames        int  // how often this guest has been given a new ID
 	wantRunning    bool // the user wants the guest running
 	exists         bool
-	level          ha.Level // the level that the user currently wants
-	protectedLevel ha.Level // the level when the guest is protected
-	writes         uint64   // the number of the last write
-	acked          uint64   // the newest write acknowledged to the guest
-	released       uint64   // the newest write that clients have seen, with output buffering
+	level          ha.ProtectionLevel // the level that the user currently wants
+	protectedLevel ha.ProtectionLevel // the level when the guest is protected
+	writes         uint64             // the number of the last write
+	acked          uint64             // the newest write acknowledged to the guest
+	released       uint64             // the newest write that clients have seen, with output buffering
 	replica        [nodes]replica
 	starting       [nodes]pendingBoot
 	sequence       [nodes]uint64 // each node's stored checkpoint counter

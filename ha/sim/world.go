@@ -12,15 +12,15 @@ import (
 // Options describes one run.
 type Options struct {
 	Seed   uint64
-	Guests int           // 0 means one or two, depending on the seed
-	Length time.Duration // how long faults are injected; 0 means until twenty have been injected
-	Timing ha.Timing     // zero means the default with a Script, and random otherwise
-	Log    io.Writer     // nil disables logging
-	Script []Fault       // nil means a random schedule
-	Mode   ha.Mode       // "" means a random mode
-	Quiet  bool          // no background loss or delay
-	Races  bool          // inject only races around a failover
-	Mix    []Kind        // fault kinds to draw; nil means all
+	Guests int               // 0 means one or two, depending on the seed
+	Length time.Duration     // how long faults are injected; 0 means until twenty have been injected
+	Timing ha.Timing         // zero means the default with a Script, and random otherwise
+	Log    io.Writer         // nil disables logging
+	Script []Fault           // nil means a random schedule
+	Mode   ha.TiebreakerMode // "" means a random mode
+	Quiet  bool              // no background loss or delay
+	Races  bool              // inject only races around a failover
+	Mix    []FaultKind       // fault kinds to draw; nil means all
 	// VaryLease changes the lease length repeatedly during the run.
 	VaryLease bool
 	// Upgrades starts some agents as a release that predates configurable lease lengths.
@@ -29,11 +29,11 @@ type Options struct {
 	// leases. If it is not set, the seed decides.
 	FalseConfirm bool
 
-	Broken Broken
+	Broken BrokenAssumptions
 
 	// Prepare and PrepareWitness are called with every newly created state machine of a node and of
 	// a witness.
-	Prepare        func(*ha.Core)
+	Prepare        func(*ha.LeaseCore)
 	PrepareWitness func(*ha.Witness)
 }
 
@@ -43,9 +43,9 @@ func OptionsForSeed(seed uint64) Options {
 	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7}
 }
 
-// Broken selects assumptions of the lease protocol or the replication engine that a run violates,
+// BrokenAssumptions selects assumptions of the lease protocol or the replication engine that a run violates,
 // to prove that the simulator's checks can fail.
-type Broken struct {
+type BrokenAssumptions struct {
 	NoGuard         bool // the agent enforces deadlines, so a paused agent enforces none
 	ForgetfulVoter  bool // a restarted witness has lost its records
 	BothStopped     bool // a host's guard and agent may be stopped together
@@ -98,12 +98,12 @@ const (
 )
 
 // Run runs one schedule. The error is the first violation.
-func Run(opt Options) (Stats, error) {
-	w := newWorld(opt)
+func Run(options Options) (Stats, error) {
+	w := newWorld(options)
 	w.play()
 	w.stats.Runs, w.stats.FewestFaults = 1, w.stats.Faults
 	if w.fail != nil {
-		return w.stats, fmt.Errorf("seed %d at %s: %w", opt.Seed, stamp(w.now), w.fail)
+		return w.stats, fmt.Errorf("seed %d at %s: %w", options.Seed, stamp(w.now), w.fail)
 	}
 	return w.stats, nil
 }

@@ -215,7 +215,7 @@ func (r *reader) fetchChunkMap() (f chunkMap, err error) {
 	return f, err
 }
 
-func (r *reader) receiveFrame(wanted wire.Kind, into any) error {
+func (r *reader) receiveFrame(wanted wire.FrameKind, into any) error {
 	kind, body, err := r.conn.Receive()
 	if err != nil {
 		return err
@@ -226,8 +226,8 @@ func (r *reader) receiveFrame(wanted wire.Kind, into any) error {
 	return wire.Decode(body, into)
 }
 
-// Read fetches a range of guest memory from the migration's source node over conn.
-func Read(conn *wire.Conn, offset int64, size int) ([]byte, error) {
+// FetchRange fetches a range of guest memory from the migration's source node over conn.
+func FetchRange(conn *wire.Conn, offset int64, size int) ([]byte, error) {
 	reader, err := newReader(conn)
 	if err != nil {
 		return nil, err

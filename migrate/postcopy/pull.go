@@ -24,8 +24,8 @@ type GuestMemory interface {
 	Close() error
 }
 
-// Config configures the transfer of one guest's memory.
-type Config struct {
+// PullConfig configures the transfer of one guest's memory.
+type PullConfig struct {
 	Memory GuestMemory
 	Size   int64 // RAM size in bytes
 	// Dial connects to the source. It returns ErrGone if the source no longer has the memory.
@@ -54,7 +54,7 @@ const (
 // Pull fetches a guest's memory from the source. It runs until all memory has arrived, the memory
 // is lost, or Close is called.
 type Pull struct {
-	config  Config
+	config  PullConfig
 	cancel  context.CancelCauseFunc
 	workers sync.WaitGroup
 	faults  chan int64
@@ -71,8 +71,8 @@ type Pull struct {
 	err          error
 }
 
-// Start begins serving page faults. The background transfer waits for StartBackground.
-func Start(config Config) *Pull {
+// StartPull begins serving page faults. The background transfer waits for StartBackgroundFetch.
+func StartPull(config PullConfig) *Pull {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	p := &Pull{
 		config: config, cancel: cancel, faults: make(chan int64, 1024), begin: make(chan struct{}), done: make(chan struct{}),
@@ -89,8 +89,8 @@ func Start(config Config) *Pull {
 	return p
 }
 
-// StartBackground starts fetching the pages that the guest has not touched.
-func (p *Pull) StartBackground() { p.once.Do(func() { close(p.begin) }) }
+// StartBackgroundFetch starts fetching the pages that the guest has not touched.
+func (p *Pull) StartBackgroundFetch() { p.once.Do(func() { close(p.begin) }) }
 
 // Done returns a channel that is closed when the transfer has ended.
 func (p *Pull) Done() <-chan struct{} { return p.done }
@@ -110,7 +110,7 @@ func (p *Pull) Close() {
 }
 
 // Progress returns the received and the total bytes of the background transfer.
-func (p *Pull) Progress() (received, total int64) {
+func (p *Pull) Progress() (receivedBytes, totalBytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.received, p.total

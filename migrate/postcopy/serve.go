@@ -17,9 +17,9 @@ import (
 
 // Frame kinds. Each request gets one response, in order.
 const (
-	kindRequest wire.Kind = 64
-	kindData    wire.Kind = 65
-	kindMap     wire.Kind = 66
+	kindRequest wire.FrameKind = 64
+	kindData    wire.FrameKind = 65
+	kindMap     wire.FrameKind = 66
 )
 
 const (
@@ -49,11 +49,11 @@ func (f chunkMap) has(n int64) bool {
 	return n/8 < int64(len(f.Chunks)) && f.Chunks[n/8]&(1<<(n%8)) != 0
 }
 
-// Serve answers requests for a memory file until the connection ends. The file must not be written
+// serveMemory answers requests for a memory file until the connection ends. The file must not be written
 // to any more. The first callback receives the payload size of each response. The second returns
 // the limit for background transfers in bytes per second, or 0 for none; page faults are never
 // delayed.
-func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
+func serveMemory(ctx context.Context, conn *wire.Conn, memory *os.File, onSent func(bytes int), rateLimit func() int64) error {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	info, err := memory.Stat()
 	if err != nil {
@@ -94,10 +94,10 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 				if compressed = encoder.EncodeAll(response.Data, compressed[:0]); len(compressed) < request.Size*7/8 {
 					response = readResponse{Data: compressed, Packed: true}
 				}
-				due = throttle(ctx, due, len(response.Data), rate())
+				due = throttle(ctx, due, len(response.Data), rateLimit())
 			}
 			if err = conn.Send(kindData, response); err == nil {
-				sent(len(response.Data))
+				onSent(len(response.Data))
 			}
 		}
 		if err != nil {

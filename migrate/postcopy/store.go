@@ -13,10 +13,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Store holds, on the source node, the RAM files of guests in a post-copy migration. Each file is
+// MemoryStore holds, on the source node, the RAM files of guests in a post-copy migration. Each file is
 // identified by the guest's ID and a random token of the migration. Dir must be on the file system
 // of guest memory, because the files are hard links. They outlive both QEMU and the agent.
-type Store struct{ Dir string }
+type MemoryStore struct{ Dir string }
 
 const (
 	// retention is how long a memory file is kept without requests. It is much longer than the
@@ -31,7 +31,7 @@ const (
 
 var tokenPattern = regexp.MustCompile(`^[0-9a-f]{16,64}$`)
 
-func (s Store) path(guest, token, stage string) string {
+func (s MemoryStore) path(guest, token, stage string) string {
 	return filepath.Join(s.Dir, guest+"."+stage+"-"+token)
 }
 
@@ -43,30 +43,30 @@ const (
 
 // Stage adds the memory of a paused guest to the store. The destination may read it, but must not
 // run the guest before Commit. Memory from the guest's earlier migrations is removed.
-func (s Store) Stage(guest, token, memory string) error {
-	if err := s.remove(guest, 0, stageStaged, stageCommitted); err != nil {
+func (s MemoryStore) Stage(guestID, migrationToken, ramPath string) error {
+	if err := s.remove(guestID, 0, stageStaged, stageCommitted); err != nil {
 		return fmt.Errorf("stage the guest's memory for post-copy: %w", err)
 	}
-	path := s.path(guest, token, stageStaged)
-	if err := os.Link(memory, path); err != nil {
+	path := s.path(guestID, migrationToken, stageStaged)
+	if err := os.Link(ramPath, path); err != nil {
 		return fmt.Errorf("stage the guest's memory for post-copy: %w", err)
 	}
 	return os.Chtimes(path, time.Time{}, time.Now())
 }
 
 // Commit records that the destination now owns the guest.
-func (s Store) Commit(guest, token string) error {
-	if err := os.Rename(s.path(guest, token, stageStaged), s.path(guest, token, stageCommitted)); err != nil {
+func (s MemoryStore) Commit(guestID, migrationToken string) error {
+	if err := os.Rename(s.path(guestID, migrationToken, stageStaged), s.path(guestID, migrationToken, stageCommitted)); err != nil {
 		return fmt.Errorf("commit the guest's memory for post-copy: %w", err)
 	}
 	return nil
 }
 
 // Remove deletes a guest's memory from the store, at either stage.
-func (s Store) Remove(guest, token string) error {
+func (s MemoryStore) Remove(guestID, migrationToken string) error {
 	var failed error
 	for _, stage := range []string{stageStaged, stageCommitted} {
-		if err := os.Remove(s.path(guest, token, stage)); !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(s.path(guestID, migrationToken, stage)); !errors.Is(err, fs.ErrNotExist) {
 			failed = errors.Join(failed, err)
 		}
 	}
@@ -75,11 +75,11 @@ func (s Store) Remove(guest, token string) error {
 
 // Open opens a guest's memory. It returns ErrGone if there is none, or if committedOnly is set and
 // the memory is not committed.
-func (s Store) Open(guest, token string, committedOnly bool) (*os.File, error) {
-	return s.openWith(os.Open, guest, token, committedOnly)
+func (s MemoryStore) Open(guestID, migrationToken string, committedOnly bool) (*os.File, error) {
+	return s.openWith(os.Open, guestID, migrationToken, committedOnly)
 }
 
-func (s Store) openWith(open func(string) (*os.File, error), guest, token string, committedOnly bool) (*os.File, error) {
+func (s MemoryStore) openWith(open func(string) (*os.File, error), guest, token string, committedOnly bool) (*os.File, error) {
 	if !tokenPattern.MatchString(token) || filepath.Base(guest) != guest {
 		return nil, fmt.Errorf("the memory of guest %q, %q: %w", guest, token, ErrGone)
 	}
@@ -98,7 +98,7 @@ func (s Store) openWith(open func(string) (*os.File, error), guest, token string
 
 // Serve answers the destination's requests for a memory file until the connection ends, and keeps
 // the file from being pruned meanwhile. The callbacks are those of the function that it wraps.
-func (s Store) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
+func (s MemoryStore) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, onSent func(bytes int), rateLimit func() int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -112,20 +112,20 @@ func (s Store) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent
 		}
 	}()
 	defer func() { cancel(); <-done }()
-	return Serve(ctx, conn, memory, sent, rate)
+	return serveMemory(ctx, conn, memory, onSent, rateLimit)
 }
 
-// HasCommitted reports whether the store has committed memory of a guest.
-func (s Store) HasCommitted(guest string) bool {
-	files, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+stageCommitted+"-*")) // the pattern is valid
+// HasCommittedMemory reports whether the store has committed memory of a guest.
+func (s MemoryStore) HasCommittedMemory(guestID string) bool {
+	files, _ := filepath.Glob(filepath.Join(s.Dir, guestID+"."+stageCommitted+"-*")) // the pattern is valid
 	return len(files) > 0
 }
 
 // InUse reports whether a destination is fetching memory from the store, is about to, or may be
 // waiting for it.
-func (s Store) InUse() bool { return s.stageInUse(stageStaged) || s.stageInUse(stageCommitted) }
+func (s MemoryStore) InUse() bool { return s.stageInUse(stageStaged) || s.stageInUse(stageCommitted) }
 
-func (s Store) stageInUse(stage string) bool {
+func (s MemoryStore) stageInUse(stage string) bool {
 	files, _ := filepath.Glob(filepath.Join(s.Dir, "*."+stage+"-*")) // the pattern is valid
 	for _, path := range files {
 		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < inUseWindow {
@@ -136,12 +136,14 @@ func (s Store) stageInUse(stage string) bool {
 }
 
 // RemoveUncommitted removes memory that an earlier agent staged but never committed.
-func (s Store) RemoveUncommitted() error { return s.remove("*", 0, stageStaged) }
+func (s MemoryStore) RemoveUncommitted() error { return s.remove("*", 0, stageStaged) }
 
-// Prune removes memory that has not been requested within the retention period.
-func (s Store) Prune() error { return s.remove("*", retention, stageStaged, stageCommitted) }
+// PruneExpired removes memory that has not been requested within the retention period.
+func (s MemoryStore) PruneExpired() error {
+	return s.remove("*", retention, stageStaged, stageCommitted)
+}
 
-func (s Store) remove(guest string, age time.Duration, stages ...string) (failed error) {
+func (s MemoryStore) remove(guest string, age time.Duration, stages ...string) (failed error) {
 	var files []string
 	for _, stage := range stages {
 		found, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+stage+"-*")) // the pattern is valid

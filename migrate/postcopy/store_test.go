@@ -17,7 +17,7 @@ func TestStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	const guest, token = "a", "0123456789abcdef"
-	s := Store{dir}
+	s := MemoryStore{dir}
 	for _, token := range []string{"00112233445566778899", token} {
 		if err := s.Stage(guest, token, memory); err != nil {
 			t.Fatal(err)
@@ -38,17 +38,17 @@ func TestStore(t *testing.T) {
 	}
 	want("laid down", false, true)
 	want("not given", true, false)
-	if err := errors.Join(s.Commit(guest, token), s.RemoveUncommitted(), s.Prune(), os.Remove(memory)); err != nil {
+	if err := errors.Join(s.Commit(guest, token), s.RemoveUncommitted(), s.PruneExpired(), os.Remove(memory)); err != nil {
 		t.Fatal(err)
 	}
 	want("given", true, true)
-	if !s.InUse() || !s.HasCommitted(guest) || s.HasCommitted("b") {
+	if !s.InUse() || !s.HasCommittedMemory(guest) || s.HasCommittedMemory("b") {
 		t.Error("nobody waits for memory that was just given")
 	}
 	if err := os.Chtimes(s.path(guest, token, stageCommitted), time.Time{}, time.Now().Add(-retention)); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Prune(); err != nil || s.InUse() {
+	if err := s.PruneExpired(); err != nil || s.InUse() {
 		t.Fatal("still kept", err)
 	}
 	want("forgotten", false, false)
@@ -72,7 +72,7 @@ func TestStore(t *testing.T) {
 // TestOpenDuringCommit checks that Open finds memory that is committed between its two lookups.
 func TestOpenDuringCommit(t *testing.T) {
 	const guest, token = "a", "0123456789abcdef"
-	s := Store{t.TempDir()}
+	s := MemoryStore{t.TempDir()}
 	if err := os.WriteFile(s.path(guest, token, stageStaged), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -12,9 +12,9 @@ import (
 // guest would be reliably reachable. allowDuplicate turns that error into a warning. Networks with
 // different names may still be connected, so a duplicate there gives a warning. oldSpec is the spec
 // being replaced, or nil. NICs that oldSpec already has are not reported again.
-func (p Pair) CheckMACs(verb string, spec vm.Spec, before *vm.Spec, force bool) (a Result, err error) {
+func (p HostPair) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, allowDuplicate bool) (result Result, err error) {
 	for i, nic := range spec.NICs {
-		if nic.Type == vm.NICUser || before != nil && hasNIC(*before, nic) { // user-mode networks are private to the guest
+		if nic.Type == vm.NICUser || oldSpec != nil && hasNIC(*oldSpec, nic) { // user-mode networks are private to the guest
 			continue
 		}
 		for _, g := range p.Guests {
@@ -28,17 +28,17 @@ func (p Pair) CheckMACs(verb string, spec vm.Spec, before *vm.Spec, force bool) 
 				text := fmt.Sprintf("nic %d has the MAC address %s, which guest %s on node %s has too", i, nic.MAC, g.Spec.Name, g.Owner)
 				switch {
 				case nic.Type != vm.NICBridge || nic.Bridge != other.Bridge:
-					a.warn(text + ". If both are on one network, neither can be reached reliably")
-				case !force:
-					return a, model.Errorf(model.Unsafe, "%s %s: %s, on the same bridge %s", verb, spec.Name, text, nic.Bridge).
+					result.warn(text + ". If both are on one network, neither can be reached reliably")
+				case !allowDuplicate:
+					return result, model.Errorf(model.Unsafe, "%s %s: %s, on the same bridge %s", operation, spec.Name, text, nic.Bridge).
 						WithHint("Omit the NIC's `mac` to generate a unique one. With --force the command works, but while both guests run, neither can be reached reliably.")
 				default:
-					a.force(text + ", on the same bridge " + nic.Bridge)
+					result.force(text + ", on the same bridge " + nic.Bridge)
 				}
 			}
 		}
 	}
-	return a, nil
+	return result, nil
 }
 
 // hasNIC reports whether spec has a NIC with the same MAC address on the same network.

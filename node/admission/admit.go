@@ -22,24 +22,24 @@ func (a *Result) force(text string) {
 	a.Forced = append(a.Forced, text)
 }
 
-// MaxGuests is how many guests a cluster may define. A witness stores 1,024 lease records per
+// maxGuests is how many guests a cluster may define. A witness stores 1,024 lease records per
 // cluster; the remainder is for guests that are being created or removed.
-const MaxGuests = 1016
+const maxGuests = 1016
 
-// CheckDefine rejects a new guest that could never run on this host, or that would exceed
-// MaxGuests. The memory of other guests is ignored, because a stopped guest uses none.
-func (p Pair) CheckDefine(verb string, spec vm.Spec, ramDir string) error {
-	if len(p.Guests) >= MaxGuests {
-		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", verb, spec.Name, len(p.Guests)).
+// CheckNewGuest rejects a new guest that could never run on this host, or that would exceed
+// maxGuests. The memory of other guests is ignored, because a stopped guest uses none.
+func (p HostPair) CheckNewGuest(operation string, spec vm.Spec, ramDir string) error {
+	if len(p.Guests) >= maxGuests {
+		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", operation, spec.Name, len(p.Guests)).
 			WithHint("Remove a guest first (see `vmctl vm ls`).")
 	}
 	need, has := spec.ResourceUse(), p.Host(p.Self).Capacity
 	if has.Memory > 0 && need.Memory > has.Memory {
-		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", verb, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
+		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", operation, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
 			WithHint("Give the guest less memory.")
 	}
 	if has.Files > 0 && need.Files > has.Files {
-		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", verb, spec.Name, roundToMiB(need.Files), ramDir, roundToMiB(has.Files)).
+		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", operation, spec.Name, roundToMiB(need.Files), ramDir, roundToMiB(has.Files)).
 			WithHint("Enlarge the tmpfs (`mount -o remount,size=...`, and /etc/fstab), start the agent with another --ram-dir, or give the guest less memory.")
 	}
 	return nil
@@ -48,56 +48,56 @@ func (p Pair) CheckDefine(verb string, spec vm.Spec, ramDir string) error {
 // CheckLocalMemory rejects a guest that does not fit on this host alongside the host's running
 // guests and the replicas of the peer's guests. With allowOvercommit, the guest is admitted with a
 // warning.
-func (p Pair) CheckLocalMemory(verb string, spec vm.Spec, force bool) (a Result, err error) {
-	short := shortage(p.NeededAlone(p.Self, spec), p.Host(p.Self).Capacity)
+func (p HostPair) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result Result, err error) {
+	short := shortage(p.NeededWithoutPeer(p.Self, spec), p.Host(p.Self).Capacity)
 	if short == "" {
-		return a, nil
+		return result, nil
 	}
 	text := fmt.Sprintf("node %s would have to run %s", p.Self, short)
-	if !force {
-		return a, model.Errorf(model.Conflict, "%s %s: %s", verb, spec.Name, text).
+	if !allowOvercommit {
+		return result, model.Errorf(model.Conflict, "%s %s: %s", operation, spec.Name, text).
 			WithHint("Stop another guest, or give this one less memory. `vmctl vm start %s --force` skips the check, but a guest is killed if the host runs out of memory.", spec.Name)
 	}
-	a.force(text)
-	return a, nil
+	result.force(text)
+	return result, nil
 }
 
 // CheckFailoverCapacity rejects a guest if adding it would leave one node unable to run all
 // protected guests alone. operation, such as "start", begins the error message. With
 // allowOvercommit, the guest is admitted with a single warning that covers both hosts.
-func (p Pair) CheckFailoverCapacity(verb string, spec vm.Spec, force bool) (a Result, err error) {
+func (p HostPair) CheckFailoverCapacity(operation string, spec vm.Spec, allowOvercommit bool) (result Result, err error) {
 	without := spec
 	without.Name = ""
 	var shortages []string
 	for _, host := range p.Hosts {
-		need, before := p.NeededAlone(host.Name, spec), p.NeededAlone(host.Name, without)
+		need, before := p.NeededWithoutPeer(host.Name, spec), p.NeededWithoutPeer(host.Name, without)
 		if !host.Known || need == before {
 			continue
 		}
 		if shortage(need, host.Capacity) != "" && (need.Memory > before.Memory || need.Files > before.Files) {
-			text := ShortageText(host.Name, need, host.Capacity)
-			if !force {
-				return a, model.Errorf(model.Unsafe, "%s %s: %s", verb, spec.Name, text).
+			text := FailoverShortageText(host.Name, need, host.Capacity)
+			if !allowOvercommit {
+				return result, model.Errorf(model.Unsafe, "%s %s: %s", operation, spec.Name, text).
 					WithHint("Stop guests, or give them less memory or less protection. With --force the command works, but some guests may not start after a failure.")
 			}
 			shortages = append(shortages, text)
 		}
 	}
 	if shortages != nil {
-		a.force(strings.Join(shortages, "; "))
+		result.force(strings.Join(shortages, "; "))
 	}
-	return a, nil
+	return result, nil
 }
 
-// CPUWarnings warns if a new guest would overcommit a node's CPUs after the other node fails.
+// CPUOvercommitWarnings warns if a new guest would overcommit a node's CPUs after the other node fails.
 // Overcommitted guests still work, so the warning is not repeated for a node that was already
 // overcommitted.
-func (p Pair) CPUWarnings(spec vm.Spec) (warnings []string) {
+func (p HostPair) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
 	without := spec
 	without.Name = ""
 	var small, shared []string
 	for _, host := range p.Hosts {
-		need, before := p.NeededAlone(host.Name, spec).CPUs, p.NeededAlone(host.Name, without).CPUs
+		need, before := p.NeededWithoutPeer(host.Name, spec).CPUs, p.NeededWithoutPeer(host.Name, without).CPUs
 		if !host.Known || need == before {
 			continue
 		}
@@ -118,30 +118,30 @@ func (p Pair) CPUWarnings(spec vm.Spec) (warnings []string) {
 
 // CPUOvercommitText returns the warning text for a node that has fewer CPUs than its guests have
 // vCPUs.
-func CPUOvercommitText(node string, need, has int) string {
-	return fmt.Sprintf("guests with %d CPUs must share the %d CPUs of %s", need, has, node)
+func CPUOvercommitText(node string, guestCPUs, hostCPUs int) string {
+	return fmt.Sprintf("guests with %d CPUs must share the %d CPUs of %s", guestCPUs, hostCPUs, node)
 }
 
 func checkpointOverhead(s vm.Spec) vm.Size {
-	return vm.Size(checkpoint.Overhead(int64(s.MemoryFileSize())))
+	return vm.Size(checkpoint.HostMemoryOverhead(int64(s.MemoryFileSize())))
 }
 
 // CheckpointMemoryWarning returns a warning if this host may run out of memory once the guest in
 // spec is added, or "" otherwise. It compares hostMemory, less hostReserve, with the memory of the
 // guests, of the replicas, and of the hashes and buffers that checkpoints need.
-func (p Pair) CheckpointMemoryWarning(spec vm.Spec, memory, reserve vm.Size) string {
-	if !spec.Protection.Resumes() {
+func (p HostPair) CheckpointMemoryWarning(spec vm.Spec, hostMemory, hostReserve vm.Size) string {
+	if !spec.Protection.ResumesOnFailover() {
 		return ""
 	}
-	need := p.NeededAlone(p.Self, spec).Memory + checkpointOverhead(spec)
+	need := p.NeededWithoutPeer(p.Self, spec).Memory + checkpointOverhead(spec)
 	for _, g := range p.Guests {
-		if g.Owner == p.Self && g.Wanted && g.Spec.UUID != spec.UUID && g.Spec.Protection.Resumes() {
+		if g.Owner == p.Self && g.Wanted && g.Spec.UUID != spec.UUID && g.Spec.Protection.ResumesOnFailover() {
 			need += checkpointOverhead(g.Spec)
 		}
 	}
-	if need <= memory-reserve {
+	if need <= hostMemory-hostReserve {
 		return ""
 	}
 	return fmt.Sprintf("guests, replicas and checkpoint buffers on node %s may need %v of its %v of memory. When memory is short, guests have no checkpoints",
-		p.Self, roundToMiB(need), roundToMiB(memory))
+		p.Self, roundToMiB(need), roundToMiB(hostMemory))
 }

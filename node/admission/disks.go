@@ -8,40 +8,40 @@ import (
 	"vmctl/vm"
 )
 
-// FreeSpace is a node's free space for guest disks.
-type FreeSpace struct {
+// FreeDiskSpace is a node's free space for guest disks.
+type FreeDiskSpace struct {
 	Node string
 	Free int64 // bytes
 }
 
 // DiskDemand pairs a node's free space with the space that a new guest's disks need there.
 type DiskDemand struct {
-	FreeSpace
+	FreeDiskSpace
 	Required vm.DiskSpace
 }
 
 // CheckNewDisks rejects a new guest whose initial disk allocation exceeds a host's free space.
 // Sparse images that may later outgrow the free space give a single warning that covers both hosts.
-func CheckNewDisks(guest string, needs []DiskDemand, force bool) (a Result, err error) {
+func CheckNewDisks(guestName string, needs []DiskDemand, allowOvercommit bool) (result Result, err error) {
 	var shortages []string
 	fullSize := int64(0)
 	for _, n := range needs {
 		switch {
 		case n.Required.Initial > n.Free:
-			text := fmt.Sprintf("create %s: its disks need %v immediately, but %s has only %v free", guest, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
-			if !force {
-				return a, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
+			text := fmt.Sprintf("create %s: its disks need %v immediately, but %s has only %v free", guestName, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
+			if !allowOvercommit {
+				return result, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
 			}
-			a.force(text)
+			result.force(text)
 		case n.Required.Full > n.Free:
 			shortages = append(shortages, fmt.Sprintf("%s has only %v free", n.Node, roundSize(n.Free)))
 			fullSize = max(fullSize, n.Required.Full)
 		}
 	}
 	if shortages != nil {
-		a.warn(fmt.Sprintf("the disks of %s may grow to %v, but %s. When the space is full, the guest is paused or loses its protection", guest, roundSize(fullSize), strings.Join(shortages, " and ")))
+		result.warn(fmt.Sprintf("the disks of %s may grow to %v, but %s. When the space is full, the guest is paused or loses its protection", guestName, roundSize(fullSize), strings.Join(shortages, " and ")))
 	}
-	return a, nil
+	return result, nil
 }
 
 // roundSize rounds a byte count down for display: to GiB from 10 GiB upwards, otherwise to MiB.
@@ -52,36 +52,36 @@ func roundSize(bytes int64) vm.Size {
 	return vm.Size(bytes) / vm.GiB * vm.GiB
 }
 
-// CheckGrowth rejects enlarging a disk by more than a host has free. With allowOvercommit it only
+// CheckDiskGrowth rejects enlarging a disk by more than a host has free. With allowOvercommit it only
 // warns: images allocate space as they are written, so the user may know that the space will not be
 // used or will be free in time.
-func CheckGrowth(guest, disk string, extraBytes int64, spaces []FreeSpace, force bool) (a Result, err error) {
+func CheckDiskGrowth(guestName, diskName string, extraBytes int64, spaces []FreeDiskSpace, allowOvercommit bool) (result Result, err error) {
 	for _, r := range spaces {
 		if extraBytes <= r.Free {
 			continue
 		}
-		text := fmt.Sprintf("resize disk %s of %s: the disk may need %v more space, but %s has only %v free", disk, guest, vm.Size(extraBytes), r.Node, roundToMiB(vm.Size(r.Free)))
-		if !force {
-			return a, model.Errorf(model.Unsafe, "%s", text).
+		text := fmt.Sprintf("resize disk %s of %s: the disk may need %v more space, but %s has only %v free", diskName, guestName, vm.Size(extraBytes), r.Node, roundToMiB(vm.Size(r.Free)))
+		if !allowOvercommit {
+			return result, model.Errorf(model.Unsafe, "%s", text).
 				WithHint("Free some space. With --force the command works, but when the space is full, the guest is paused or loses its protection.")
 		}
-		a.force(text)
+		result.force(text)
 	}
-	return a, nil
+	return result, nil
 }
 
-// CheckRelocation rejects moving a disk whose allocated size exceeds the free space in dir. It
+// CheckDiskRelocation rejects moving a disk whose allocated size exceeds the free space in dir. It
 // warns if the disk may later outgrow that space.
-func CheckRelocation(guest, disk, dir string, allocated, fullSize, free int64, force bool) (a Result, err error) {
+func CheckDiskRelocation(guestName, diskName, dir string, allocatedBytes, virtualBytes, freeBytes int64, allowOvercommit bool) (result Result, err error) {
 	switch {
-	case allocated > free:
-		text := fmt.Sprintf("move disk %s of %s: the disk takes %v, but %s has only %v free", disk, guest, roundSize(allocated), dir, roundSize(free))
-		if !force {
-			return a, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there. With --force it is attempted anyway; if the space runs out, the disk stays where it is.")
+	case allocatedBytes > freeBytes:
+		text := fmt.Sprintf("move disk %s of %s: the disk takes %v, but %s has only %v free", diskName, guestName, roundSize(allocatedBytes), dir, roundSize(freeBytes))
+		if !allowOvercommit {
+			return result, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there. With --force it is attempted anyway; if the space runs out, the disk stays where it is.")
 		}
-		a.force(text)
-	case fullSize > free:
-		a.warn(fmt.Sprintf("disk %s of %s may grow to %v, but %s has only %v free. When it is full, the guest is paused", disk, guest, roundSize(fullSize), dir, roundSize(free)))
+		result.force(text)
+	case virtualBytes > freeBytes:
+		result.warn(fmt.Sprintf("disk %s of %s may grow to %v, but %s has only %v free. When it is full, the guest is paused", diskName, guestName, roundSize(virtualBytes), dir, roundSize(freeBytes)))
 	}
-	return a, nil
+	return result, nil
 }

@@ -11,7 +11,7 @@ import (
 // warning.
 func TestCheckNewDisks(t *testing.T) {
 	need := func(node string, free vm.Size, now, full vm.Size) DiskDemand {
-		return DiskDemand{FreeSpace{node, int64(free)}, vm.DiskSpace{Initial: int64(now), Full: int64(full)}}
+		return DiskDemand{FreeDiskSpace{node, int64(free)}, vm.DiskSpace{Initial: int64(now), Full: int64(full)}}
 	}
 	for name, c := range map[string]struct {
 		needs   []DiskDemand

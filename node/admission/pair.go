@@ -21,15 +21,15 @@ type Host struct {
 	Known    bool           // the node has reported its capacity
 }
 
-// Pair describes both hosts and all guests as seen from one node.
-type Pair struct {
+// HostPair describes both hosts and all guests as seen from one node.
+type HostPair struct {
 	Self   string
 	Hosts  []Host // a single entry if this node has no peer
 	Guests []Guest
 }
 
 // Host returns the named host. An unknown name yields a host of unknown capacity.
-func (p Pair) Host(name string) Host {
+func (p HostPair) Host(name string) Host {
 	for _, h := range p.Hosts {
 		if h.Name == name {
 			return h
@@ -38,10 +38,10 @@ func (p Pair) Host(name string) Host {
 	return Host{Name: name}
 }
 
-// NeededAlone returns the resources that a node needs if its peer fails: those of its own guests
+// NeededWithoutPeer returns the resources that a node needs if its peer fails: those of its own guests
 // and of the peer's protected guests. Only guests that run or are meant to run count. If addedGuest
 // has a name, it counts as a guest of p.Self and replaces any guest with the same UUID.
-func (p Pair) NeededAlone(node string, extra vm.Spec) (need vm.ResourceUse) {
+func (p HostPair) NeededWithoutPeer(node string, addedGuest vm.Spec) (need vm.ResourceUse) {
 	add := func(spec vm.Spec, owner string) {
 		if owner == node || spec.Protection.Level != vm.ProtectNone {
 			use := spec.ResourceUse()
@@ -51,20 +51,20 @@ func (p Pair) NeededAlone(node string, extra vm.Spec) (need vm.ResourceUse) {
 		}
 	}
 	for _, g := range p.Guests {
-		if g.Wanted && g.Spec.UUID != extra.UUID {
+		if g.Wanted && g.Spec.UUID != addedGuest.UUID {
 			add(g.Spec, g.Owner)
 		}
 	}
-	if extra.Name != "" {
-		add(extra, p.Self)
+	if addedGuest.Name != "" {
+		add(addedGuest, p.Self)
 	}
 	return need
 }
 
-// FitsAlone returns what a node needs without its peer and whether its capacity suffices. fits is
+// FitsWithoutPeer returns what a node needs without its peer and whether its capacity suffices. fits is
 // nil if the capacity is unknown.
-func (p Pair) FitsAlone(node string) (need vm.ResourceUse, fits *bool) {
-	need = p.NeededAlone(node, vm.Spec{})
+func (p HostPair) FitsWithoutPeer(node string) (need vm.ResourceUse, fits *bool) {
+	need = p.NeededWithoutPeer(node, vm.Spec{})
 	if host := p.Host(node); host.Known {
 		ok := shortage(need, host.Capacity) == ""
 		fits = &ok
@@ -72,31 +72,31 @@ func (p Pair) FitsAlone(node string) (need vm.ResourceUse, fits *bool) {
 	return need, fits
 }
 
-// CapacityProblem describes the nodes that could not run all protected guests alone, or returns "".
+// FailoverCapacityProblem describes the nodes that could not run all protected guests alone, or returns "".
 // conclusive is false if no problem was found but a node has not reported its capacity yet, as
 // after an agent restart.
-func (p Pair) CapacityProblem() (text string, known bool) {
+func (p HostPair) FailoverCapacityProblem() (text string, conclusive bool) {
 	if len(p.Hosts) < 2 {
 		return "", true
 	}
 	var shortages []string
-	known = true
+	conclusive = true
 	for _, host := range p.Hosts {
 		if !host.Known {
-			known = false
-		} else if need := p.NeededAlone(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
-			shortages = append(shortages, ShortageText(host.Name, need, host.Capacity))
+			conclusive = false
+		} else if need := p.NeededWithoutPeer(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
+			shortages = append(shortages, FailoverShortageText(host.Name, need, host.Capacity))
 		}
 	}
 	if len(shortages) == 0 {
-		return "", known
+		return "", conclusive
 	}
 	return strings.Join(shortages, "; ") + ": some of these guests would not start", true
 }
 
-// ShortageText describes what a node would have to run alone, compared with its capacity.
-func ShortageText(node string, need, has vm.ResourceUse) string {
-	return fmt.Sprintf("if the other node fails, %s must run %s", node, shortage(need, has))
+// FailoverShortageText describes what a node would have to run alone, compared with its capacity.
+func FailoverShortageText(node string, needed, capacity vm.ResourceUse) string {
+	return fmt.Sprintf("if the other node fails, %s must run %s", node, shortage(needed, capacity))
 }
 
 // shortage describes the resource of which a node has too little, or returns "". A zero capacity is

@@ -27,7 +27,7 @@ func TestCapacityProblem(t *testing.T) {
 		"it is just large enough":     {localMemory: 4 * vm.GiB, peerMemory: 4 * vm.GiB, files: vm.GiB, known: true},
 		"there is no peer":            {alone: true, localMemory: vm.MiB, known: true},
 	} {
-		p := Pair{Self: "a", Hosts: []Host{
+		p := HostPair{Self: "a", Hosts: []Host{
 			{Name: "a", Capacity: vm.ResourceUse{Memory: c.localMemory}, Known: true}, {Name: "b", Capacity: vm.ResourceUse{Memory: c.peerMemory, Files: c.files}, Known: c.peerMemory > 0},
 		}}
 		if c.alone {
@@ -35,7 +35,7 @@ func TestCapacityProblem(t *testing.T) {
 		}
 		spec := vm.Spec{Name: "web", UUID: "u", Memory: vm.GiB, Accel: vm.AccelTCG, Protection: vm.Protection{Level: vm.ProtectResume}}
 		p.Guests = []Guest{{Spec: spec, Owner: "a", Wanted: true}}
-		text, known := p.CapacityProblem()
+		text, known := p.FailoverCapacityProblem()
 		if known != c.known || !strings.Contains(text, c.want) || (text == "") != (c.want == "") {
 			t.Errorf("%s: %q, known %t; want %q, %t", name, text, known, c.want, c.known)
 		}
@@ -48,7 +48,7 @@ func TestOneWarningForBothHosts(t *testing.T) {
 	host := func(name string) Host {
 		return Host{Name: name, Capacity: vm.ResourceUse{Memory: vm.GiB, CPUs: 2}, Known: true}
 	}
-	p := Pair{Self: "a", Hosts: []Host{host("a"), host("b")}}
+	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}
 	spec := vm.Spec{Name: "web", UUID: "u", CPUs: 4, Memory: vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}}
 	created, err := p.CheckFailoverCapacity("create", spec, true)
 	if err != nil || len(created.Warnings) != 1 {
@@ -68,7 +68,7 @@ func TestCPUWarnings(t *testing.T) {
 		return Host{Name: name, Capacity: vm.ResourceUse{Memory: vm.GiB, CPUs: 2}, Known: true}
 	}
 	other := vm.Spec{Name: "db", UUID: "o", CPUs: 2, Protection: vm.Protection{Level: vm.ProtectResume}}
-	p := Pair{Self: "a", Hosts: []Host{host("a"), host("b")}}
+	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}
 	for _, c := range []struct {
 		cpus  int
 		owner string
@@ -82,7 +82,7 @@ func TestCPUWarnings(t *testing.T) {
 			p.Guests = []Guest{{Spec: other, Owner: c.owner, Wanted: true}}
 		}
 		spec := vm.Spec{Name: "web", UUID: "u", CPUs: c.cpus, Protection: vm.Protection{Level: vm.ProtectResume}}
-		if got := strings.Join(p.CPUWarnings(spec), "; "); got != c.want {
+		if got := strings.Join(p.CPUOvercommitWarnings(spec), "; "); got != c.want {
 			t.Errorf("%d CPUs: %q, want %q", c.cpus, got, c.want)
 		}
 	}

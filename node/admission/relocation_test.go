@@ -19,7 +19,7 @@ func TestCheckRelocation(t *testing.T) {
 		"no room":                  {takes: 3 * gib, full: 10 * gib, free: 2 * gib, refused: true},
 		"no room, and it is tried": {takes: 3 * gib, full: 10 * gib, free: 2 * gib, force: true, warned: true},
 	} {
-		a, err := CheckRelocation("web", "disk0", "/srv", c.takes, c.full, c.free, c.force)
+		a, err := CheckDiskRelocation("web", "disk0", "/srv", c.takes, c.full, c.free, c.force)
 		if (err != nil) != c.refused || (len(a.Warnings) > 0) != c.warned || err != nil && model.AsError(err).Code != model.Unsafe {
 			t.Errorf("%s: %+v, %v", what, a, err)
 		}

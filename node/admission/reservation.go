@@ -2,10 +2,10 @@ package admission
 
 import "time"
 
-// Reservation is disk space on a node that is set aside for an incoming migration or a disk being
+// DiskReservation is disk space on a node that is set aside for an incoming migration or a disk being
 // created. Memory needs no reservation: a migrating guest is a protected guest of the peer, so it
 // is already counted.
-type Reservation struct {
+type DiskReservation struct {
 	Bytes       int64
 	Used        int64         // bytes already written
 	Unreachable time.Duration // how long the node that made the reservation has been unreachable; 0 for this node
@@ -16,8 +16,8 @@ type Reservation struct {
 const reservationTimeout = 10 * time.Minute
 
 // ReservedBytes returns how much of the free space the unexpired reservations still claim.
-func ReservedBytes(list []Reservation) (bytes int64) {
-	for _, p := range list {
+func ReservedBytes(reservations []DiskReservation) (bytes int64) {
+	for _, p := range reservations {
 		if p.Unreachable < reservationTimeout {
 			bytes += max(p.Bytes-p.Used, 0)
 		}

@@ -9,15 +9,15 @@ import (
 // expires when the node that made it stays unreachable.
 func TestReservedBytes(t *testing.T) {
 	for name, c := range map[string]struct {
-		list []Reservation
+		list []DiskReservation
 		want int64
 	}{
 		"none":                 {},
-		"two":                  {[]Reservation{{Bytes: 5}, {Bytes: 7}}, 12},
-		"half of it is there":  {[]Reservation{{Bytes: 8, Used: 4}, {Bytes: 1}}, 5},
-		"more is there":        {[]Reservation{{Bytes: 8, Used: 9}, {Bytes: 1}}, 1},
-		"its owner is silent":  {[]Reservation{{Bytes: 8, Unreachable: time.Minute}}, 8},
-		"its owner is no more": {[]Reservation{{Bytes: 8, Unreachable: time.Hour}, {Bytes: 1}}, 1},
+		"two":                  {[]DiskReservation{{Bytes: 5}, {Bytes: 7}}, 12},
+		"half of it is there":  {[]DiskReservation{{Bytes: 8, Used: 4}, {Bytes: 1}}, 5},
+		"more is there":        {[]DiskReservation{{Bytes: 8, Used: 9}, {Bytes: 1}}, 1},
+		"its owner is silent":  {[]DiskReservation{{Bytes: 8, Unreachable: time.Minute}}, 8},
+		"its owner is no more": {[]DiskReservation{{Bytes: 8, Unreachable: time.Hour}, {Bytes: 1}}, 1},
 	} {
 		if got := ReservedBytes(c.list); got != c.want {
 			t.Errorf("%s: %d, want %d", name, got, c.want)

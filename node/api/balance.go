@@ -111,9 +111,9 @@ func (b *Backend) removeService(r request) (empty, error) {
 
 // Balance returns the load balancer's recommendation. If the *bool argument is not nil, Balance
 // first turns automatic balancing on or off.
-func (l Loads) Balance(ctx context.Context, auto *bool) (out Balance, err error) {
-	if auto != nil {
-		return out, l.Client.call(ctx, http.MethodPut, "/v1/balance/auto", Switch{*auto}, &out)
+func (l Loads) Balance(ctx context.Context, setAuto *bool) (out Balance, err error) {
+	if setAuto != nil {
+		return out, l.Client.call(ctx, http.MethodPut, "/v1/balance/auto", Switch{*setAuto}, &out)
 	}
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/balance", nil, &out)
 }
@@ -124,16 +124,16 @@ func (l Loads) Services(ctx context.Context) (out []Service, err error) {
 }
 
 // SetService adds a service, or replaces the service with the same name.
-func (l Loads) SetService(ctx context.Context, s Service) (out Service, err error) {
-	return out, l.Client.call(ctx, http.MethodPost, "/v1/services", s, &out)
+func (l Loads) SetService(ctx context.Context, service Service) (out Service, err error) {
+	return out, l.Client.call(ctx, http.MethodPost, "/v1/services", service, &out)
 }
 
 // RemoveService removes the named service.
-func (l Loads) RemoveService(ctx context.Context, name string) error {
-	return l.Client.callVM(ctx, http.MethodDelete, "services", name, "", nil, nil)
+func (l Loads) RemoveService(ctx context.Context, serviceName string) error {
+	return l.Client.callVM(ctx, http.MethodDelete, "services", serviceName, "", nil, nil)
 }
 
 // WhatIf predicts what happens to each guest if the named node or witness fails.
-func WhatIf(ctx context.Context, c *Client, lost string) (out []Outlook, err error) {
-	return out, c.call(ctx, http.MethodGet, "/v1/what-if?lost="+url.QueryEscape(lost), nil, &out)
+func WhatIf(ctx context.Context, c *Client, failedMember string) (out []Outlook, err error) {
+	return out, c.call(ctx, http.MethodGet, "/v1/what-if?lost="+url.QueryEscape(failedMember), nil, &out)
 }

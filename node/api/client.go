@@ -29,17 +29,17 @@ type Client struct {
 }
 
 // NewClient returns a client for the agent that listens on the given unix socket.
-func NewClient(socket string) *Client {
+func NewClient(socketPath string) *Client {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		var d net.Dialer
-		return d.DialContext(ctx, "unix", socket)
+		return d.DialContext(ctx, "unix", socketPath)
 	}
-	return newClient(socket, &http.Transport{DialContext: dial})
+	return newClient(socketPath, &http.Transport{DialContext: dial})
 }
 
 // NewRemoteClient returns a client that reaches the named node's agent through transport.
-func NewRemoteClient(node string, transport http.RoundTripper) *Client {
-	return newClient("node "+node, &peerTransport{transport})
+func NewRemoteClient(nodeName string, transport http.RoundTripper) *Client {
+	return newClient("node "+nodeName, &peerTransport{transport})
 }
 
 func newClient(name string, transport http.RoundTripper) *Client {
@@ -177,19 +177,19 @@ func (c *Client) HA(ctx context.Context) (out HAStatus, err error) {
 }
 
 // Why explains why a guest does or does not run on this node.
-func (c *Client) Why(ctx context.Context, name string) (out Why, err error) {
-	return out, c.callVM(ctx, http.MethodGet, "ha", name, "", nil, &out)
+func (c *Client) Why(ctx context.Context, guestName string) (out Why, err error) {
+	return out, c.callVM(ctx, http.MethodGet, "ha", guestName, "", nil, &out)
 }
 
 // Promote performs a manual failover of a guest to this node.
-func (c *Client) Promote(ctx context.Context, name string, confirmPeerOff bool) (out VM, err error) {
+func (c *Client) Promote(ctx context.Context, guestName string, confirmPeerOff bool) (out VM, err error) {
 	in := map[string]bool{"confirm_peer_off": confirmPeerOff}
-	return out, c.callVM(ctx, http.MethodPost, "ha", name, "/promote", in, &out)
+	return out, c.callVM(ctx, http.MethodPost, "ha", guestName, "/promote", in, &out)
 }
 
 // Init creates a cluster with this node as its first member.
-func (c *Client) Init(ctx context.Context, name string) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", map[string]string{"name": name}, &out)
+func (c *Client) Init(ctx context.Context, clusterName string) (out Cluster, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", map[string]string{"name": clusterName}, &out)
 }
 
 // NewToken creates a join token.
@@ -198,8 +198,8 @@ func (c *Client) NewToken(ctx context.Context) (out Token, err error) {
 }
 
 // Join adds this node to the cluster of the node at the given address.
-func (c *Client) Join(ctx context.Context, addr, token string) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", map[string]string{"addr": addr, "token": token}, &out)
+func (c *Client) Join(ctx context.Context, memberAddr, token string) (out Cluster, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", map[string]string{"addr": memberAddr, "token": token}, &out)
 }
 
 // Cluster returns the cluster's configuration and members.
@@ -228,8 +228,8 @@ func (c *Client) SetMode(ctx context.Context, change ModeChange) (out Cluster, e
 }
 
 // SetLease changes the lease duration.
-func (c *Client) SetLease(ctx context.Context, seconds float64) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPut, "/v1/cluster/lease", LeaseChange{Seconds: seconds}, &out)
+func (c *Client) SetLease(ctx context.Context, leaseSeconds float64) (out Cluster, err error) {
+	return out, c.call(ctx, http.MethodPut, "/v1/cluster/lease", LeaseChange{Seconds: leaseSeconds}, &out)
 }
 
 // CheckFence queries the peer's power state through this node's fencing device.
@@ -248,17 +248,17 @@ func (c *Client) VM(ctx context.Context, name string) (out VM, err error) {
 }
 
 // Create creates a guest from a YAML or JSON spec.
-func (c *Client) Create(ctx context.Context, spec []byte) (out VM, err error) {
-	return c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), spec)
+func (c *Client) Create(ctx context.Context, guestSpec []byte) (out VM, err error) {
+	return c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), guestSpec)
 }
 
 // Change updates a guest's spec with the fields of a partial spec in YAML or JSON.
-func (c *Client) Change(ctx context.Context, name string, change []byte) (VM, error) {
-	path, err := resourcePath("vms", name, "")
+func (c *Client) Change(ctx context.Context, guestName string, partialSpec []byte) (VM, error) {
+	path, err := resourcePath("vms", guestName, "")
 	if err != nil {
 		return VM{}, err
 	}
-	return c.sendSpec(ctx, http.MethodPatch, path+c.query(nil), change)
+	return c.sendSpec(ctx, http.MethodPatch, path+c.query(nil), partialSpec)
 }
 
 func (c *Client) sendSpec(ctx context.Context, method, path string, body []byte) (out VM, err error) {
@@ -274,12 +274,12 @@ func (c *Client) sendSpec(ctx context.Context, method, path string, body []byte)
 
 // Act starts, stops, kills, resets, pauses or unpauses a guest. The timeout limits how long a stop
 // may take before the guest is killed; 0 means the default.
-func (c *Client) Act(ctx context.Context, name string, verb Verb, timeout time.Duration) (out VM, err error) {
+func (c *Client) Act(ctx context.Context, guestName string, verb Verb, stopTimeout time.Duration) (out VM, err error) {
 	params := url.Values{}
-	if timeout > 0 {
-		params.Set("timeout", strconv.FormatFloat(timeout.Seconds(), 'f', -1, 64))
+	if stopTimeout > 0 {
+		params.Set("timeout", strconv.FormatFloat(stopTimeout.Seconds(), 'f', -1, 64))
 	}
-	return out, c.callVM(ctx, http.MethodPost, "vms", name, "/"+string(verb)+c.query(params), nil, &out)
+	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, "/"+string(verb)+c.query(params), nil, &out)
 }
 
 // query encodes params as a query string, and adds force=true if c.Force is set.
@@ -298,6 +298,6 @@ func (c *Client) query(params url.Values) string {
 
 // Remove deletes a guest, its disks and its replica. With force it kills a running guest, and
 // proceeds even if the peer is unreachable.
-func (c *Client) Remove(ctx context.Context, name string, force bool) error {
-	return c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("?force=%t", force), nil, nil)
+func (c *Client) Remove(ctx context.Context, guestName string, force bool) error {
+	return c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("?force=%t", force), nil, nil)
 }

@@ -21,8 +21,8 @@ func (c BackupClient) Places(ctx context.Context) (out []BackupPlace, err error)
 }
 
 // RemovePlace removes a backup target from both nodes, without deleting its data.
-func (c BackupClient) RemovePlace(ctx context.Context, name string) error {
-	path, err := targetPath(name, "")
+func (c BackupClient) RemovePlace(ctx context.Context, targetName string) error {
+	path, err := targetPath(targetName, "")
 	if err != nil {
 		return err
 	}
@@ -67,44 +67,44 @@ func (c BackupClient) streamTargetCall(ctx context.Context, target, verb string,
 }
 
 // List returns the backups of a guest, or of all guests if the guest name is empty.
-func (c BackupClient) List(ctx context.Context, vm string) (out BackupList, err error) {
-	return out, c.call(ctx, http.MethodGet, "/v1/backup/backups?"+url.Values{"vm": {vm}}.Encode(), nil, &out)
+func (c BackupClient) List(ctx context.Context, guestName string) (out BackupList, err error) {
+	return out, c.call(ctx, http.MethodGet, "/v1/backup/backups?"+url.Values{"vm": {guestName}}.Encode(), nil, &out)
 }
 
 // Run backs up a guest. It calls onProgress with each progress update, and finally with the result.
-func (c BackupClient) Run(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupWork) error) (BackupWork, error) {
-	return requireBackupDone(streamGuestCall(ctx, c.Client, vm, "backup", options, onProgress))
+func (c BackupClient) Run(ctx context.Context, guestName string, options BackupOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+	return requireBackupDone(streamGuestCall(ctx, c.Client, guestName, "backup", options, onProgress))
 }
 
 // Restore restores a guest from a backup. It reports progress like Run.
-func (c BackupClient) Restore(ctx context.Context, vm string, options BackupRestoreOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) Restore(ctx context.Context, guestName string, options BackupRestoreOptions, onProgress func(BackupWork) error) (BackupWork, error) {
 	if options.As == "" {
-		return requireBackupDone(streamGuestCall(ctx, c.Client, vm, "restore-backup", options, onProgress))
+		return requireBackupDone(streamGuestCall(ctx, c.Client, guestName, "restore-backup", options, onProgress))
 	}
-	path, err := resourcePath("backup/backups", vm, "/clone")
+	path, err := resourcePath("backup/backups", guestName, "/clone")
 	if err != nil {
 		return BackupWork{}, err
 	}
-	return requireBackupDone(streamCall(ctx, c.Client, path, "restore "+vm, options, onProgress))
+	return requireBackupDone(streamCall(ctx, c.Client, path, "restore "+guestName, options, onProgress))
 }
 
 // Remove removes a backup and returns its description. A prefix of the backup's ID is sufficient.
-func (c BackupClient) Remove(ctx context.Context, vm, id string, options BackupRemoveOptions) (out Backup, err error) {
-	if id == "" || id == "." || id == ".." { // such an ID would turn the URL into that of another call
-		return out, Errorf(NotFound, "there is no backup %q", id).WithHint("`vmctl backup ls` lists them.")
+func (c BackupClient) Remove(ctx context.Context, guestName, backupID string, options BackupRemoveOptions) (out Backup, err error) {
+	if backupID == "" || backupID == "." || backupID == ".." { // such an ID would turn the URL into that of another call
+		return out, Errorf(NotFound, "there is no backup %q", backupID).WithHint("`vmctl backup ls` lists them.")
 	}
 	query := url.Values{"place": {options.Place}, "force": {strconv.FormatBool(options.Force)}}
-	return out, c.callVM(ctx, http.MethodDelete, "backup/backups", vm, "/"+url.PathEscape(id)+"?"+query.Encode(), nil, &out)
+	return out, c.callVM(ctx, http.MethodDelete, "backup/backups", guestName, "/"+url.PathEscape(backupID)+"?"+query.Encode(), nil, &out)
 }
 
 // Test runs a restore test on the node that receives the call: the node starts a guest from the
 // backup and then removes that guest. Test reports progress like Run.
-func (c BackupClient) Test(ctx context.Context, vm string, options BackupTestOptions, onProgress func(BackupWork) error) (BackupWork, error) {
-	path, err := resourcePath("backup/backups", vm, "/test")
+func (c BackupClient) Test(ctx context.Context, guestName string, options BackupTestOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+	path, err := resourcePath("backup/backups", guestName, "/test")
 	if err != nil {
 		return BackupWork{}, err
 	}
-	return requireBackupDone(streamCall(ctx, c.Client, path, "test "+vm, options, onProgress))
+	return requireBackupDone(streamCall(ctx, c.Client, path, "test "+guestName, options, onProgress))
 }
 
 func requireBackupDone(last BackupWork, err error) (BackupWork, error) {

@@ -7,8 +7,8 @@ import (
 )
 
 // Maintenance turns the node's maintenance mode on or off.
-func (c *Client) Maintenance(ctx context.Context, on bool) (out Maintenance, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/node/maintenance", map[string]bool{"on": on}, &out)
+func (c *Client) Maintenance(ctx context.Context, enable bool) (out Maintenance, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/node/maintenance", map[string]bool{"on": enable}, &out)
 }
 
 // Emptying returns the progress of moving all guests off the node for maintenance or shutdown.
@@ -33,13 +33,13 @@ func (c *Client) Unregistered(ctx context.Context) (out []Unregistered, err erro
 }
 
 // Register creates a guest from the files of an unregistered guest.
-func (c *Client) Register(ctx context.Context, guest string, option Registration) (out VM, err error) {
-	return out, c.callVM(ctx, http.MethodPost, "node/unregistered", guest, "", option, &out)
+func (c *Client) Register(ctx context.Context, uuidOrName string, option Registration) (out VM, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "node/unregistered", uuidOrName, "", option, &out)
 }
 
 // RemoveKept deletes diverged disks: the copy of a guest's disks that the owner at the given epoch
 // set aside after a failover. If localOnly is set, only the node that receives the call deletes
 // them.
-func (c *Client) RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error {
-	return c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/kept/%d?here=%t", epoch, localOnly), nil, nil)
+func (c *Client) RemoveKept(ctx context.Context, guestName string, divergedEpoch uint64, localOnly bool) error {
+	return c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("/kept/%d?here=%t", divergedEpoch, localOnly), nil, nil)
 }

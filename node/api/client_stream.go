@@ -14,8 +14,8 @@ import (
 
 // Logs opens a guest's serial log. If follow is set, the reader returns new output until ctx is
 // done.
-func (c *Client) Logs(ctx context.Context, name string, follow bool) (io.ReadCloser, error) {
-	path, err := resourcePath("vms", name, fmt.Sprintf("/logs?follow=%t", follow))
+func (c *Client) Logs(ctx context.Context, guestName string, follow bool) (io.ReadCloser, error) {
+	path, err := resourcePath("vms", guestName, fmt.Sprintf("/logs?follow=%t", follow))
 	if err != nil {
 		return nil, err
 	}
@@ -27,13 +27,13 @@ func (c *Client) Logs(ctx context.Context, name string, follow bool) (io.ReadClo
 }
 
 // Console connects to a guest's serial console.
-func (c *Client) Console(ctx context.Context, name string) (io.ReadWriteCloser, error) {
-	return openConsole(ctx, c, name, "/console")
+func (c *Client) Console(ctx context.Context, guestName string) (io.ReadWriteCloser, error) {
+	return openConsole(ctx, c, guestName, "/console")
 }
 
 // OpenScreen connects to a guest's VNC server.
-func OpenScreen(ctx context.Context, c *Client, name string) (io.ReadWriteCloser, error) {
-	return openConsole(ctx, c, name, "/screen")
+func OpenScreen(ctx context.Context, c *Client, guestName string) (io.ReadWriteCloser, error) {
+	return openConsole(ctx, c, guestName, "/screen")
 }
 
 func openConsole(ctx context.Context, c *Client, name, endpoint string) (io.ReadWriteCloser, error) {

@@ -18,9 +18,9 @@ const (
 )
 
 // May reports whether r includes the permissions of the given role.
-func (r Role) May(needed Role) bool {
+func (r Role) May(requiredRole Role) bool {
 	roles := []Role{Look, Operate, Administer}
-	return slices.Contains(roles, needed) && slices.Index(roles, r) >= slices.Index(roles, needed)
+	return slices.Contains(roles, requiredRole) && slices.Index(roles, r) >= slices.Index(roles, requiredRole)
 }
 
 // ConsoleOptions configures how a node serves the web console and the remote API. Empty fields keep
@@ -101,11 +101,11 @@ func (c Gate) Accounts(ctx context.Context) (out []Account, err error) {
 }
 
 // SetAccount creates an account, or replaces the account with the same name.
-func (c Gate) SetAccount(ctx context.Context, a Account) (out Account, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/accounts", a, &out)
+func (c Gate) SetAccount(ctx context.Context, account Account) (out Account, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/accounts", account, &out)
 }
 
 // RemoveAccount removes the named account.
-func (c Gate) RemoveAccount(ctx context.Context, name string) error {
-	return c.callVM(ctx, http.MethodDelete, "accounts", name, "", nil, nil)
+func (c Gate) RemoveAccount(ctx context.Context, accountName string) error {
+	return c.callVM(ctx, http.MethodDelete, "accounts", accountName, "", nil, nil)
 }

@@ -60,14 +60,14 @@ func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(D
 
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally
 // with the result. If ctx is done before that, the disk stays in its old location.
-func (c *Client) MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove) error) (last DiskMove, err error) {
-	if disk == "" || disk == "." || disk == ".." { // such a name would turn the URL into that of another call
-		return last, Errorf(NotFound, "%s has no disk %q", name, disk)
+func (c *Client) MoveDisk(ctx context.Context, guestName, diskName string, options DiskMoveOptions, onProgress func(DiskMove) error) (last DiskMove, err error) {
+	if diskName == "" || diskName == "." || diskName == ".." { // such a name would turn the URL into that of another call
+		return last, Errorf(NotFound, "%s has no disk %q", guestName, diskName)
 	}
-	last, err = streamGuestCall(ctx, c, name, "disks/"+url.PathEscape(disk)+"/move", options, onProgress)
+	last, err = streamGuestCall(ctx, c, guestName, "disks/"+url.PathEscape(diskName)+"/move", options, onProgress)
 	if err == nil && last.State != DiskMoved {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the disk relocation").
-			WithHint("`vmctl vm show %s` shows where the disk is.", name)
+			WithHint("`vmctl vm show %s` shows where the disk is.", guestName)
 	}
 	return last, err
 }

@@ -47,10 +47,10 @@ func (b *Backend) removeDiverged(r request) (empty, error) {
 
 // ExportKept writes diverged disks to image files. It calls onProgress with each progress update,
 // and finally with the result.
-func (c *Client) ExportKept(ctx context.Context, name string, options KeptExportOptions, onProgress func(KeptExport) error) (KeptExport, error) {
-	last, err := streamGuestCall(ctx, c, name, "export-kept", options, onProgress)
+func (c *Client) ExportKept(ctx context.Context, guestName string, options KeptExportOptions, onProgress func(KeptExport) error) (KeptExport, error) {
+	last, err := streamGuestCall(ctx, c, guestName, "export-kept", options, onProgress)
 	if err == nil && !last.Done {
-		err = Errorf(Unreachable, "the agent stopped reporting the export of the diverged disks of %s", name)
+		err = Errorf(Unreachable, "the agent stopped reporting the export of the diverged disks of %s", guestName)
 	}
 	return last, err
 }

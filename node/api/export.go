@@ -105,8 +105,8 @@ func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(
 
 // ExportGuest writes a guest of this node to a file. It calls onProgress with each progress update,
 // and finally with the result.
-func (c *Client) ExportGuest(ctx context.Context, vm string, options ExportOptions, onProgress func(ExportWork) error) (ExportWork, error) {
-	last, err := streamGuestCall(ctx, c, vm, "export", options, onProgress)
+func (c *Client) ExportGuest(ctx context.Context, guestName string, options ExportOptions, onProgress func(ExportWork) error) (ExportWork, error) {
+	last, err := streamGuestCall(ctx, c, guestName, "export", options, onProgress)
 	return last, requireExportDone(err, last)
 }
 

@@ -63,8 +63,8 @@ func (b *Backend) measureFT(r request, options HeldOptions, onProgress func(Held
 
 // TryHeld buffers a guest's output for a limited time and measures the overhead. It calls
 // onProgress with each progress update, and finally with the result.
-func (c *Client) TryHeld(ctx context.Context, name string, options HeldOptions, onProgress func(HeldTrial) error) (HeldTrial, error) {
-	last, err := streamGuestCall(ctx, c, name, "try-ft", options, onProgress)
+func (c *Client) TryHeld(ctx context.Context, guestName string, options HeldOptions, onProgress func(HeldTrial) error) (HeldTrial, error) {
+	last, err := streamGuestCall(ctx, c, guestName, "try-ft", options, onProgress)
 	if err == nil && last.State != HeldDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the measurement")
 	}

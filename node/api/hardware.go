@@ -78,19 +78,19 @@ func readSpecItem(r *http.Request, list string) (vm.Spec, error) {
 type Fitting struct{ *Client }
 
 // Add adds a disk or NIC to a guest.
-func (c Fitting) Add(ctx context.Context, name, list string, item map[string]any) (out VM, err error) {
-	return out, c.callVM(ctx, http.MethodPost, "vms", name, "/"+list+c.query(nil), item, &out)
+func (c Fitting) Add(ctx context.Context, guestName, disksOrNICs string, deviceSpec map[string]any) (out VM, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, "/"+disksOrNICs+c.query(nil), deviceSpec, &out)
 }
 
 // Remove removes a disk or NIC from a guest.
-func (c Fitting) Remove(ctx context.Context, name, list, item string, erase bool) (out VM, err error) {
-	if item == "" || item == "." || item == ".." { // such a name would turn the URL into that of another call
-		return out, Errorf(NotFound, "%s has no %q among its %s", name, item, list)
+func (c Fitting) Remove(ctx context.Context, guestName, disksOrNICs, deviceID string, deleteDiskFile bool) (out VM, err error) {
+	if deviceID == "" || deviceID == "." || deviceID == ".." { // such a name would turn the URL into that of another call
+		return out, Errorf(NotFound, "%s has no %q among its %s", guestName, deviceID, disksOrNICs)
 	}
-	return out, c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/%s/%s?delete=%t", list, url.PathEscape(item), erase), nil, &out)
+	return out, c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("/%s/%s?delete=%t", disksOrNICs, url.PathEscape(deviceID), deleteDiskFile), nil, &out)
 }
 
 // Tune adjusts the operating system inside a guest through the guest agent, and returns the steps.
-func (c Fitting) Tune(ctx context.Context, name string, dryRun bool) (out Tuned, err error) {
-	return out, c.callVM(ctx, http.MethodPost, "vms", name, fmt.Sprintf("/tune?dry_run=%t", dryRun), nil, &out)
+func (c Fitting) Tune(ctx context.Context, guestName string, dryRun bool) (out Tuned, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, fmt.Sprintf("/tune?dry_run=%t", dryRun), nil, &out)
 }

@@ -68,6 +68,6 @@ func (c *Client) Images(ctx context.Context) (out []Image, err error) {
 }
 
 // RemoveImage deletes a cached image, identified by its name or URL.
-func (c *Client) RemoveImage(ctx context.Context, name string) error {
-	return c.call(ctx, http.MethodDelete, "/v1/images?"+url.Values{"name": {name}}.Encode(), nil, nil)
+func (c *Client) RemoveImage(ctx context.Context, nameOrURL string) error {
+	return c.call(ctx, http.MethodDelete, "/v1/images?"+url.Values{"name": {nameOrURL}}.Encode(), nil, nil)
 }

@@ -57,48 +57,48 @@ func (l Lanes) For(r *http.Request) *throttle.Lane {
 // older CLI releases do not retry a refused call. The limits never delay a single client that makes
 // one call at a time.
 func socketLanes() Lanes {
-	base := throttle.Limits{
-		Active: throttle.Limit{PerClient: 64, Total: 256}, Queued: throttle.Limit{PerClient: 512, Total: 1024}, Timeout: time.Minute,
-		Workers: 3, Rest: 2, Hold: 50 * time.Millisecond, Body: MaxOtherBody,
+	base := throttle.LaneLimits{
+		Active: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, Queued: throttle.ConcurrencyLimit{PerClient: 512, Total: 1024}, Timeout: time.Minute,
+		Workers: 3, IdleFactor: 2, MaxWorkerTime: 50 * time.Millisecond, MaxBodyBytes: MaxOtherBody,
 	}
 	reads, streams, changes := base, base, base
-	reads.Active, reads.Hold, reads.Bandwidth, reads.Stall = throttle.Limit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
+	reads.Active, reads.MaxWorkerTime, reads.Bandwidth, reads.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
 	streams.Bandwidth = 16 << 20 // no write timeout, because a pager may stop reading indefinitely
-	changes.Body = MaxBody
-	return Lanes{Reads: throttle.NewLane(reads), Streams: throttle.NewLane(streams), Changes: throttle.NewLane(changes)}
+	changes.MaxBodyBytes = MaxBody
+	return Lanes{Reads: throttle.NewAdmissionLane(reads), Streams: throttle.NewAdmissionLane(streams), Changes: throttle.NewAdmissionLane(changes)}
 }
 
 // LimitSocket applies admission control to the server of the agent's socket and returns the
 // listener to serve. Each process counts as one client. The agent's own calls are exempt, because
 // its web console has already admitted them.
 func LimitSocket(server *http.Server, listener net.Listener) net.Listener {
-	return limitSocket(server, listener, socketLanes(), throttle.ProcessSource(os.Getpid()))
+	return limitSocket(server, listener, socketLanes(), throttle.ProcessClientKey(os.Getpid()))
 }
 
 func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt string) net.Listener {
 	next := server.Handler
 	server.MaxHeaderBytes = 32 << 10
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		client := throttle.SourceOf(r.Context())
+		client := throttle.RequestClientKey(r.Context())
 		if client == exempt || r.URL.Path == "/v1" { // /v1 is the liveness ping, which must be answered while the client's real call is queued
-			defer throttle.Pin(r.Context())()
+			defer throttle.PreventConnEviction(r.Context())()
 			next.ServeHTTP(w, r)
 		} else if err := lanes.For(r).Serve(w, r, client, next); err != nil {
 			Refuse(w, err)
 		}
 	})
-	table := &throttle.ConnTable{Limit: throttle.Limit{PerClient: 1024, Total: 2048}}
-	return table.Guard(server, listener)
+	table := &throttle.ConnLimiter{Limit: throttle.ConcurrencyLimit{PerClient: 1024, Total: 2048}}
+	return table.LimitServer(server, listener)
 }
 
 // Refuse writes the error response for a request that an admission queue rejected.
-func Refuse(w http.ResponseWriter, err error) {
-	failure := Errorf(Unreachable, "%v", err).WithHint("Nothing was changed. Try again in a moment.")
-	if errors.Is(err, throttle.ErrBody) {
-		failure = Errorf(Usage, "%v", err)
+func Refuse(w http.ResponseWriter, admissionErr error) {
+	failure := Errorf(Unreachable, "%v", admissionErr).WithHint("Nothing was changed. Try again in a moment.")
+	if errors.Is(admissionErr, throttle.ErrBody) {
+		failure = Errorf(Usage, "%v", admissionErr)
 	}
 	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(throttle.Status(w, err))
+	w.WriteHeader(throttle.RefusalHTTPStatus(w, admissionErr))
 	_ = json.NewEncoder(w).Encode(map[string]*Error{"error": failure}) // the client may be gone
 }
 

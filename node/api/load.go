@@ -50,13 +50,13 @@ type GuestLoad struct {
 // Add appends the load of one node, computed from two samples of its counters. Add skips a guest
 // that is missing from either sample or was restarted between them; that guest appears in the next
 // interval.
-func (l *Load) Add(before, after NodeUsage) {
-	seconds := after.Time.Sub(before.Time.Time).Seconds()
-	if seconds <= 0 || before.Node != after.Node || before.Host.BusySeconds > after.Host.BusySeconds {
+func (l *Load) Add(earlierSample, laterSample NodeUsage) {
+	seconds := laterSample.Time.Sub(earlierSample.Time.Time).Seconds()
+	if seconds <= 0 || earlierSample.Node != laterSample.Node || earlierSample.Host.BusySeconds > laterSample.Host.BusySeconds {
 		return
 	}
-	h := after.Host
-	host := HostLoad{Name: after.Node, Pressure: h.MemoryPressure, Celsius: h.Celsius, CPU: (h.BusySeconds - before.Host.BusySeconds) / seconds / float64(max(h.CPUs, 1))}
+	h := laterSample.Host
+	host := HostLoad{Name: laterSample.Node, Pressure: h.MemoryPressure, Celsius: h.Celsius, CPU: (h.BusySeconds - earlierSample.Host.BusySeconds) / seconds / float64(max(h.CPUs, 1))}
 	if h.MemoryBytes > 0 {
 		host.Memory = 1 - float64(h.AvailableBytes)/float64(h.MemoryBytes)
 	}
@@ -64,24 +64,24 @@ func (l *Load) Add(before, after NodeUsage) {
 		host.Disk = 1 - float64(h.SpaceFreeBytes)/float64(h.SpaceBytes)
 	}
 	for _, now := range h.Cards {
-		if i := slices.IndexFunc(before.Host.Cards, func(c CardUsage) bool { return c.Name == now.Name }); i >= 0 {
-			host.Received += max(0, float64(now.ReceivedBytes-before.Host.Cards[i].ReceivedBytes)) / seconds
-			host.Errors += max(0, float64(now.Errors-before.Host.Cards[i].Errors)) / seconds * 60
-			host.Sent += max(0, float64(now.SentBytes-before.Host.Cards[i].SentBytes)) / seconds
+		if i := slices.IndexFunc(earlierSample.Host.Cards, func(c CardUsage) bool { return c.Name == now.Name }); i >= 0 {
+			host.Received += max(0, float64(now.ReceivedBytes-earlierSample.Host.Cards[i].ReceivedBytes)) / seconds
+			host.Errors += max(0, float64(now.Errors-earlierSample.Host.Cards[i].Errors)) / seconds * 60
+			host.Sent += max(0, float64(now.SentBytes-earlierSample.Host.Cards[i].SentBytes)) / seconds
 		}
 	}
 	l.Hosts = append(l.Hosts, host)
-	for _, now := range after.Guests {
-		i := slices.IndexFunc(before.Guests, func(g GuestUsage) bool { return g.UUID == now.UUID })
-		if i < 0 || before.Guests[i].CPUSeconds > now.CPUSeconds {
+	for _, now := range laterSample.Guests {
+		i := slices.IndexFunc(earlierSample.Guests, func(g GuestUsage) bool { return g.UUID == now.UUID })
+		if i < 0 || earlierSample.Guests[i].CPUSeconds > now.CPUSeconds {
 			continue
 		}
-		prev, cur := before.Guests[i].totals(), now.totals()
+		prev, cur := earlierSample.Guests[i].totals(), now.totals()
 		l.Guests = append(l.Guests, GuestLoad{
-			VM: now.VM, Node: after.Node, CPU: (cur.CPU - prev.CPU) / seconds, Memory: cur.Memory,
+			VM: now.VM, Node: laterSample.Node, CPU: (cur.CPU - prev.CPU) / seconds, Memory: cur.Memory,
 			Read: (cur.Read - prev.Read) / seconds, Written: (cur.Written - prev.Written) / seconds,
 			Received: (cur.Received - prev.Received) / seconds, Sent: (cur.Sent - prev.Sent) / seconds,
-			MemoryUsed: now.MemoryUsed, CheckpointAge: now.CheckpointAge, CPUs: now.CPUs, Latency: worstDiskLatency(before.Guests[i].Disks, now.Disks),
+			MemoryUsed: now.MemoryUsed, CheckpointAge: now.CheckpointAge, CPUs: now.CPUs, Latency: worstDiskLatency(earlierSample.Guests[i].Disks, now.Disks),
 		})
 	}
 }
@@ -159,7 +159,7 @@ type Loads struct{ Client *Client }
 
 // History returns the load of both nodes since the given time, with a resolution of the given
 // number of points.
-func (l Loads) History(ctx context.Context, since time.Time, points int) (out LoadHistory, err error) {
-	query := url.Values{"since": {since.UTC().Format(time.RFC3339)}, "points": {strconv.Itoa(points)}}
+func (l Loads) History(ctx context.Context, since time.Time, maxPoints int) (out LoadHistory, err error) {
+	query := url.Values{"since": {since.UTC().Format(time.RFC3339)}, "points": {strconv.Itoa(maxPoints)}}
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/usage/history?"+query.Encode(), nil, &out)
 }

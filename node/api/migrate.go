@@ -126,11 +126,11 @@ func (b *Backend) migrate(r request, options MigrationOptions, onProgress func(M
 // Migrate migrates a guest to the peer. It calls onProgress with each progress update, and finally
 // with the result. If ctx is done before the peer owns the guest, the guest stays on its current
 // node.
-func (c *Client) Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration) error) (Migration, error) {
-	last, err := streamGuestCall(ctx, c, name, "migrate", options, onProgress)
+func (c *Client) Migrate(ctx context.Context, guestName string, options MigrationOptions, onProgress func(Migration) error) (Migration, error) {
+	last, err := streamGuestCall(ctx, c, guestName, "migrate", options, onProgress)
 	if err == nil && !last.Over() {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the migration").
-			WithHint("`vmctl vm show %s` shows where the guest is.", name)
+			WithHint("`vmctl vm show %s` shows where the guest is.", guestName)
 	}
 	return last, err
 }

@@ -48,16 +48,16 @@ func paginate(r request, result any) (any, error) {
 // Events calls the callback for every event that matches filter, and stops if the callback fails.
 // With filter.Follow, Events runs until ctx is done and then returns ctx's error. Otherwise it
 // fetches one page at a time.
-func (c *Client) Events(ctx context.Context, filter EventFilter, each func(Event) error) error {
+func (c *Client) Events(ctx context.Context, filter EventFilter, onEvent func(Event) error) error {
 	if filter.Follow {
-		return c.fetchEvents(ctx, filter, 0, each)
+		return c.fetchEvents(ctx, filter, 0, onEvent)
 	}
 	for {
 		// Buffer the whole page, so that a slow consumer holds no resources in the agent.
 		var page []Event
 		fetchErr := c.fetchEvents(ctx, filter, eventPageSize, func(event Event) error { page = append(page, event); return nil })
 		for _, event := range page {
-			if err := each(event); err != nil {
+			if err := onEvent(event); err != nil {
 				return err
 			}
 		}

@@ -21,7 +21,7 @@ func (b *Backend) removeVM(r request) (Removal, error) {
 }
 
 // RemoveVM is like Remove, but also returns a report. Older agents return an empty report.
-func (c *Client) RemoveVM(ctx context.Context, name string, force bool) (out Removal, err error) {
-	err = c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("?force=%t", force), nil, &out)
+func (c *Client) RemoveVM(ctx context.Context, guestName string, force bool) (out Removal, err error) {
+	err = c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("?force=%t", force), nil, &out)
 	return out, err
 }

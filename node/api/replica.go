@@ -37,12 +37,12 @@ const (
 
 // KeepReplica asks the node that holds a guest's replica to snapshot the replica or to copy a
 // snapshot to a target. It reports progress like BackupClient.Run.
-func (c BackupClient) KeepReplica(ctx context.Context, vm string, options ReplicaOptions, onProgress func(ReplicaWork) error) (last ReplicaWork, err error) {
-	path, err := resourcePath("backup/replicas", vm, "")
+func (c BackupClient) KeepReplica(ctx context.Context, guestName string, options ReplicaOptions, onProgress func(ReplicaWork) error) (last ReplicaWork, err error) {
+	path, err := resourcePath("backup/replicas", guestName, "")
 	if err != nil {
 		return last, err
 	}
-	last, err = streamCall(ctx, c.Client, path, "back up the replica of "+vm, options, onProgress)
+	last, err = streamCall(ctx, c.Client, path, "back up the replica of "+guestName, options, onProgress)
 	if err == nil && last.Lacks == "" {
 		_, err = requireBackupDone(last.BackupWork, nil)
 	}

@@ -23,10 +23,10 @@ func (b *Backend) resizeDisk(r request, in resizeRequest) (VM, error) {
 
 // ResizeDisk enlarges a guest's disk, either to a size such as "20G" or by an increment such as
 // "+5G".
-func (c *Client) ResizeDisk(ctx context.Context, name, disk, size string) (out VM, err error) {
-	rest := "/disks/" + url.PathEscape(disk) + "/resize" + c.query(nil)
-	if disk == "" || disk == "." || disk == ".." { // such a name would turn the URL into that of another call
-		return out, Errorf(NotFound, "%s has no disk %q", name, disk)
+func (c *Client) ResizeDisk(ctx context.Context, guestName, diskName, sizeOrIncrement string) (out VM, err error) {
+	rest := "/disks/" + url.PathEscape(diskName) + "/resize" + c.query(nil)
+	if diskName == "" || diskName == "." || diskName == ".." { // such a name would turn the URL into that of another call
+		return out, Errorf(NotFound, "%s has no disk %q", guestName, diskName)
 	}
-	return out, c.callVM(ctx, http.MethodPost, "vms", name, rest, map[string]string{"size": size}, &out)
+	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, rest, map[string]string{"size": sizeOrIncrement}, &out)
 }

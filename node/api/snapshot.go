@@ -163,59 +163,59 @@ func snapshotPath(name, rest string) (string, error) {
 }
 
 // Snapshots lists the snapshots of a guest, or of all guests if the guest name is empty.
-func (c *Client) Snapshots(ctx context.Context, vm string) (out []Snapshot, err error) {
-	if vm == "" {
+func (c *Client) Snapshots(ctx context.Context, guestName string) (out []Snapshot, err error) {
+	if guestName == "" {
 		return out, c.call(ctx, http.MethodGet, "/v1/snapshots", nil, &out)
 	}
-	return out, c.callVM(ctx, http.MethodGet, "vms", vm, "/snapshots", nil, &out)
+	return out, c.callVM(ctx, http.MethodGet, "vms", guestName, "/snapshots", nil, &out)
 }
 
 // Snapshot returns the named snapshot of a guest.
-func (c *Client) Snapshot(ctx context.Context, vm, name string) (out Snapshot, err error) {
-	path, err := snapshotPath(name, "")
+func (c *Client) Snapshot(ctx context.Context, guestName, snapshotName string) (out Snapshot, err error) {
+	path, err := snapshotPath(snapshotName, "")
 	if err != nil {
 		return out, err
 	}
-	return out, c.callVM(ctx, http.MethodGet, "vms", vm, "/"+path, nil, &out)
+	return out, c.callVM(ctx, http.MethodGet, "vms", guestName, "/"+path, nil, &out)
 }
 
 // RemoveSnapshot removes the named snapshot of a guest.
-func (c *Client) RemoveSnapshot(ctx context.Context, vm, name string) error {
-	path, err := snapshotPath(name, "")
+func (c *Client) RemoveSnapshot(ctx context.Context, guestName, snapshotName string) error {
+	path, err := snapshotPath(snapshotName, "")
 	if err != nil {
 		return err
 	}
-	return c.callVM(ctx, http.MethodDelete, "vms", vm, "/"+path, nil, nil)
+	return c.callVM(ctx, http.MethodDelete, "vms", guestName, "/"+path, nil, nil)
 }
 
 // TakeSnapshot takes a snapshot of a guest. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
-	return c.streamSnapshotCall(ctx, vm, "snapshots", options, onProgress)
+func (c *Client) TakeSnapshot(ctx context.Context, guestName string, options SnapshotOptions, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+	return c.streamSnapshotCall(ctx, guestName, "snapshots", options, onProgress)
 }
 
 // RestoreSnapshot reverts a guest to a snapshot. It reports progress like TakeSnapshot.
-func (c *Client) RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
-	path, err := snapshotPath(name, "/restore")
+func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName string, options RestoreOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
+	path, err := snapshotPath(snapshotName, "/restore")
 	if err != nil {
 		return last, err
 	}
-	return c.streamSnapshotCall(ctx, vm, path, options, onProgress)
+	return c.streamSnapshotCall(ctx, guestName, path, options, onProgress)
 }
 
 // CloneSnapshot creates a guest from a snapshot. It reports progress like TakeSnapshot.
-func (c *Client) CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
-	path, err := snapshotPath(name, "/clone")
+func (c *Client) CloneSnapshot(ctx context.Context, guestName, snapshotName string, options CloneOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
+	path, err := snapshotPath(snapshotName, "/clone")
 	if err != nil {
 		return last, err
 	}
-	return c.streamSnapshotCall(ctx, vm, path, options, onProgress)
+	return c.streamSnapshotCall(ctx, guestName, path, options, onProgress)
 }
 
 // VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if the
 // snapshot name is empty. It reports progress like TakeSnapshot.
-func (c *Client) VerifySnapshots(ctx context.Context, vm, name string, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
-	return c.streamSnapshotCall(ctx, vm, "verify-snapshots", name, onProgress)
+func (c *Client) VerifySnapshots(ctx context.Context, guestName, snapshotName string, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+	return c.streamSnapshotCall(ctx, guestName, "verify-snapshots", snapshotName, onProgress)
 }
 
 func (c *Client) streamSnapshotCall(ctx context.Context, vm, verb string, options any, onProgress func(SnapshotWork) error) (SnapshotWork, error) {

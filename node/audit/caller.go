@@ -80,9 +80,9 @@ func sanitizedCaller(r *http.Request) api.Caller {
 
 type credentialsKey struct{}
 
-// ConnContext is the http.Server.ConnContext hook for the agent's socket. It stores the client's
+// WithSocketCredentials is the http.Server.WithSocketCredentials hook for the agent's socket. It stores the client's
 // SO_PEERCRED credentials in the context.
-func ConnContext(ctx context.Context, conn net.Conn) context.Context {
+func WithSocketCredentials(ctx context.Context, conn net.Conn) context.Context {
 	socket, ok := conn.(syscall.Conn)
 	if !ok {
 		return ctx

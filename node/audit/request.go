@@ -95,7 +95,7 @@ func (a *arguments) addBody(body []byte) {
 		body, _ = json.Marshal(value)
 	}
 	var document yaml.Node
-	if len(body) > maxYAMLBytes || parse.Unmarshal(body, &document) != nil {
+	if len(body) > maxYAMLBytes || parse.UnmarshalUntrustedYAML(body, &document) != nil {
 		a.incomplete = true
 		return
 	}

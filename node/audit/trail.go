@@ -32,8 +32,8 @@ const (
 	Omitted     = "events-omitted"
 )
 
-// Journal is the event log to which a Trail writes.
-type Journal interface {
+// EventRecorder is the event log to which a Trail writes.
+type EventRecorder interface {
 	// Record appends an event. detail holds alternating keys and values.
 	Record(severity, kind, guest, message string, detail ...string)
 	// RecordExpendable is like Record, for an event that a client can trigger at will. Such events
@@ -43,7 +43,7 @@ type Journal interface {
 
 // Trail is the audit trail of one agent.
 type Trail struct {
-	Journal Journal
+	Journal EventRecorder
 	// Guest looks up a guest by name or UUID.
 	Guest func(name string) (vm.Spec, bool)
 
@@ -66,14 +66,14 @@ func (t *Trail) Run(ctx context.Context) {
 	}
 }
 
-// Local returns a handler that audits calls on the agent's socket. The server must use ConnContext.
-func (t *Trail) Local(next http.Handler) http.Handler {
+// WrapSocketHandler returns a handler that audits calls on the agent's socket. The server must use WithSocketCredentials.
+func (t *Trail) WrapSocketHandler(next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: localCaller(r)} })
 }
 
-// Forwarded returns a handler that audits calls forwarded by the peer.
-func (t *Trail) Forwarded(peer string, next http.Handler) http.Handler {
-	return t.handler(next, func(r *http.Request) origin { return origin{Caller: sanitizedCaller(r), peer: peer} })
+// WrapForwardedHandler returns a handler that audits calls forwarded by the peer.
+func (t *Trail) WrapForwardedHandler(peerName string, next http.Handler) http.Handler {
+	return t.handler(next, func(r *http.Request) origin { return origin{Caller: sanitizedCaller(r), peer: peerName} })
 }
 
 func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) http.Handler {
@@ -151,7 +151,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 			failure = api.Errorf(api.Unreachable, "the response was cut off; the call may or may not have taken effect")
 		}
 		if failure != nil {
-			t.recordFailure(c, failure.Code, sanitize(redact.Values(failure.Message, args.secrets()), maxReasonLen))
+			t.recordFailure(c, failure.Code, sanitize(redact.KnownSecrets(failure.Message, args.secrets()), maxReasonLen))
 			return
 		}
 		requested()
@@ -260,9 +260,9 @@ func networkKey(address string) string {
 // guestInPath extracts the guest from the path of a call that may be refused before it is routed.
 var guestInPath = regexp.MustCompile(`^/(?:lines|v1/(?:vms|ha|node/unregistered|backup/(?:backups|replicas)))/([^/]+)`)
 
-// Denied records a call that the web console refused. user is empty if the client is not
+// RecordDeniedCall records a call that the web console refused. user is empty if the client is not
 // authenticated.
-func (t *Trail) Denied(r *http.Request, user, reason string) {
+func (t *Trail) RecordDeniedCall(r *http.Request, user, reason string) {
 	c := call{origin: origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}, method: sanitize(r.Method, maxNameLen), path: sanitize(r.URL.EscapedPath(), maxValueLen)}
 	c.forced = r.URL.Query().Get("force") == "true"
 	guest := ""
@@ -273,18 +273,18 @@ func (t *Trail) Denied(r *http.Request, user, reason string) {
 		fmt.Sprintf("the call of %s from %s was refused: %s; %s", cmp.Or(user, "an unknown client"), r.RemoteAddr, c, reason), c.detail()...)
 }
 
-// LoginFailed records a failed login. user must be empty unless the account exists, because people
+// RecordFailedLogin records a failed login. user must be empty unless the account exists, because people
 // sometimes type their password into the name field.
-func (t *Trail) LoginFailed(r *http.Request, user, reason string) {
+func (t *Trail) RecordFailedLogin(r *http.Request, user, reason string) {
 	who := origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}
 	t.recordLimited(topic{kind: LoginFailed, source: networkKey(r.RemoteAddr), anonymous: true}, events.Warning, "",
 		fmt.Sprintf("the login of %s from %s failed: %s", cmp.Or(user, "an unknown user"), r.RemoteAddr, reason), who.detail()...)
 }
 
-// Console records an event about the web console's accounts and sessions. Logins and lockouts are
+// RecordWebConsoleEvent records an event about the web console's accounts and sessions. Logins and lockouts are
 // rate-limited, because any user can log in, and any client can trigger a lockout, arbitrarily
 // often.
-func (t *Trail) Console(kind, text string) {
+func (t *Trail) RecordWebConsoleEvent(kind, text string) {
 	switch kind {
 	case "login":
 		user, _, _ := strings.Cut(text, " ")

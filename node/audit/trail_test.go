@@ -63,7 +63,7 @@ func forwardCall(t *Trail, agent http.Handler, call, body string) {
 	method, path, _ := strings.Cut(call, " ")
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	api.SetCaller(api.WithCaller(context.Background(), api.Caller{User: "root", SudoUser: "anna"}), r.Header)
-	t.Forwarded("b", agent).ServeHTTP(httptest.NewRecorder(), r)
+	t.WrapForwardedHandler("b", agent).ServeHTTP(httptest.NewRecorder(), r)
 }
 
 var wildcard = regexp.MustCompile(`\{\w+\}`)
@@ -75,7 +75,7 @@ func TestEveryRoute(t *testing.T) {
 		guest := map[bool]string{true: "web"}[strings.Contains(route.Pattern, "{vm}")]
 		denying, denied := newTrail()
 		method, path, _ := strings.Cut(call, " ")
-		denying.Denied(httptest.NewRequest(method, path, nil), "monitor", "no")
+		denying.RecordDeniedCall(httptest.NewRequest(method, path, nil), "monitor", "no")
 		if e := denied.events; len(e) != 1 || e[0].kind != Refused || e[0].guest != guest || !strings.Contains(e[0].message, call) {
 			t.Errorf("%s, denied: %+v", call, e)
 		}
@@ -169,11 +169,11 @@ func TestFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		trail, j := newTrail()
 		const calls = 1000
-		refusing := trail.Forwarded("b", respondWith(404, `{"error": {"code": "not_found", "message": "no such guest"}}`))
+		refusing := trail.WrapForwardedHandler("b", respondWith(404, `{"error": {"code": "not_found", "message": "no such guest"}}`))
 		for i := range calls {
 			r := httptest.NewRequest(http.MethodPost, fmt.Sprintf("/v1/vms/none%d/start", i), nil)
 			r.RemoteAddr = fmt.Sprintf("10.0.%d.%d:1", i/256, i%256)
-			trail.Denied(r, "", "no token")
+			trail.RecordDeniedCall(r, "", "no token")
 			api.SetCaller(api.WithCaller(t.Context(), api.Caller{User: "root", SudoUser: fmt.Sprint(i)}), r.Header)
 			refusing.ServeHTTP(httptest.NewRecorder(), r)
 		}
@@ -184,7 +184,7 @@ func TestFlood(t *testing.T) {
 		}
 		j.events = nil
 		forwardCall(trail, respondWith(200, "{}"), "POST /v1/vms/web/kill", "")
-		trail.Denied(httptest.NewRequest(http.MethodDelete, "/v1/cluster", nil), "monitor", "it needs the role admin")
+		trail.RecordDeniedCall(httptest.NewRequest(http.MethodDelete, "/v1/cluster", nil), "monitor", "it needs the role admin")
 		if len(j.events) != 2 || j.events[0].kind != Requested || j.events[0].expendable || j.events[1].detail["user"] != "monitor" {
 			t.Fatalf("after the flood: %+v", j.events)
 		}

@@ -26,7 +26,7 @@ const (
 const unreachableAlarmDelay = 12 * time.Hour
 
 // updateAlarms raises and clears the backup alarms for the guests that this node owns.
-func (b *Backups) updateAlarms(now time.Time) error {
+func (b *Manager) updateAlarms(now time.Time) error {
 	targets, err := b.Catalog.targets()
 	if err != nil {
 		return err

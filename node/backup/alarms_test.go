@@ -17,11 +17,11 @@ func TestAlarms(t *testing.T) {
 	b := newFixture(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
-	g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web-uuid"})
+	g := b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web-uuid"})
 	b.Commands.Guests.Add(g)
 	b.desk.Notified = nil
 	began := time.Now() // after the guest's creation
-	b.must(b.Catalog.update(records.BackupPlanKey("nas", ""), func(r *records.Backup) error {
+	b.must(b.Catalog.update(records.BackupPlanKey("nas", ""), func(r *records.BackupCatalogEntry) error {
 		r.Plan = &records.BackupPlan{Place: "nas", Schedule: "hourly", Since: began}
 		return nil
 	}))
@@ -30,7 +30,7 @@ func TestAlarms(t *testing.T) {
 		t.Helper()
 		b.must(b.updateAlarms(began.Add(after)))
 		b.desk.Journal.Flush()
-		got := b.desk.Kinds()
+		got := b.desk.ActiveAlarmKinds()
 		if len(got) != len(raised) || len(got) > 0 && got[0] != raised[0] {
 			t.Errorf("%s: raised are %q, not %q", step, got, raised)
 		}
@@ -55,8 +55,8 @@ func TestAlarms(t *testing.T) {
 	expectAlarms("copied", 13*time.Hour)
 	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "nas", Time: began, Failed: "it is silent"}))
 	expectAlarms("the guest itself is silent, too", 13*time.Hour)
-	b.must(os.MkdirAll(filepath.Dir(g.Layout.SerialLog()), 0o700))
-	b.must(os.WriteFile(g.Layout.SerialLog(), []byte("web login: "), 0o600))
+	b.must(os.MkdirAll(filepath.Dir(g.Layout.SerialLogPath()), 0o700))
+	b.must(os.WriteFile(g.Layout.SerialLogPath(), []byte("web login: "), 0o600))
 	expectAlarms("the backup does not start", 13*time.Hour, "web/backup-does-not-start")
 	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "usb", Time: began.Add(time.Hour)}))
 	expectAlarms("a later one does", 13*time.Hour)

@@ -15,10 +15,10 @@ import (
 	"vmctl/snapshot"
 )
 
-// Backups copies guests to backup targets and restores them. It implements api.BackupKeeper.
-type Backups struct {
+// Manager copies guests to backup targets and restores them. It implements api.BackupKeeper.
+type Manager struct {
 	Commands  service.InternalAPI
-	Snapshots *Snapshots
+	Snapshots *SnapshotManager
 	Catalog   *Catalog
 	Alarms    *events.Alarms
 
@@ -60,7 +60,7 @@ func (t storedBackup) view() api.Backup {
 
 // listTarget returns the backups in a target, oldest first. It may return a partial list together
 // with an error.
-func (b *Backups) listTarget(ctx context.Context, p records.BackupTarget) (list []storedBackup, err error) {
+func (b *Manager) listTarget(ctx context.Context, p records.BackupTarget) (list []storedBackup, err error) {
 	store, err := b.repositories().store(ctx, p)
 	if err != nil {
 		return nil, err
@@ -77,7 +77,7 @@ func (b *Backups) listTarget(ctx context.Context, p records.BackupTarget) (list 
 
 // listTargets returns the backups in the named target, or in all targets if the name is empty,
 // oldest first. unreachable holds the error of each target that could not be read completely.
-func (b *Backups) listTargets(ctx context.Context, target string) (list []storedBackup, unreachable map[string]error, err error) {
+func (b *Manager) listTargets(ctx context.Context, target string) (list []storedBackup, unreachable map[string]error, err error) {
 	targets, err := b.Catalog.targets()
 	if err != nil {
 		return nil, nil, err
@@ -110,7 +110,7 @@ func (b *Backups) listTargets(ctx context.Context, target string) (list []stored
 
 // filterByGuest returns the backups of one guest, which may have been deleted. name is the guest's
 // UUID, its current name, or its name at the time of the backup.
-func (b *Backups) filterByGuest(list []storedBackup, name string) []storedBackup {
+func (b *Manager) filterByGuest(list []storedBackup, name string) []storedBackup {
 	uuid := name
 	if g, err := b.Commands.Guests.Lookup(name); err == nil {
 		uuid = g.ID
@@ -123,7 +123,7 @@ func (b *Backups) filterByGuest(list []storedBackup, name string) []storedBackup
 }
 
 // Backups lists the backups of a guest, or of all guests if guestName is empty.
-func (b *Backups) Backups(ctx context.Context, name string) (out api.BackupList, err error) {
+func (b *Manager) Backups(ctx context.Context, guestName string) (out api.BackupList, err error) {
 	list, unreachable, err := b.listTargets(ctx, "")
 	if err != nil {
 		return out, err
@@ -138,12 +138,14 @@ func (b *Backups) Backups(ctx context.Context, name string) (out api.BackupList,
 			warnings = append(warnings, b.missingWarnings(ctx, p)...)
 		}
 	}
-	if name != "" {
-		g, err := b.Commands.Guests.Lookup(name)
-		list = slices.DeleteFunc(list, func(t storedBackup) bool { return t.VM != name && t.Spec.Name != name && (g == nil || t.VM != g.ID) })
+	if guestName != "" {
+		g, err := b.Commands.Guests.Lookup(guestName)
+		list = slices.DeleteFunc(list, func(t storedBackup) bool {
+			return t.VM != guestName && t.Spec.Name != guestName && (g == nil || t.VM != g.ID)
+		})
 		if len(list) == 0 && len(unreachable)+len(warnings) == 0 {
 			if err != nil {
-				return out, api.Errorf(api.NotFound, "no guest is named %q, and no backup has that guest name", name).WithHint("`vmctl backup ls` lists all backups.")
+				return out, api.Errorf(api.NotFound, "no guest is named %q, and no backup has that guest name", guestName).WithHint("`vmctl backup ls` lists all backups.")
 			}
 		}
 	}

@@ -37,7 +37,7 @@ func TestMain(m *testing.M) { os.Exit(shmtest.Main(m)) }
 
 // fixture is a node with a snapshot store and no guests.
 type fixture struct {
-	*Backups
+	*Manager
 	t    *testing.T
 	desk *eventstest.Fixture
 	dir  string
@@ -49,11 +49,11 @@ func newFixture(t *testing.T) *fixture {
 	t.Cleanup(func() { _ = db.Close() })
 	desk, log := eventstest.NewFixture(t, db), slog.New(slog.DiscardHandler)
 	layout := func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) }
-	host := &guest.Host{Planner: guest.NewStartPlanner("a"), State: state.Host{Name: "a", Layout: layout, DB: db, Log: log}, Secondary: &replication.SecondaryHost{}, Primary: &replication.PrimaryHost{}}
-	beside := service.InternalAPI{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host)}}
-	b := &fixture{t: t, desk: desk, dir: dir, Backups: &Backups{
+	host := &guest.NodeDeps{Planner: guest.NewStartPlanner("a"), State: state.NodeDeps{Name: "a", Layout: layout, DB: db, Log: log}, Secondary: &replication.SecondaryService{}, Primary: &replication.PrimaryDeps{}}
+	beside := service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host)}}
+	b := &fixture{t: t, desk: desk, dir: dir, Manager: &Manager{
 		Commands: beside, Alarms: desk.Alarms, Catalog: &Catalog{DB: db, SyncSoon: func() {}},
-		Snapshots: &Snapshots{Commands: beside, Local: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }}},
+		Snapshots: &SnapshotManager{Commands: beside, Local: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Name: func() string { return "" }}},
 	}}
 	return b
 }
@@ -82,7 +82,7 @@ func (b *fixture) snapshot(vmName, name string, disk []byte, changes ...func(*sn
 	b.must(err)
 	raw, err := repository.Open(b.t.Context(), b.Snapshots.Local.Backend(), repository.Options{})
 	b.must(err)
-	w, err := raw.Begin(b.t.Context(), nil)
+	w, err := raw.BeginSnapshot(b.t.Context(), nil)
 	b.must(err)
 	b.must(w.AddStream(b.t.Context(), "disk.disk0", int64(len(disk)), repository.BytesSource(disk), nil))
 	about := snapshot.Record{
@@ -94,7 +94,7 @@ func (b *fixture) snapshot(vmName, name string, disk []byte, changes ...func(*sn
 	}
 	record, err := json.Marshal(about)
 	b.must(err)
-	committed, err := w.Commit(b.t.Context(), repository.Description{Guest: vmName, Time: time.Now(), More: map[string]string{"record": string(record)}})
+	committed, err := w.Commit(b.t.Context(), repository.SnapshotDescription{Guest: vmName, Time: time.Now(), More: map[string]string{"record": string(record)}})
 	b.must(err)
 	snap, err := store.Get(b.t.Context(), committed.ID)
 	b.must(err)
@@ -129,7 +129,7 @@ func (b *fixture) backup(target string, snap snapshot.Snapshot) storedBackup {
 
 // addGuest adds a stopped guest that this node owns.
 func (b *fixture) addGuest(name string) *guest.Guest {
-	g := b.Commands.Guests.New(vm.Spec{Name: name, UUID: name + "-uuid"})
+	g := b.Commands.Guests.NewGuest(vm.Spec{Name: name, UUID: name + "-uuid"})
 	g.SetOwner("a", 1)
 	b.Commands.Guests.Add(g)
 	return g
@@ -225,7 +225,7 @@ func TestDirectoryTarget(t *testing.T) {
 	if again.New || again.Key != "" || again.Backups != 1 {
 		t.Errorf("a place that has backups: %+v", again)
 	}
-	list, err := other.Backups.Backups(t.Context(), "web")
+	list, err := other.Manager.Backups(t.Context(), "web")
 	b.must(err)
 	if len(list.Backups) != 1 || list.Backups[0].ID != snap.ID {
 		t.Errorf("the other node finds %+v", list)
@@ -264,7 +264,7 @@ func TestBucketMustExist(t *testing.T) {
 	}
 	made, err := repository.NewBucket(repository.BucketOptions{URL: options.URL, AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
 	b.must(err)
-	b.must(made.Prepare(t.Context(), nil))
+	b.must(made.InitLayout(t.Context(), nil))
 	added, err := b.AddPlace(t.Context(), options)
 	b.must(err)
 	encoded, err := json.Marshal(added)

@@ -7,7 +7,7 @@ import (
 )
 
 // bucketWarnings returns warnings about S3 settings that will fail later or on the peer.
-func (b *Backups) bucketWarnings(p records.BackupTarget) (warnings []string) {
+func (b *Manager) bucketWarnings(p records.BackupTarget) (warnings []string) {
 	if p.SessionToken != "" {
 		warnings = append(warnings, fmt.Sprintf("backups to target %s will fail when its session token expires: add the target again with a new token before then", p.Name))
 	}

@@ -20,7 +20,7 @@ type Catalog struct {
 }
 
 // update applies change to a row and stores the result. If change fails, the row is not modified.
-func (c *Catalog) update(key string, change func(*records.Backup) error) error {
+func (c *Catalog) update(key string, change func(*records.BackupCatalogEntry) error) error {
 	err := c.DB.Update(func(tx *store.Tx) error {
 		row, err := records.Backups.Get(tx, key)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -28,7 +28,7 @@ func (c *Catalog) update(key string, change func(*records.Backup) error) error {
 		}
 		next := row.Value
 		if next.Removed {
-			next = records.Backup{Changed: next.Changed}
+			next = records.BackupCatalogEntry{Changed: next.Changed}
 		}
 		if err := change(&next); err != nil {
 			return err
@@ -45,9 +45,9 @@ func (c *Catalog) update(key string, change func(*records.Backup) error) error {
 	return err
 }
 
-func (c *Catalog) list(prefix string, each func(records.Backup)) error {
+func (c *Catalog) list(prefix string, each func(records.BackupCatalogEntry)) error {
 	return c.DB.View(func(tx *store.Tx) error {
-		for row, err := range records.Backups.Prefix(tx, prefix) {
+		for row, err := range records.Backups.ScanPrefix(tx, prefix) {
 			if err != nil {
 				return err
 			}
@@ -61,14 +61,14 @@ func (c *Catalog) list(prefix string, each func(records.Backup)) error {
 
 // mark stores a row that has only a key, which serves as a flag; see records.BackupMarkPrefix.
 func (c *Catalog) mark(key string) error {
-	return c.update(key, func(*records.Backup) error { return nil })
+	return c.update(key, func(*records.BackupCatalogEntry) error { return nil })
 }
 
 // marks returns the set of keys that start with prefix.
 func (c *Catalog) marks(prefix string) (map[string]bool, error) {
 	keys := map[string]bool{}
 	return keys, c.DB.View(func(tx *store.Tx) error {
-		for row, err := range records.Backups.Prefix(tx, prefix) {
+		for row, err := range records.Backups.ScanPrefix(tx, prefix) {
 			if err != nil {
 				return err
 			}
@@ -80,7 +80,7 @@ func (c *Catalog) marks(prefix string) (map[string]bool, error) {
 
 // targets returns all backup targets, sorted by name.
 func (c *Catalog) targets() (list []records.BackupTarget, err error) {
-	err = c.list(records.BackupTargetKey(""), func(r records.Backup) { list = append(list, *r.Place) })
+	err = c.list(records.BackupTargetKey(""), func(r records.BackupCatalogEntry) { list = append(list, *r.Place) })
 	slices.SortFunc(list, func(x, y records.BackupTarget) int { return cmp.Compare(x.Name, y.Name) })
 	return list, err
 }
@@ -114,11 +114,11 @@ func (c *Catalog) guestStatuses(vm string) (list []records.BackupStatus, err err
 	if vm != "" {
 		statusPrefix, testPrefix = records.BackupStatusKey(vm, ""), records.RestoreTestKey(vm, "")
 	}
-	err = c.list(statusPrefix, func(r records.Backup) { list = append(list, *r.Guest) })
+	err = c.list(statusPrefix, func(r records.BackupCatalogEntry) { list = append(list, *r.Guest) })
 	if err != nil {
 		return nil, err
 	}
-	err = c.list(testPrefix, func(r records.Backup) {
+	err = c.list(testPrefix, func(r records.BackupCatalogEntry) {
 		i := slices.IndexFunc(list, func(g records.BackupStatus) bool { return g.VM == r.Trial.VM && g.Place == r.Trial.Place })
 		if i < 0 {
 			i, list = len(list), append(list, records.BackupStatus{VM: r.Trial.VM, Place: r.Trial.Place})
@@ -130,14 +130,14 @@ func (c *Catalog) guestStatuses(vm string) (list []records.BackupStatus, err err
 
 // recordTest stores the result of the latest restore test for a guest and target.
 func (c *Catalog) recordTest(test records.RestoreTest) error {
-	return c.update(records.RestoreTestKey(test.VM, test.Place), func(r *records.Backup) error { r.Trial = &test; return nil })
+	return c.update(records.RestoreTestKey(test.VM, test.Place), func(r *records.BackupCatalogEntry) error { r.Trial = &test; return nil })
 }
 
 // recordCheck stores which of the checked backups are damaged. Damage recorded for other backups is
 // retained, because the user may rotate several disks through the target's path, and those backups
 // may be on another disk.
 func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []string) error {
-	if err := c.list(records.BackupDamageKey(target), func(r records.Backup) {
+	if err := c.list(records.BackupDamageKey(target), func(r records.BackupCatalogEntry) {
 		for _, id := range r.Damage.IDs {
 			if r.Damage.Place == target && !slices.ContainsFunc(checked, func(t storedBackup) bool { return t.ID == id }) {
 				ids = append(ids, id)
@@ -155,7 +155,7 @@ func (c *Catalog) setDamaged(target string, ids []string) error {
 	if len(ids) == 0 {
 		return c.remove(records.BackupDamageKey(target))
 	}
-	return c.update(records.BackupDamageKey(target), func(r *records.Backup) error {
+	return c.update(records.BackupDamageKey(target), func(r *records.BackupCatalogEntry) error {
 		r.Damage = &records.BackupDamage{Place: target, IDs: ids}
 		return nil
 	})
@@ -164,7 +164,7 @@ func (c *Catalog) setDamaged(target string, ids []string) error {
 // guestStatus returns a guest's backup status in one target.
 func (c *Catalog) guestStatus(vm, target string) (r records.BackupStatus, err error) {
 	r = records.BackupStatus{VM: vm, Place: target}
-	err = c.list(records.BackupStatusKey(vm, target), func(row records.Backup) {
+	err = c.list(records.BackupStatusKey(vm, target), func(row records.BackupCatalogEntry) {
 		if row.Guest.Place == target { // the key prefix also matches targets with longer names
 			r = *row.Guest
 		}
@@ -174,7 +174,7 @@ func (c *Catalog) guestStatus(vm, target string) (r records.BackupStatus, err er
 
 // updateStatus applies change to a guest's backup status in a target.
 func (c *Catalog) updateStatus(vm, target string, change func(*records.BackupStatus)) error {
-	return c.update(records.BackupStatusKey(vm, target), func(r *records.Backup) error {
+	return c.update(records.BackupStatusKey(vm, target), func(r *records.BackupCatalogEntry) error {
 		next := records.BackupStatus{VM: vm, Place: target}
 		if r.Guest != nil {
 			next = *r.Guest
@@ -187,12 +187,12 @@ func (c *Catalog) updateStatus(vm, target string, change func(*records.BackupSta
 
 // remove replaces a row with a tombstone, so that the peer removes the row too.
 func (c *Catalog) remove(key string) error {
-	return c.update(key, func(r *records.Backup) error { *r = records.Backup{Removed: true}; return nil })
+	return c.update(key, func(r *records.BackupCatalogEntry) error { *r = records.BackupCatalogEntry{Removed: true}; return nil })
 }
 
 // plans returns the backup plans of a target.
 func (c *Catalog) plans(target string) (list []records.BackupPlan, err error) {
-	err = c.list(records.BackupPlanKey(target, ""), func(r records.Backup) { list = append(list, *r.Plan) })
+	err = c.list(records.BackupPlanKey(target, ""), func(r records.BackupCatalogEntry) { list = append(list, *r.Plan) })
 	return list, err
 }
 

@@ -15,8 +15,8 @@ import (
 
 // CheckPlace checks the integrity of the backups in a target. It repairs damaged data from this
 // node's snapshots where they contain a good copy.
-func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheckOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
-	target, err := b.Catalog.target(name)
+func (b *Manager) CheckPlace(ctx context.Context, targetName string, o api.BackupCheckOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	target, err := b.Catalog.target(targetName)
 	if err != nil {
 		return work, err
 	}
@@ -74,7 +74,7 @@ func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheck
 }
 
 // checkComplete adds the target's missing records and packs to the check result.
-func (b *Backups) checkComplete(ctx context.Context, target records.BackupTarget, list []storedBackup, check *api.BackupCheck) error {
+func (b *Manager) checkComplete(ctx context.Context, target records.BackupTarget, list []storedBackup, check *api.BackupCheck) error {
 	f, err := b.audit(ctx, target, len(check.Broken) > 0, !check.ReadOnly)
 	if err != nil {
 		return err

@@ -13,9 +13,9 @@ import (
 )
 
 // listReadable returns the readable backups in a target, and the keys of its unreadable records.
-func listReadable(ctx context.Context, b *Backups, p records.BackupTarget) (list []storedBackup, damaged []string, err error) {
+func listReadable(ctx context.Context, b *Manager, p records.BackupTarget) (list []storedBackup, damaged []string, err error) {
 	list, err = b.listTarget(ctx, p)
-	if damaged = snapshot.UnreadableKeys(err); len(damaged) > 0 {
+	if damaged = snapshot.UnreadableSnapshotKeys(err); len(damaged) > 0 {
 		err = nil
 	}
 	return list, damaged, err
@@ -29,7 +29,7 @@ func removeDamagedCommand(key string) string { return "`vmctl backup rm damaged 
 // unreadable, or "". It searches the listing errors in unreachable.
 func targetOfDamaged(unreachable map[string]error, key, from string) string {
 	for target, cause := range unreachable {
-		if (from == "" || from == target) && slices.Contains(snapshot.UnreadableKeys(cause), key) {
+		if (from == "" || from == target) && slices.Contains(snapshot.UnreadableSnapshotKeys(cause), key) {
 			return target
 		}
 	}
@@ -39,13 +39,13 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 // removeDamagedBackup removes an unreadable backup record from a target. others are the readable
 // backups. The text of the logged event must not change, because the pattern unlistedRemoval
 // matches it.
-func removeDamagedBackup(ctx context.Context, b *Backups, target, key string, others []storedBackup) error {
+func removeDamagedBackup(ctx context.Context, b *Manager, target, key string, others []storedBackup) error {
 	for _, g := range b.Commands.Guests.List() {
 		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Key == key {
 			return api.Errorf(api.Conflict, "%s is still streaming its disks from that backup", g.Name())
 		}
 	}
-	store, err := b.Store(ctx, target)
+	store, err := b.OpenTargetStore(ctx, target)
 	if err != nil {
 		return err
 	}

@@ -20,10 +20,10 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Exports exports guests to files and imports guests. It implements api.Exporter.
-type Exports struct {
+// ImportExporter exports guests to files and imports guests. It implements api.Exporter.
+type ImportExporter struct {
 	Commands  service.InternalAPI
-	Snapshots *Snapshots
+	Snapshots *SnapshotManager
 }
 
 // exportSnapshotTTL is the expiry of an export's temporary snapshot, in case the agent dies before
@@ -31,8 +31,8 @@ type Exports struct {
 const exportSnapshotTTL = 24 * time.Hour
 
 // ExportGuest writes a guest to a file or a block device of this node.
-func (e *Exports) ExportGuest(ctx context.Context, name string, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
-	g, err := e.Commands.OwnedGuest(name)
+func (e *ImportExporter) ExportGuest(ctx context.Context, guestName string, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+	g, err := e.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return work, err
 	}
@@ -42,7 +42,7 @@ func (e *Exports) ExportGuest(ctx context.Context, name string, o api.ExportOpti
 	if err := checkAbsolutePath(o.Path); err != nil {
 		return work, err
 	}
-	if err := e.Commands.CheckUserPath("export "+g.Name(), o.Path); err != nil {
+	if err := e.Commands.CheckOutsideGuestDirs("export "+g.Name(), o.Path); err != nil {
 		return work, err
 	}
 	if o.Format != "" && o.Format != api.ExportVmctl {
@@ -53,7 +53,7 @@ func (e *Exports) ExportGuest(ctx context.Context, name string, o api.ExportOpti
 		return work, fileError("export "+g.Name(), o.Path, err)
 	}
 	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.Commands.StateDir) {
-		file.Leave = snapshot.ReservedSpace
+		file.Leave = snapshot.ReservedFreeBytes
 	}
 	work, err = e.export(ctx, g.Name(), file, o, progress)
 	if err != nil {
@@ -67,7 +67,7 @@ func (e *Exports) ExportGuest(ctx context.Context, name string, o api.ExportOpti
 	return work, nil
 }
 
-func (e *Exports) export(ctx context.Context, name string, file *repository.Archive, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) export(ctx context.Context, name string, file *repository.TarArchive, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	work.Path = o.Path
 	from, snap, cleanup, err := e.snapshotForExport(ctx, name, o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
 	if err != nil {
@@ -94,7 +94,7 @@ func (e *Exports) export(ctx context.Context, name string, file *repository.Arch
 
 // snapshotForExport returns the snapshot that the options name, or takes a temporary snapshot.
 // cleanup removes the temporary snapshot.
-func (e *Exports) snapshotForExport(ctx context.Context, name string, o api.ExportOptions, progress func(api.SnapshotWork)) (from *snapshot.Store, snap snapshot.Snapshot, cleanup func() error, err error) {
+func (e *ImportExporter) snapshotForExport(ctx context.Context, name string, o api.ExportOptions, progress func(api.SnapshotWork)) (from *snapshot.Store, snap snapshot.Snapshot, cleanup func() error, err error) {
 	var info api.Snapshot
 	cleanup = func() error { return nil }
 	if o.Snapshot != "" {
@@ -119,7 +119,7 @@ func (e *Exports) snapshotForExport(ctx context.Context, name string, o api.Expo
 }
 
 // findLocal returns the snapshot with the given ID on this node, and the store that holds it.
-func (e *Exports) findLocal(ctx context.Context, id string) (*snapshot.Store, snapshot.Snapshot, error) {
+func (e *ImportExporter) findLocal(ctx context.Context, id string) (*snapshot.Store, snapshot.Snapshot, error) {
 	store, err := e.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return nil, snapshot.Snapshot{}, err

@@ -30,7 +30,7 @@ import (
 
 // exportJob is the state of one export to another hypervisor's format or to a block device.
 type exportJob struct {
-	*Exports
+	*ImportExporter
 	name  string
 	store *snapshot.Store
 	snap  snapshot.Snapshot
@@ -39,7 +39,7 @@ type exportJob struct {
 }
 
 // exportForeign writes a guest as an OVA, or one of its disks as an image for another hypervisor.
-func (e *Exports) exportForeign(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) exportForeign(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	op := fmt.Sprintf("export %s", g.Name())
 	if _, err := os.Lstat(o.Path); err == nil {
 		return work, fileError(op, o.Path, fs.ErrExist)
@@ -110,7 +110,7 @@ func renameNoReplace(part, path string) error {
 
 // beginExport returns a job for the snapshot that the options name, or for a new snapshot without
 // memory. cleanup removes the new snapshot.
-func (e *Exports) beginExport(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (l *exportJob, work api.ExportWork, cleanup func() error, err error) {
+func (e *ImportExporter) beginExport(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (l *exportJob, work api.ExportWork, cleanup func() error, err error) {
 	work.Path, o.NoMemory = o.Path, true
 	from, snap, cleanup, err := e.snapshotForExport(ctx, g.Name(), o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
 	if err != nil {
@@ -119,18 +119,18 @@ func (e *Exports) beginExport(ctx context.Context, g *guest.Guest, o api.ExportO
 	work.SnapshotWork, work.Guest = api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
 	work.Guest.Memory, work.Warnings = false, portabilityWarnings(snap.Spec)
 	for i, d := range snap.Disks {
-		onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsInternal()
+		onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsFirmwareOrTPM()
 		if onBoard || o.Disk != "" && o.Disk != d.Name {
 			continue
 		}
-		size, err := from.DataSize(ctx, snap.Key, d.Name)
+		size, err := from.DiskDataSize(ctx, snap.Key, d.Name)
 		if err != nil {
 			return nil, work, nil, errors.Join(err, cleanup())
 		}
 		work.TotalBytes += size
 	}
 	progress(work)
-	return &exportJob{Exports: e, name: g.Name(), store: from, snap: snap, meter: newProgressMeter(progress, work, api.ExportWriting)}, work, cleanup, nil
+	return &exportJob{ImportExporter: e, name: g.Name(), store: from, snap: snap, meter: newProgressMeter(progress, work, api.ExportWriting)}, work, cleanup, nil
 }
 
 // portabilityWarnings lists settings that the guest may need to boot and that foreign formats
@@ -159,7 +159,7 @@ func portabilityWarnings(s vm.Spec) (warnings []string) {
 // selectDisk returns the name of the requested disk, or of the guest's only disk if name is empty.
 func selectDisk(g *guest.Guest, name string) (string, error) {
 	var names []string
-	disks := slices.DeleteFunc(slices.Clone(g.Spec().Disks), vm.Disk.IsInternal)
+	disks := slices.DeleteFunc(slices.Clone(g.Spec().Disks), vm.Disk.IsFirmwareOrTPM)
 	for _, d := range disks {
 		if d.Name == name || name == "" && len(disks) == 1 {
 			return d.Name, nil
@@ -179,10 +179,10 @@ func selectDisk(g *guest.Guest, name string) (string, error) {
 // sparseDisk is a snapshot's disk that reports its holes.
 type sparseDisk struct{ *repository.Stream }
 
-// Data returns the first range at or after from that is not a hole. It implements
-// convert.SparseReader and nbd.Sparse.
-func (c sparseDisk) Data(from int64) (start, end int64, err error) {
-	run, err := c.Stream.Data(from)
+// NextDataRange returns the first range at or after from that is not a hole. It implements
+// convert.SparseReader and nbd.SparseDevice.
+func (c sparseDisk) NextDataRange(from int64) (start, end int64, err error) {
+	run, err := c.Stream.NextDataRange(from)
 	return run.Start, run.End, err
 }
 
@@ -209,10 +209,10 @@ func (l *exportJob) writeVMDK(ctx context.Context, name string, to io.Writer) (i
 
 func (l *exportJob) writeOVA(ctx context.Context, file *os.File) error {
 	s := l.snap.Spec
-	g := convert.Guest{Name: s.Name, CPUs: s.CPUs, Memory: int64(s.Memory), Firmware: cmp.Or(s.Firmware, convert.BIOS), OS: s.OS}
+	g := convert.SourceGuest{Name: s.Name, CPUs: s.CPUs, Memory: int64(s.Memory), Firmware: cmp.Or(s.Firmware, convert.BIOS), OS: s.OS}
 	var names []string
 	for i, d := range l.snap.Disks {
-		if s.Disks[i].IsInternal() {
+		if s.Disks[i].IsFirmwareOrTPM() {
 			continue
 		}
 		names = append(names, d.Name)
@@ -227,7 +227,7 @@ func (l *exportJob) writeOVA(ctx context.Context, file *os.File) error {
 // nbdDisk is a snapshot's disk as a read-only NBD device for qemu-img.
 type nbdDisk struct{ sparseDisk }
 
-var _ nbd.Sparse = nbdDisk{}
+var _ nbd.SparseDevice = nbdDisk{}
 
 func (s nbdDisk) ReadAt(p []byte, off int64) (int, error) {
 	n, err := s.Stream.ReadAt(p, off)
@@ -272,13 +272,13 @@ func (l *exportJob) convertDisk(ctx context.Context, name, format, path string) 
 // boot from it. If o.Replace is empty, exportDevice only returns a description of the device. To
 // overwrite the device, the caller sets o.Replace to that description's Mark, a checksum that shows
 // that the device is still the same.
-func (e *Exports) exportDevice(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) exportDevice(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	name, err := selectDisk(g, o.Disk)
 	if err != nil {
 		return work, err
 	}
 	op := fmt.Sprintf("export %s to %s", g.Name(), o.Device)
-	device, err := disk.OpenDevice(ctx, o.Device)
+	device, err := disk.OpenHostBlockDevice(ctx, o.Device)
 	if errors.Is(err, fs.ErrNotExist) {
 		return work, api.Errorf(api.NotFound, "%s: there is no such device", op)
 	}
@@ -319,7 +319,7 @@ func (e *Exports) exportDevice(ctx context.Context, g *guest.Guest, o api.Export
 // disk. An old GPT has its backup copy there.
 const tailWipeSize = 1 << 20
 
-func (l *exportJob) writeDevice(ctx context.Context, name string, to *disk.Device) error {
+func (l *exportJob) writeDevice(ctx context.Context, name string, to *disk.HostBlockDevice) error {
 	stream, err := l.store.OpenDisk(ctx, l.snap.Key, name)
 	if err != nil {
 		return err
@@ -330,7 +330,7 @@ func (l *exportJob) writeDevice(ctx context.Context, name string, to *disk.Devic
 	}
 	buf := make([]byte, 4<<20)
 	for at, done := int64(0), int64(0); at < size; {
-		run, err := stream.Data(at)
+		run, err := stream.NextDataRange(at)
 		if errors.Is(err, io.EOF) {
 			run.Start, run.End, err = size, size, nil
 		}

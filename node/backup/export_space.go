@@ -20,7 +20,7 @@ const transferSpaceInterval = 10 * time.Millisecond
 func watchTransferSpace(ctx context.Context, dir string, cancel context.CancelCauseFunc) (stop func()) {
 	return task.Start(ctx, func(ctx context.Context) {
 		task.Every(ctx, transferSpaceInterval, func() {
-			if free, total, err := disk.Space(dir); err == nil && free < snapshot.ReservedSpace(total) {
+			if free, total, err := disk.FileSystemSpace(dir); err == nil && free < snapshot.ReservedFreeBytes(total) {
 				cancel(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
 			}
 		})

@@ -13,7 +13,7 @@ import (
 
 // ImportGuest creates a guest from an export file, from another hypervisor's files or from a
 // running machine.
-func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	if strings.HasPrefix(o.Path, "ssh://") {
 		return e.importMachine(ctx, o, progress)
 	}
@@ -40,7 +40,7 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, progress
 	if o.Name != "" {
 		work.VM = o.Name
 	}
-	if err := errors.Join(e.checkImportName(work.VM, snap, o), e.Commands.CheckPrerequisites("import "+work.VM, snap.Spec, o.Force)); err != nil {
+	if err := errors.Join(e.checkImportName(work.VM, snap, o), e.Commands.CheckHostNetwork("import "+work.VM, snap.Spec, o.Force)); err != nil {
 		return work, err
 	}
 	if o.DryRun {
@@ -84,7 +84,7 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, progress
 // removeImportedSnapshot removes the temporary snapshot from which an import created its guest. An
 // export file may instead hold one of the user's own snapshots, under the same ID. Then only the
 // local copy that this import made is removed. copied is the key of that copy, or "".
-func (e *Exports) removeImportedSnapshot(ctx context.Context, snap snapshot.Snapshot, copied string) error {
+func (e *ImportExporter) removeImportedSnapshot(ctx context.Context, snap snapshot.Snapshot, copied string) error {
 	switch {
 	case snap.Passing:
 		return e.Snapshots.RemoveSnapshot(ctx, snap.VM, snap.ID)
@@ -96,7 +96,7 @@ func (e *Exports) removeImportedSnapshot(ctx context.Context, snap snapshot.Snap
 
 // openArchive returns the snapshot in an export file. A file whose export was interrupted and
 // resumed may hold several; the newest is returned.
-func openArchive(ctx context.Context, file *repository.Archive) (*snapshot.Store, snapshot.Snapshot, error) {
+func openArchive(ctx context.Context, file *repository.TarArchive) (*snapshot.Store, snapshot.Snapshot, error) {
 	repo, err := repository.Open(ctx, file, repository.Options{Exclusive: true})
 	if errors.Is(err, repository.ErrNotFound) || errors.Is(err, repository.ErrUnreachable) {
 		err = repository.ErrNotArchive
@@ -116,9 +116,9 @@ func openArchive(ctx context.Context, file *repository.Archive) (*snapshot.Store
 }
 
 // checkImportName fails if the imported guest's name or UUID conflicts with an existing guest.
-func (e *Exports) checkImportName(name string, snap snapshot.Snapshot, o api.ImportOptions) error {
+func (e *ImportExporter) checkImportName(name string, snap snapshot.Snapshot, o api.ImportOptions) error {
 	if o.Name != "" {
-		return e.Snapshots.CheckNewName(o.Name)
+		return e.Snapshots.CheckNewGuestName(o.Name)
 	}
 	if other, err := e.Commands.Guests.Lookup(name); err == nil {
 		return api.Errorf(api.Conflict, "import %s: a guest of that name already exists, with UUID %s", name, other.ID).WithHint("Import it under another name with --name NAME.")

@@ -63,9 +63,9 @@ func linuxName(bus string, position int) (letters string) {
 }
 
 // hasQcow2Magic reports whether a raw disk starts with the qcow2 magic number.
-func hasQcow2Magic(source disk.Source) bool {
+func hasQcow2Magic(source disk.SourceImage) bool {
 	magic := make([]byte, 4)
-	err := source.Read(func(r *io.SectionReader) error {
+	err := source.WithReader(func(r *io.SectionReader) error {
 		_, err := r.ReadAt(magic, 0)
 		return err
 	})

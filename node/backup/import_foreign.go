@@ -26,13 +26,13 @@ import (
 
 // importJob is the state of one import from another hypervisor or from a running machine.
 type importJob struct {
-	*Exports
+	*ImportExporter
 	options  api.ImportOptions
 	progress func(api.ExportWork)
 
-	set       *convert.Bundle
+	set       *convert.SourceBundle
 	diskSizes map[string]int64 // disk sizes of a Proxmox VE backup or P2V source, for which the field set is unused
-	guest     convert.Guest
+	guest     convert.SourceGuest
 	spool     string // directory for unpacked disks; empty if none is needed
 	dataBytes int64  // estimated space that the disks will use
 	sizes     []int64
@@ -41,8 +41,8 @@ type importJob struct {
 }
 
 // importForeign creates a guest from the files of another hypervisor.
-func (e *Exports) importForeign(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (api.ExportWork, error) {
-	c := &importJob{Exports: e, options: o, progress: progress}
+func (e *ImportExporter) importForeign(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (api.ExportWork, error) {
+	c := &importJob{ImportExporter: e, options: o, progress: progress}
 	if err := c.inspect(ctx); err != nil {
 		return c.work, c.apiError(ctx, err)
 	}
@@ -69,8 +69,8 @@ func (e *Exports) importForeign(ctx context.Context, o api.ImportOptions, progre
 
 // createGuest creates the guest and starts it if requested. fill writes the contents of its disks.
 func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ExportWork, error) {
-	e, o := c.Exports, c.options
-	v, err := e.Commands.CreateNew(ctx, c.spec(), o.Force, fill)
+	e, o := c.ImportExporter, c.options
+	v, err := e.Commands.CreateWithDefaults(ctx, c.spec(), o.Force, fill)
 	if err != nil {
 		return c.work, c.apiError(ctx, err)
 	}
@@ -93,20 +93,20 @@ func (c *importJob) inspect(ctx context.Context) (err error) {
 		}
 		return c.plan(ctx)
 	}
-	if c.set, err = convert.OpenBundle(ctx, c.options.Path, c.options.DiskDir); err != nil {
+	if c.set, err = convert.OpenSourceBundle(ctx, c.options.Path, c.options.DiskDir); err != nil {
 		return err
 	}
-	descriptor, text, err := c.set.Description()
+	descriptor, text, err := c.set.ReadVMDescription()
 	if err != nil {
 		return err
 	}
 	if descriptor == "" {
-		c.guest = convert.Guest{Kind: "a disk", Disks: []convert.Disk{{File: c.set.OnlyDisk()}}, NICs: []convert.NIC{{}}}
+		c.guest = convert.SourceGuest{Kind: "a disk", Disks: []convert.Disk{{File: c.set.BareDiskName()}}, NICs: []convert.NIC{{}}}
 	} else {
 		if _, err := c.set.VerifyManifest(ctx, descriptor); err != nil {
 			return err
 		}
-		if c.guest, err = convert.ParseNamedGuest(descriptor, text, c.options.Guest); err != nil {
+		if c.guest, err = convert.ParseSelectedGuest(descriptor, text, c.options.Guest); err != nil {
 			return err
 		}
 		if err := c.set.CheckDistinctDisks(c.guest.Disks); err != nil {
@@ -119,8 +119,8 @@ func (c *importJob) inspect(ctx context.Context) (err error) {
 // plan works out the guest's name, NICs and disks on this node, and validates the result.
 func (c *importJob) plan(ctx context.Context) error {
 	c.work.Path = c.options.Path
-	c.work.VM = cmp.Or(c.options.Name, convert.SanitizeName(c.guest.Name), convert.SanitizeName(baseWithoutExtensions(c.options.Path)), "imported")
-	if err := c.Snapshots.CheckNewName(c.work.VM); err != nil {
+	c.work.VM = cmp.Or(c.options.Name, convert.SanitizeGuestName(c.guest.Name), convert.SanitizeGuestName(baseWithoutExtensions(c.options.Path)), "imported")
+	if err := c.Snapshots.CheckNewGuestName(c.work.VM); err != nil {
 		return err
 	}
 	c.work.Foreign = &api.ForeignGuest{
@@ -139,7 +139,7 @@ func (c *importJob) plan(ctx context.Context) error {
 // validateSpec fails if the guest's spec is invalid on this host.
 func (c *importJob) validateSpec() error {
 	host := c.Commands.Host
-	err := c.spec().Defaults(host).Validate(host)
+	err := c.spec().WithDefaults(host).Validate(host)
 	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || vm.Size(f.Memory) > host.Memory) {
 		return api.Errorf(api.Usage, "import %s: %v", c.options.Path, err).WithHint("Reduce its size with --cpus and --memory.")
 	}
@@ -197,7 +197,7 @@ func (c *importJob) planNICs() {
 		case private != "":
 			nic.Bridge, nic.Private = "", private
 		case n.Isolated:
-			nic.Bridge, nic.Private = "", network.SanitizePrivateName(convert.SanitizeName(n.Network))
+			nic.Bridge, nic.Private = "", network.SanitizePrivateNetworkName(convert.SanitizeGuestName(n.Network))
 		case nic.Bridge == "" && isBridge(n.Network):
 			nic.Bridge = n.Network
 		}
@@ -222,7 +222,7 @@ func isBridge(name string) bool {
 // diskFiles returns the names of all files that make up the guest's disks.
 func (c *importJob) diskFiles() (list []string) {
 	for _, d := range c.guest.Disks {
-		list = append(list, d.Files()...)
+		list = append(list, d.BackingChain()...)
 	}
 	return list
 }
@@ -234,7 +234,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 	c.work.TotalBytes = 0
 	for i, d := range c.guest.Disks {
 		view := api.ForeignDisk{Name: fmt.Sprintf("disk%d", i), File: d.File, Size: d.Size}
-		source, err := disk.Source{}, error(nil)
+		source, err := disk.SourceImage{}, error(nil)
 		if c.diskSizes != nil {
 			size, found := c.diskSizes["drive-"+d.Slot]
 			if view.Format = "vma"; !found {
@@ -246,7 +246,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 			d.Size = view.Size
 			c.dataBytes += size
 		} else if d.File != "" {
-			source, err = c.set.Source(d)
+			source, err = c.set.ResolveDisk(d)
 		}
 		switch {
 		case c.diskSizes != nil && d.File != "":
@@ -255,7 +255,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 		case err != nil:
 			return err
 		case d.File != "":
-			image, err := (disk.Converter{Path: c.Commands.Host.QEMUImg}).Examine(ctx, source)
+			image, err := (disk.Converter{Path: c.Commands.Host.QEMUImg}).CheckAndMeasure(ctx, source)
 			if err != nil {
 				return fmt.Errorf("%w: disk %s: %w", convert.ErrBadBundle, d.File, err)
 			}
@@ -279,7 +279,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 }
 
 // noteFiles adds a note for each additional host file that a disk is read from.
-func (c *importJob) noteFiles(name string, source disk.Source) {
+func (c *importJob) noteFiles(name string, source disk.SourceImage) {
 	for _, path := range source.Files()[1:] {
 		if path != c.options.Path && filepath.Dir(path) != c.spool {
 			c.note("%s is also read from %q", name, path)
@@ -289,8 +289,8 @@ func (c *importJob) noteFiles(name string, source disk.Source) {
 
 // checkSpace fails if the disks would use up this node's free space reserve, unless forced.
 func (c *importJob) checkSpace() error {
-	free, total, err := disk.Space(c.Commands.StateDir)
-	if err != nil || c.options.Force || free-c.dataBytes >= snapshot.ReservedSpace(total) {
+	free, total, err := disk.FileSystemSpace(c.Commands.StateDir)
+	if err != nil || c.options.Force || free-c.dataBytes >= snapshot.ReservedFreeBytes(total) {
 		return err
 	}
 	return api.Errorf(api.Unsafe, "import %s: its disks need about %v, and node %s has %v free", c.options.Path, vm.Size(c.dataBytes)/vm.MiB*vm.MiB, c.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB).
@@ -310,7 +310,7 @@ func (c *importJob) spec() vm.Spec {
 	ports := vm.SATAPorts
 	for i, d := range f.Disks {
 		bus := vm.BusVirtio
-		if ports > 0 && !c.guest.HasVirtio(i, d.Format) {
+		if ports > 0 && !c.guest.CanUseVirtioDisk(i, d.Format) {
 			bus, ports = vm.BusSATA, ports-1
 		}
 		s.Disks = append(s.Disks, vm.Disk{Name: d.Name, Size: vm.Size(c.sizes[i]), Format: vm.FormatRaw, Bus: bus})
@@ -381,12 +381,12 @@ func (c *importJob) copyDisks(ctx context.Context, l vm.Layout) error {
 		if d.File == "" {
 			continue
 		}
-		source, err := c.set.Source(d)
+		source, err := c.set.ResolveDisk(d)
 		if err != nil {
 			return err
 		}
 		size := c.work.Foreign.Disks[i].Size
-		to := l.Disk(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
+		to := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
 		if err := (disk.Converter{Path: c.Commands.Host.QEMUImg}).CopyToRaw(ctx, source, to, func(fraction float64) { meter.report(before + int64(fraction*float64(size))) }); err != nil {
 			return fmt.Errorf("copy disk %s: %w", d.File, err)
 		}

@@ -118,7 +118,7 @@ func firstNonEmpty(first, second string) string {
 
 // importMachine imports a running machine (P2V). It copies the disks while the machine runs, then
 // copies the remaining changes with the machine's file systems frozen.
-func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *ImportExporter) importMachine(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	if o.Start {
 		return work, api.Errorf(api.Usage, "import %s: the machine is running: shut it down before you start the guest", o.Path)
 	}
@@ -127,12 +127,12 @@ func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, progre
 		return work, err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	m, err := r.Describe()
+	m, err := r.DescribeMachine()
 	if err != nil {
 		return work, err
 	}
-	c := &importJob{Exports: e, options: o, progress: progress, diskSizes: map[string]int64{}}
-	c.guest = convert.Guest{Kind: "a running machine", Name: m.Name, OS: m.System, CPUs: m.CPUs, Memory: m.Memory >> 20 << 20, Firmware: convert.BIOS}
+	c := &importJob{ImportExporter: e, options: o, progress: progress, diskSizes: map[string]int64{}}
+	c.guest = convert.SourceGuest{Kind: "a running machine", Name: m.Name, OS: m.System, CPUs: m.CPUs, Memory: m.Memory >> 20 << 20, Firmware: convert.BIOS}
 	if m.UEFI {
 		c.guest.Firmware = convert.UEFI
 	}
@@ -188,7 +188,7 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
-	var copies []*convert.DiskCopy
+	var copies []*convert.IncrementalDiskCopy
 	var files []*os.File
 	defer func() {
 		for _, file := range files {
@@ -196,17 +196,17 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 		}
 	}()
 	for i, d := range disks {
-		path := l.Disk(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
+		path := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
 		file, err := os.OpenFile(path, os.O_WRONLY, 0)
 		if err != nil {
 			return err
 		}
-		files, copies = append(files, file), append(copies, convert.NewDiskCopy(d, file))
+		files, copies = append(files, file), append(copies, convert.NewIncrementalDiskCopy(d, file))
 	}
 	runPass := func(phase string) (took time.Duration, err error) {
 		began, meter, before := time.Now(), newProgressMeter(c.progress, c.work, phase), int64(0)
 		for i, diskCopy := range copies {
-			if _, err := r.CopyPass(diskCopy, func(at, _ int64) { meter.report(before + at) }); err != nil {
+			if _, err := r.CopyChangedBlocks(diskCopy, func(at, _ int64) { meter.report(before + at) }); err != nil {
 				return 0, abortCauseOr(ctx, fmt.Errorf("copy %s: %w", disks[i].Path, err))
 			}
 			if ctx.Err() != nil {
@@ -226,13 +226,13 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 	c.work.Phase = api.ExportFrozen // RemainingSeconds now estimates how long the file systems stay frozen
 	c.progress(c.work)
 	for _, d := range disks {
-		if err := r.Freeze(d.Path); err != nil {
-			return errors.Join(err, r.Thaw())
+		if err := r.FreezeFileSystems(d.Path); err != nil {
+			return errors.Join(err, r.ThawFileSystems())
 		}
 	}
 	c.work.At = &api.Time{Time: time.Now()}
 	took, err := runPass(api.ExportFrozen)
-	if err = errors.Join(err, r.Thaw()); err != nil {
+	if err = errors.Join(err, r.ThawFileSystems()); err != nil {
 		return err
 	}
 	c.work.Warnings = append(c.work.Warnings, fmt.Sprintf("the machine's file systems were frozen for %v; later writes are not in the guest", took.Round(time.Millisecond)))

@@ -27,7 +27,7 @@ func (c *importJob) inspectVMA(ctx context.Context) error {
 	for _, d := range backup.Disks {
 		c.diskSizes[d.Name] = d.Size
 	}
-	c.guest, err = convert.ParseDescription("qemu-server.conf", backup.Config)
+	c.guest, err = convert.ParseVMDescription("qemu-server.conf", backup.Config)
 	return err
 }
 
@@ -52,14 +52,14 @@ func (c *importJob) restoreVMA(ctx context.Context, l vm.Layout) (err error) {
 		}
 	}()
 	for i, d := range c.guest.Disks {
-		path := l.Disk(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
+		path := l.DiskFile(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
 		if targets["drive-"+d.Slot], err = os.OpenFile(path, os.O_WRONLY, 0); err != nil {
 			delete(targets, "drive-"+d.Slot)
 			return err
 		}
 	}
 	meter := newProgressMeter(c.progress, c.work, c.work.Phase)
-	err = backup.Restore(ctx, func(name string) io.WriterAt {
+	err = backup.RestoreDisks(ctx, func(name string) io.WriterAt {
 		if file := targets[name]; file != nil {
 			return file
 		}

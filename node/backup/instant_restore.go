@@ -13,9 +13,9 @@ import (
 )
 
 // restoreInstant creates a guest from a backup and starts it before its disks are local. Reads are
-// served from the target while the remaining blocks stream in the background; see RunStreaming. A
+// served from the target while the remaining blocks stream in the background; see RunInstantRestores. A
 // deleted guest resumes from its saved memory, which is loaded before the guest runs.
-func (b *Backups) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	view, name := found.view(), found.Spec.Name
 	if o.As != "" {
 		name = o.As
@@ -50,9 +50,9 @@ func (b *Backups) restoreInstant(ctx context.Context, found storedBackup, o api.
 	return work, nil
 }
 
-// Store opens the snapshot store of the named backup target.
-func (b *Backups) Store(ctx context.Context, name string) (*snapshot.Store, error) {
-	target, err := b.Catalog.target(name)
+// OpenTargetStore opens the snapshot store of the named backup target.
+func (b *Manager) OpenTargetStore(ctx context.Context, targetName string) (*snapshot.Store, error) {
+	target, err := b.Catalog.target(targetName)
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (b *Backups) Store(ctx context.Context, name string) (*snapshot.Store, erro
 
 // beginStreaming records that a new guest reads its disks from a backup. The record protects the
 // backup from deletion.
-func (b *Backups) beginStreaming(ctx context.Context, uuid string, found storedBackup) error {
+func (b *Manager) beginStreaming(ctx context.Context, uuid string, found storedBackup) error {
 	g, err := b.Commands.OwnedGuest(uuid)
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func (b *Backups) beginStreaming(ctx context.Context, uuid string, found storedB
 
 // backupsInUse returns the IDs of the backups that guests are still streaming from. These backups
 // must not be deleted.
-func (b *Backups) backupsInUse() map[string]bool {
+func (b *Manager) backupsInUse() map[string]bool {
 	ids := map[string]bool{}
 	for _, g := range b.Commands.Guests.List() {
 		if from := g.State().Record().Filling; from != nil && !from.Whole {

@@ -26,9 +26,11 @@ func TestBackupInUseIsRetained(t *testing.T) {
 		ids = append(ids, snap.ID)
 		time.Sleep(time.Millisecond) // backups are ordered by time
 	}
-	g := b.Commands.Guests.New(vm.Spec{Name: "again", UUID: "again-uuid"})
+	g := b.Commands.Guests.NewGuest(vm.Spec{Name: "again", UUID: "again-uuid"})
 	b.Commands.Guests.Add(g)
-	statetest.Set(g, func(s *statetest.Fields) { s.Record.Filling = &records.InstantRestore{Place: "nas", Backup: ids[0]} })
+	statetest.SetState(g, func(s *statetest.StateFields) {
+		s.Record.Filling = &records.InstantRestore{Place: "nas", Backup: ids[0]}
+	})
 	prune := func() (removed []string) {
 		t.Helper()
 		work, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, func(api.BackupWork) {})
@@ -44,7 +46,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again is still streaming its disks from there") {
 		t.Errorf("its place is removed: %v", err)
 	}
-	statetest.Set(g, func(s *statetest.Fields) { s.Record.Filling = nil })
+	statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Filling = nil })
 	if removed := prune(); len(removed) != 1 || removed[0] != ids[0] {
 		t.Errorf("afterwards removed are %q of %q", removed, ids)
 	}

@@ -22,7 +22,7 @@ import (
 // catalogLabel returns a backup's label in the repository catalog: its ID, guest name and origin
 // ID, separated by spaces.
 func catalogLabel(stored repository.Snapshot) string {
-	snap, err := snapshot.Parse(stored)
+	snap, err := snapshot.ParseRecord(stored)
 	if err != nil {
 		return ""
 	}
@@ -46,14 +46,14 @@ func (l catalogEntry) String() string {
 
 // missingBackups returns the backups that the repository catalog lists but whose records are
 // missing. It writes nothing and reads no packs.
-func (b *Backups) missingBackups(ctx context.Context, target records.BackupTarget) (list []catalogEntry, err error) {
+func (b *Manager) missingBackups(ctx context.Context, target records.BackupTarget) (list []catalogEntry, err error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	r, err := b.repositories().get(ctx, target)
 	if err != nil {
 		return nil, err
 	}
-	missing, audited, err := r.Missing(ctx)
+	missing, audited, err := r.MissingSnapshots(ctx)
 	if err != nil || len(missing) == 0 {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (b *Backups) missingBackups(ctx context.Context, target records.BackupTarge
 
 // missingWarnings returns a warning if records are missing from a target. An unreadable target
 // yields no warning.
-func (b *Backups) missingWarnings(ctx context.Context, target records.BackupTarget) []string {
+func (b *Manager) missingWarnings(ctx context.Context, target records.BackupTarget) []string {
 	missing, err := b.missingBackups(ctx, target)
 	if err != nil || len(missing) == 0 {
 		return nil
@@ -79,10 +79,10 @@ func (b *Backups) missingWarnings(ctx context.Context, target records.BackupTarg
 // audit returns the backups and data that are missing from a target. It omits backups that this
 // cluster deleted with an older release, which did not update the repository catalog. If
 // updateCatalog is set and nothing else is missing, audit updates the repository catalog.
-func (b *Backups) audit(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) (repository.Findings, error) {
+func (b *Manager) audit(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) (repository.AuditFindings, error) {
 	r, err := b.repositories().get(ctx, target)
 	if err != nil {
-		return repository.Findings{}, err
+		return repository.AuditFindings{}, err
 	}
 	all, err := r.Audit(ctx, thorough)
 	if err != nil {
@@ -99,7 +99,7 @@ func (b *Backups) audit(ctx context.Context, target records.BackupTarget, thorou
 		}
 	}
 	if updateCatalog && unexplained.IsClean() {
-		if err = r.Accept(ctx, all); errors.Is(err, repository.ErrFull) { // the update can wait for free space
+		if err = r.AcceptFindings(ctx, all); errors.Is(err, repository.ErrFull) { // the update can wait for free space
 			err = nil
 		}
 	}
@@ -107,7 +107,7 @@ func (b *Backups) audit(ctx context.Context, target records.BackupTarget, thorou
 }
 
 // describeLosses returns one sentence for each finding.
-func describeLosses(f repository.Findings) (list []string) {
+func describeLosses(f repository.AuditFindings) (list []string) {
 	for _, e := range f.Missing {
 		list = append(list, parseEntry(e).String()+" is missing: its record is snapshots/"+e.ID)
 	}
@@ -128,7 +128,7 @@ func acceptHint(target string) string {
 // requireComplete fails if files are missing from a target, as in an unfinished copy of a
 // repository. Pruning such a target is unsafe: the blocks of a missing record look unreferenced,
 // and retention would count backups that cannot be restored.
-func (b *Backups) requireComplete(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) error {
+func (b *Manager) requireComplete(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) error {
 	f, err := b.audit(ctx, target, thorough, updateCatalog) // before the directory check below, to report an unreachable target as such
 	if err != nil {
 		return err
@@ -151,14 +151,14 @@ func (b *Backups) requireComplete(ctx context.Context, target records.BackupTarg
 
 // acceptLoss accepts the target's missing data as permanently lost, and returns a description of
 // each loss.
-func (b *Backups) acceptLoss(ctx context.Context, target records.BackupTarget, remaining []storedBackup) ([]string, error) {
+func (b *Manager) acceptLoss(ctx context.Context, target records.BackupTarget, remaining []storedBackup) ([]string, error) {
 	r, err := b.repositories().get(ctx, target)
 	if err != nil {
 		return nil, err
 	}
 	f, err := r.Audit(ctx, true)
 	if err == nil {
-		err = r.Accept(ctx, f)
+		err = r.AcceptFindings(ctx, f)
 	}
 	if err != nil || f.IsClean() {
 		return nil, err
@@ -173,7 +173,7 @@ func (b *Backups) acceptLoss(ctx context.Context, target records.BackupTarget, r
 
 // forgetMissing removes a missing backup from the cluster's Catalog. all are the backups that still
 // exist.
-func forgetMissing(b *Backups, target, vm, id string, all []storedBackup) error {
+func forgetMissing(b *Manager, target, vm, id string, all []storedBackup) error {
 	var removed storedBackup
 	removed.VM, removed.ID, removed.target.Name = vm, id, target
 	return forgetBackup(b, removed, slices.DeleteFunc(slices.Clone(all), func(t storedBackup) bool { return t.VM != vm }))
@@ -182,7 +182,7 @@ func forgetMissing(b *Backups, target, vm, id string, all []storedBackup) error 
 // newestAbsent returns the status rows of guests whose newest recorded backup is not in the target.
 // Such a backup is not necessarily lost: the user may rotate several disks through the target's
 // path, and the backup may be on another disk.
-func (b *Backups) newestAbsent(ctx context.Context, target records.BackupTarget) ([]records.BackupStatus, error) {
+func (b *Manager) newestAbsent(ctx context.Context, target records.BackupTarget) ([]records.BackupStatus, error) {
 	statuses, err := b.Catalog.guestStatuses("") // read before the listing, because a backup is written before its status is
 	if err != nil {
 		return nil, err
@@ -208,7 +208,7 @@ func absentText(name string, r records.BackupStatus) string {
 // backup with the given ID is missing, and removes the backup from that target's repository catalog
 // and from the cluster's Catalog. all are the backups that exist. The result has an empty ID if the
 // backup is not missing anywhere.
-func abandonMissing(ctx context.Context, b *Backups, id, from string, all []storedBackup, unreachable map[string]error) (removed storedBackup, err error) {
+func abandonMissing(ctx context.Context, b *Manager, id, from string, all []storedBackup, unreachable map[string]error) (removed storedBackup, err error) {
 	targets, err := b.Catalog.targets()
 	if err != nil {
 		return removed, err
@@ -228,7 +228,7 @@ func abandonMissing(ctx context.Context, b *Backups, id, from string, all []stor
 		if i := slices.IndexFunc(missing, func(l catalogEntry) bool { return l.id == id }); i >= 0 {
 			r, err := b.repositories().get(ctx, p)
 			if err == nil {
-				err = r.Forget(ctx, missing[i].CatalogEntry)
+				err = r.ForgetMissingSnapshots(ctx, missing[i].CatalogEntry)
 			}
 			if err != nil {
 				return removed, targetError("forget missing backup "+id, err)

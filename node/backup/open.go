@@ -37,7 +37,7 @@ func newBackend(p records.BackupTarget) (repository.Backend, error) {
 	case isDirectory && !filepath.IsAbs(path):
 		return nil, api.Errorf(api.Usage, "%s: the directory must be an absolute path", p.URL).WithHint("For example dir:/mnt/nas/vmctl.")
 	case isDirectory:
-		return &repository.Directory{Path: filepath.Clean(path), Leave: snapshot.ReservedSpace}, nil
+		return &repository.Directory{Path: filepath.Clean(path), Leave: snapshot.ReservedFreeBytes}, nil
 	case !strings.HasPrefix(p.URL, bucketScheme):
 		return nil, api.Errorf(api.Usage, "%q is not a valid backup target", redact.URL(p.URL)).WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
 	}
@@ -59,10 +59,10 @@ type repositoryCache struct {
 // repositories returns the repository cache. This node opens each repository under a stable writer
 // ID, that of its local snapshot store, so that the agent can use the repository again at once
 // after a power failure.
-func (b *Backups) repositories() *repositoryCache {
+func (b *Manager) repositories() *repositoryCache {
 	b.repos.mu.Lock()
 	defer b.repos.mu.Unlock()
-	b.repos.writer = b.Snapshots.Local.WriterID
+	b.repos.writer = b.Snapshots.Local.LockOwnerID
 	return &b.repos
 }
 
@@ -234,8 +234,8 @@ func targetError(op string, err error) error {
 		return err
 	case errors.As(err, &apiErr):
 		return &api.Error{Code: apiErr.Code, Message: op + ": " + apiErr.Message, Hint: apiErr.Hint}
-	case len(snapshot.UnreadableKeys(err)) > 0:
-		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If you have no good copy of that file, remove it: %s.", removeDamagedCommand(snapshot.UnreadableKeys(err)[0]))
+	case len(snapshot.UnreadableSnapshotKeys(err)) > 0:
+		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If you have no good copy of that file, remove it: %s.", removeDamagedCommand(snapshot.UnreadableSnapshotKeys(err)[0]))
 	case errors.Is(err, repository.ErrWrongKey):
 		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Specify the file with the right key: --key-file FILE.")
 	case errors.Is(err, repository.ErrUntrustedCert):

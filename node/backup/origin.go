@@ -73,7 +73,7 @@ type site struct {
 	marks     map[string]bool // the Catalog's keys of the forms records.BackupOriginKey and records.BackupRestoredKey
 }
 
-func (b *Backups) site(ctx context.Context) (s site, err error) {
+func (b *Manager) site(ctx context.Context) (s site, err error) {
 	s.nodes = []string{b.Commands.Node}
 	if s.marks, err = b.Catalog.marks(records.BackupMarkPrefix); err != nil {
 		return s, err
@@ -88,7 +88,7 @@ func (b *Backups) site(ctx context.Context) (s site, err error) {
 		}
 	}
 	s.Name = b.Commands.Node
-	s.ID, err = b.Snapshots.Local.WriterID(ctx)
+	s.ID, err = b.Snapshots.Local.LockOwnerID(ctx)
 	return s, err
 }
 
@@ -123,7 +123,7 @@ func (s site) owns(t storedBackup, known []records.BackupStatus, created time.Ti
 
 // assignOrigins sets the origin of each backup in list, that is, the cluster that wrote the backup.
 // A backup that a node wrote before it formed a cluster is assigned to that cluster.
-func (b *Backups) assignOrigins(ctx context.Context, list []storedBackup) error {
+func (b *Manager) assignOrigins(ctx context.Context, list []storedBackup) error {
 	s, err := b.site(ctx)
 	if err != nil {
 		return err
@@ -165,7 +165,7 @@ func (b *Backups) assignOrigins(ctx context.Context, list []storedBackup) error 
 }
 
 // newProvenance returns the provenance to store with a new backup of a guest in a target.
-func (b *Backups) newProvenance(ctx context.Context, vm, target string) (provenance, error) {
+func (b *Manager) newProvenance(ctx context.Context, vm, target string) (provenance, error) {
 	s, err := b.site(ctx)
 	if err != nil {
 		return provenance{}, err
@@ -230,7 +230,7 @@ func ownBackups(list []storedBackup) []storedBackup {
 
 // preferredBackups returns the candidates for a restore when the user names neither a backup nor an
 // origin: this cluster's backups, or else those of the only origin.
-func (b *Backups) preferredBackups(list []storedBackup, name string) ([]storedBackup, error) {
+func (b *Manager) preferredBackups(list []storedBackup, name string) ([]storedBackup, error) {
 	if mine := ownBackups(list); len(mine) > 0 {
 		return mine, nil
 	}

@@ -127,7 +127,7 @@ func TestMissingRecordStopsRetention(t *testing.T) {
 	if _, err := other.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.Conflict {
 		t.Errorf("another host takes an older backup for the newest: %v", err)
 	}
-	if list, err := other.Backups.Backups(t.Context(), ""); err != nil || len(list.Warnings) != 1 {
+	if list, err := other.Manager.Backups(t.Context(), ""); err != nil || len(list.Warnings) != 1 {
 		t.Errorf("its list warns %q: %v", list.Warnings, err)
 	}
 	work, err := other.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{AcceptLoss: true}, ignoreWork)
@@ -147,7 +147,7 @@ func TestDamageOfAnotherDisk(t *testing.T) {
 	b.must(b.Catalog.setDamaged("usb", []string{"ELSEWHERE"}))
 	_, err := b.CheckPlace(t.Context(), "usb", api.BackupCheckOptions{}, ignoreWork)
 	b.must(err)
-	if known, err := testResults(b.Backups, "usb"); err != nil || len(known) != 1 {
+	if known, err := testResults(b.Manager, "usb"); err != nil || len(known) != 1 {
 		t.Errorf("%d backups are known as damaged: %v", len(known), err)
 	}
 }

@@ -21,7 +21,7 @@ import (
 const minPlanInterval = 5 * time.Minute
 
 // PlanBackups sets the backup schedule and retention policy for a target.
-func (b *Backups) PlanBackups(_ context.Context, target string, plan api.BackupPlan) (api.BackupPlan, error) {
+func (b *Manager) PlanBackups(_ context.Context, target string, plan api.BackupPlan) (api.BackupPlan, error) {
 	p, err := b.Catalog.target(target)
 	if err != nil {
 		return plan, err
@@ -38,7 +38,7 @@ func (b *Backups) PlanBackups(_ context.Context, target string, plan api.BackupP
 		return plan, b.Catalog.remove(key)
 	}
 	if plan.Schedule != "" {
-		calendar, err := schedule.Parse(plan.Schedule)
+		calendar, err := schedule.ParseCalendar(plan.Schedule)
 		if err == nil {
 			err = calendar.CheckMinInterval(minPlanInterval)
 		}
@@ -49,7 +49,7 @@ func (b *Backups) PlanBackups(_ context.Context, target string, plan api.BackupP
 			return plan, api.Errorf(api.Usage, "%v", err)
 		}
 	}
-	return plan, b.Catalog.update(key, func(r *records.Backup) error {
+	return plan, b.Catalog.update(key, func(r *records.BackupCatalogEntry) error {
 		r.Plan = &records.BackupPlan{Place: p.Name, VM: plan.VM, Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now()}
 		return nil
 	})
@@ -76,7 +76,7 @@ func isDue(plan *records.BackupPlan, r records.BackupStatus, now time.Time) (sin
 	if plan == nil || plan.Schedule == "" {
 		return since, false
 	}
-	calendar, err := schedule.Parse(plan.Schedule)
+	calendar, err := schedule.ParseCalendar(plan.Schedule)
 	if err != nil { // the schedule has the syntax of a newer vmctl
 		return since, false
 	}
@@ -106,7 +106,7 @@ func isLate(plan *records.BackupPlan, r records.BackupStatus, now time.Time) boo
 	if plan == nil || plan.Schedule == "" {
 		return false
 	}
-	calendar, err := schedule.Parse(plan.Schedule)
+	calendar, err := schedule.ParseCalendar(plan.Schedule)
 	if err != nil {
 		return false
 	}
@@ -120,7 +120,7 @@ func isLate(plan *records.BackupPlan, r records.BackupStatus, now time.Time) boo
 
 // startScheduledBackup snapshots a guest whose backup is due, and queues the copy to the target. It
 // reuses a snapshot taken for another target after since, if that snapshot satisfies the plan.
-func (b *Backups) startScheduledBackup(ctx context.Context, target string, plan records.BackupPlan, g *guest.Guest, since time.Time) error {
+func (b *Manager) startScheduledBackup(ctx context.Context, target string, plan records.BackupPlan, g *guest.Guest, since time.Time) error {
 	unlock, ok := b.locks.tryLockGuest(g.ID)
 	if !ok {
 		return nil // retried on the next tick
@@ -146,7 +146,7 @@ func (b *Backups) startScheduledBackup(ctx context.Context, target string, plan 
 // takeWithQuiesceFallback takes a snapshot, quiesced if requested. If quiescing fails, it retries
 // without: a broken freeze hook in the guest fails every time, and a crash-consistent backup is
 // better than none.
-func (b *Backups) takeWithQuiesceFallback(name string, quiesce bool, take func(quiesce bool) (snapshot.Snapshot, error)) (snapshot.Snapshot, error) {
+func (b *Manager) takeWithQuiesceFallback(name string, quiesce bool, take func(quiesce bool) (snapshot.Snapshot, error)) (snapshot.Snapshot, error) {
 	snap, err := take(quiesce)
 	if err == nil || !quiesce {
 		return snap, err
@@ -160,7 +160,7 @@ func (b *Backups) takeWithQuiesceFallback(name string, quiesce bool, take func(q
 
 // findReusableSnapshot returns the guest's newest backup snapshot that was taken after since and
 // satisfies plan. It returns errSnapshotGone if there is none.
-func (b *Backups) findReusableSnapshot(ctx context.Context, uuid string, plan records.BackupPlan, since time.Time) (snapshot.Snapshot, error) {
+func (b *Manager) findReusableSnapshot(ctx context.Context, uuid string, plan records.BackupPlan, since time.Time) (snapshot.Snapshot, error) {
 	list, err := b.Snapshots.ListAll(ctx)
 	if err != nil {
 		return snapshot.Snapshot{}, err
@@ -181,7 +181,7 @@ func satisfiesPlan(snap snapshot.Record, plan records.BackupPlan) bool {
 
 // copyPending copies a guest's pending snapshot to the target, then applies the plan's retention
 // policy. If the target is full, copyPending prunes it and retries once.
-func (b *Backups) copyPending(ctx context.Context, target records.BackupTarget, r records.BackupStatus) error {
+func (b *Manager) copyPending(ctx context.Context, target records.BackupTarget, r records.BackupStatus) error {
 	unlock, ok := b.locks.tryLockGuest(r.VM)
 	if !ok {
 		return nil // retried on the next tick

@@ -131,8 +131,8 @@ func TestFullTargetIsPruned(t *testing.T) {
 	if !now.Full || now.Waiting != third.ID {
 		t.Errorf("on record: %+v", now)
 	}
-	b.Commands.Guests.Add(b.Commands.Guests.New(vm.Spec{Name: "web", UUID: third.VM}))
-	b.must(b.Catalog.update(records.BackupPlanKey("small", ""), func(r *records.Backup) error {
+	b.Commands.Guests.Add(b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: third.VM}))
+	b.must(b.Catalog.update(records.BackupPlanKey("small", ""), func(r *records.BackupCatalogEntry) error {
 		r.Plan = &records.BackupPlan{Place: "small", Keep: schedule.Policy{Last: 1}}
 		return nil
 	}))

@@ -105,7 +105,7 @@ func TestEffectivePlan(t *testing.T) {
 	b := newFixture(t)
 	plans := []records.BackupPlan{{Schedule: "daily", Since: testTime(1, 0)}}
 	add := func(name string, mine bool) *guest.Guest {
-		g := b.Commands.Guests.New(vm.Spec{Name: name, UUID: name})
+		g := b.Commands.Guests.NewGuest(vm.Spec{Name: name, UUID: name})
 		if mine {
 			g.SetOwner("a", 1)
 		}
@@ -114,7 +114,7 @@ func TestEffectivePlan(t *testing.T) {
 	if plan := effectivePlan(plans, add("web", true)); plan == nil || time.Since(plan.Since) > time.Hour {
 		t.Errorf("of a new guest: %+v", plan)
 	}
-	testGuest := b.Commands.Guests.New(vm.Spec{
+	testGuest := b.Commands.Guests.NewGuest(vm.Spec{
 		Name: testGuestPrefix + "4kqx7zpa", UUID: "of-test", CPUs: 1, Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
 	})
 	testGuest.SetOwner("a", 1)
@@ -129,7 +129,7 @@ func TestEffectivePlan(t *testing.T) {
 // not removed.
 func TestUserGuestWithTestPrefix(t *testing.T) {
 	b := newFixture(t)
-	g := b.Commands.Guests.New(vm.Spec{
+	g := b.Commands.Guests.NewGuest(vm.Spec{
 		Name: testGuestPrefix + "database", UUID: "users", CPUs: 1, NICs: []vm.NIC{{Type: vm.NICUser}},
 		Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
 	})

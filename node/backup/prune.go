@@ -16,8 +16,8 @@ import (
 )
 
 // PrunePlace removes expired backups and unreferenced data from a target.
-func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPruneOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
-	target, err := b.Catalog.target(name)
+func (b *Manager) PrunePlace(ctx context.Context, targetName string, o api.BackupPruneOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	target, err := b.Catalog.target(targetName)
 	if err != nil {
 		return work, err
 	}
@@ -32,7 +32,7 @@ func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPrune
 }
 
 // prune applies retention to a target and frees the space of unreferenced data.
-func (b *Backups) prune(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
+func (b *Manager) prune(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
 	if err := b.requireComplete(ctx, target, true, !o.DryRun); err != nil {
 		return result, err
 	}
@@ -53,7 +53,7 @@ func (b *Backups) prune(ctx context.Context, target records.BackupTarget, o api.
 // cluster's backups, or those of the origin that o names. If o has no policy, each guest's backup
 // plan applies, and guests without a plan keep all backups. The newest good backup of each guest
 // and origin is always kept.
-func (b *Backups) applyRetention(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
+func (b *Manager) applyRetention(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
 	list, _, err := listReadable(ctx, b, target)
 	if err != nil {
 		return result, err
@@ -113,7 +113,7 @@ func (b *Backups) applyRetention(ctx context.Context, target records.BackupTarge
 
 // testResults returns the restore test results that apply to a target. A backup that a check found
 // damaged in this target is reported as a failed test; damage in other targets is omitted.
-func testResults(b *Backups, target string) ([]records.BackupStatus, error) {
+func testResults(b *Manager, target string) ([]records.BackupStatus, error) {
 	results, err := b.Catalog.guestStatuses("")
 	if err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func testResults(b *Backups, target string) ([]records.BackupStatus, error) {
 	results = slices.DeleteFunc(results, func(r records.BackupStatus) bool {
 		return r.Place != target && r.Tried != nil && isDamaged(r.Tried)
 	})
-	err = b.Catalog.list(records.BackupDamageKey(target), func(r records.Backup) {
+	err = b.Catalog.list(records.BackupDamageKey(target), func(r records.BackupCatalogEntry) {
 		for _, id := range r.Damage.IDs {
 			if r.Damage.Place == target { // the key prefix also matches targets with longer names
 				results = append(results, records.BackupStatus{Tried: &records.RestoreTest{ID: id, Failed: "it is damaged"}})
@@ -133,7 +133,7 @@ func testResults(b *Backups, target string) ([]records.BackupStatus, error) {
 
 // guestExists reports whether the guest exists in this cluster. Backups of other guests may belong
 // to another cluster, or be all that remains of a deleted guest.
-func guestExists(b *Backups, vm string) bool { return b.Commands.Guests.Get(vm) != nil }
+func guestExists(b *Manager, vm string) bool { return b.Commands.Guests.Get(vm) != nil }
 
 // expiredBackups returns the backups of one guest that policy does not retain.
 //   - The newest backup that passed a restore test is retained; one that failed does not count as
@@ -142,12 +142,12 @@ func guestExists(b *Backups, vm string) bool { return b.Commands.Guests.Get(vm) 
 //   - Backups dated in the future are neither deleted nor counted. Otherwise they would displace
 //     the newest backup, or all backups if this node's clock is the wrong one.
 func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBackup, results []records.BackupStatus, now time.Time) (expired []storedBackup) {
-	var list []schedule.Snapshot
+	var list []schedule.RetentionCandidate
 	for _, t := range backups {
 		if isInFuture(t.Time, now) {
 			continue
 		}
-		s := schedule.Snapshot{ID: t.Key, Time: t.Time.Local(), Good: true, Held: bySchedule && t.Description != ""}
+		s := schedule.RetentionCandidate{ID: t.Key, Time: t.Time.Local(), Good: true, Held: bySchedule && t.Description != ""}
 		for _, r := range results {
 			if r.Tried != nil && r.Tried.ID == t.ID {
 				s.Good, s.Held = s.Good && r.Tried.Failed == "", s.Held || r.Tried.Failed == ""
@@ -159,7 +159,7 @@ func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBac
 	// one. Damaged backups are retained for their normal period, because they may still be
 	// repaired.
 	retained := map[string]bool{}
-	for _, d := range policy.Decide(slices.DeleteFunc(slices.Clone(list), func(s schedule.Snapshot) bool { return !s.Good })) {
+	for _, d := range policy.Decide(slices.DeleteFunc(slices.Clone(list), func(s schedule.RetentionCandidate) bool { return !s.Good })) {
 		retained[d.ID] = d.Keep()
 	}
 	for _, d := range policy.Decide(list) {
@@ -176,7 +176,7 @@ const pruneInterval = 20 * time.Hour
 
 // pruneAfterBackup applies a guest's retention policy after a new backup, and frees space at most
 // once per pruneInterval.
-func (b *Backups) pruneAfterBackup(ctx context.Context, target records.BackupTarget, vm string) error {
+func (b *Manager) pruneAfterBackup(ctx context.Context, target records.BackupTarget, vm string) error {
 	if err := b.requireComplete(ctx, target, false, true); err != nil {
 		if apiErr := api.AsError(err); apiErr.Code == api.Unsafe {
 			b.Commands.Journal.RecordThrottled(events.Warning, "backup-damaged", "", fmt.Sprintf("retention and pruning are suspended in target %s: %s. %s", target.Name, apiErr.Message, apiErr.Hint))
@@ -204,7 +204,7 @@ func (b *Backups) pruneAfterBackup(ctx context.Context, target records.BackupTar
 	if _, err = r.Prune(ctx); errors.Is(err, repository.ErrBusy) {
 		return nil
 	}
-	if keys := snapshot.UnreadableKeys(err); len(keys) > 0 {
+	if keys := snapshot.UnreadableSnapshotKeys(err); len(keys) > 0 {
 		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in target %s while it has a damaged record: %s removes the record", target.Name, removeDamagedCommand(keys[0])))
 	}
 	b.lastPrune.Store(repoKey, time.Now())

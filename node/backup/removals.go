@@ -36,7 +36,7 @@ func removedText(t storedBackup, by string) string {
 // unlistedRemovals searches the event logs of both nodes for backups that were deleted without an
 // update of the repository catalog. An unreadable log is skipped. That is safe, because the backups
 // then count as lost.
-func (b *Backups) unlistedRemovals(ctx context.Context, target string, audited time.Time) removals {
+func (b *Manager) unlistedRemovals(ctx context.Context, target string, audited time.Time) removals {
 	found := removals{audited: audited, backups: map[string]bool{}}
 	filters := []api.EventFilter{{}}
 	if b.Commands.Members != nil {

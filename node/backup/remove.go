@@ -12,21 +12,21 @@ import (
 
 // RemoveBackup removes a backup and returns its description. The next prune frees the backup's
 // space.
-func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.BackupRemoveOptions) (api.Backup, error) {
-	if id == "" {
+func (b *Manager) RemoveBackup(ctx context.Context, guestName, backupID string, o api.BackupRemoveOptions) (api.Backup, error) {
+	if backupID == "" {
 		return api.Backup{}, api.Errorf(api.Usage, "the backup is missing")
 	}
 	all, unreachable, err := b.listTargets(ctx, "")
 	if err != nil {
 		return api.Backup{}, err
 	}
-	if target := targetOfDamaged(unreachable, id, o.Place); target != "" {
-		return api.Backup{ID: id, Place: target, Disks: []api.SnapshotDisk{}}, targetError("remove record "+id, removeDamagedBackup(ctx, b, target, id, all))
+	if target := targetOfDamaged(unreachable, backupID, o.Place); target != "" {
+		return api.Backup{ID: backupID, Place: target, Disks: []api.SnapshotDisk{}}, targetError("remove record "+backupID, removeDamagedBackup(ctx, b, target, backupID, all))
 	}
-	if removed, err := abandonMissing(ctx, b, id, o.Place, all, unreachable); err != nil || removed.ID != "" {
-		return api.Backup{ID: id, Place: removed.target.Name, Disks: []api.SnapshotDisk{}}, err
+	if removed, err := abandonMissing(ctx, b, backupID, o.Place, all, unreachable); err != nil || removed.ID != "" {
+		return api.Backup{ID: backupID, Place: removed.target.Name, Disks: []api.SnapshotDisk{}}, err
 	}
-	found, err := b.selectBackup(ctx, name, api.BackupRestoreOptions{ID: id, Place: o.Place})
+	found, err := b.selectBackup(ctx, guestName, api.BackupRestoreOptions{ID: backupID, Place: o.Place})
 	if err != nil {
 		return api.Backup{}, err
 	}
@@ -65,7 +65,7 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 }
 
 // goodBackups returns the backups in list that have failed neither a check nor a restore test.
-func goodBackups(b *Backups, list []storedBackup) (good []storedBackup, err error) {
+func goodBackups(b *Manager, list []storedBackup) (good []storedBackup, err error) {
 	results := map[string][]records.BackupStatus{}
 	for _, t := range list {
 		if results[t.target.Name] == nil {
@@ -82,7 +82,7 @@ func goodBackups(b *Backups, list []storedBackup) (good []storedBackup, err erro
 
 // forgetBackup removes the Catalog's references to a deleted backup. others are the guest's
 // remaining backups, oldest first.
-func forgetBackup(b *Backups, removed storedBackup, others []storedBackup) error {
+func forgetBackup(b *Manager, removed storedBackup, others []storedBackup) error {
 	rows, err := b.Catalog.guestStatuses(removed.VM)
 	if err != nil {
 		return err

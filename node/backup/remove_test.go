@@ -56,7 +56,7 @@ func TestRemoveBackup(t *testing.T) {
 	}
 	b.must(remove("WEBSECOND", "", false))
 	b.must(remove("WEBTHIRD", "", true))
-	if list, err := b.Backups.Backups(t.Context(), ""); err != nil || len(list.Backups) > 0 {
+	if list, err := b.Manager.Backups(t.Context(), ""); err != nil || len(list.Backups) > 0 {
 		t.Errorf("left are %+v, %v", list, err)
 	}
 }
@@ -72,7 +72,7 @@ func TestDamageSurvivesRestart(t *testing.T) {
 		b.must(err)
 	}
 	b.must(b.Catalog.setDamaged("nas", []string{"WEBTHIRD"}))
-	next := &Backups{Commands: b.Commands, Snapshots: b.Snapshots, Catalog: &Catalog{DB: b.Catalog.DB, SyncSoon: func() {}}, Alarms: b.Alarms}
+	next := &Manager{Commands: b.Commands, Snapshots: b.Snapshots, Catalog: &Catalog{DB: b.Catalog.DB, SyncSoon: func() {}}, Alarms: b.Alarms}
 	done, err := next.applyRetention(t.Context(), b.target("nas"), api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true})
 	if err != nil || len(done.Removed) != 1 || done.Removed[0].ID != "WEBFIRST" {
 		t.Errorf("removed would be %+v, %v", done.Removed, err)

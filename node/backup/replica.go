@@ -28,21 +28,21 @@ var errReplicaNotApplicable = errors.New("the guest has no replica with its memo
 
 // checkReplicaUsable returns nil if the guest can be backed up from its replica, or else the reason
 // why not.
-func (b *Backups) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error {
+func (b *Manager) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error {
 	now := g.State()
 	switch {
-	case o.Quiesce, !now.Record().Spec.Protection.Resumes(), !now.IsRunning():
+	case o.Quiesce, !now.Record().Spec.Protection.ResumesOnFailover(), !now.IsRunning():
 		return errReplicaNotApplicable
 	case !b.Commands.Core.IsPeerReachable():
 		return errors.New("the other node does not answer")
-	case now.Phase() != state.Synced:
+	case now.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not in sync")
 	}
 	return nil
 }
 
 // takeOnPeer asks the peer to take a snapshot from the guest's replica.
-func (b *Backups) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, err error) {
+func (b *Manager) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, err error) {
 	if err := b.checkReplicaUsable(g, o); err != nil {
 		return snap, err
 	}
@@ -55,18 +55,18 @@ func (b *Backups) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOp
 	snap.Record = snapshot.Record{
 		ID: created.ID, VM: g.ID, Name: created.Name, Node: created.Node, Time: created.Time.Time, Before: g.State().Record().Snapshots, Spec: g.Spec(), Bytes: created.Bytes,
 	}
-	return snap, g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.Lineage() })
+	return snap, g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.LineageIDs() })
 }
 
-func (b *Backups) peer(guest string) api.BackupClient {
+func (b *Manager) peer(guest string) api.BackupClient {
 	return api.BackupClient{Client: b.Commands.PeerClient(b.Commands.Members.PartnerOf(guest))}
 }
 
 // KeepReplica backs up this node's replica of a guest on behalf of the guest's owner. The owner
 // calls it twice: first to snapshot the replica and then, with o.Snapshot set, to copy that
 // snapshot to a target.
-func (b *Backups) KeepReplica(ctx context.Context, name string, o api.ReplicaOptions, progress func(api.ReplicaWork)) (work api.ReplicaWork, err error) {
-	g, err := b.Commands.Guests.Lookup(name)
+func (b *Manager) KeepReplica(ctx context.Context, guestName string, o api.ReplicaOptions, progress func(api.ReplicaWork)) (work api.ReplicaWork, err error) {
+	g, err := b.Commands.Guests.Lookup(guestName)
 	if err != nil {
 		return work, err
 	}
@@ -96,7 +96,7 @@ func (b *Backups) KeepReplica(ctx context.Context, name string, o api.ReplicaOpt
 
 // copyReplicaSnapshot copies a local snapshot of a replica to a target. It does not update the
 // guest's backup status, which only the owner writes.
-func (b *Backups) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api.ReplicaOptions, work api.ReplicaWork, progress func(api.ReplicaWork)) (api.ReplicaWork, error) {
+func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api.ReplicaOptions, work api.ReplicaWork, progress func(api.ReplicaWork)) (api.ReplicaWork, error) {
 	reportMissing := func(what string, err error) (api.ReplicaWork, error) {
 		work.Lacks, work.Reason = what, oneLine(err)
 		return work, nil
@@ -134,7 +134,7 @@ func (b *Backups) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 
 // copyFromPeer asks the peer to copy its snapshot to the target. If the peer cannot reach the
 // target, this node relays the copy.
-func (b *Backups) copyFromPeer(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (view api.Backup, err error) {
+func (b *Manager) copyFromPeer(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (view api.Backup, err error) {
 	work, err := b.peer(snap.VM).KeepReplica(ctx, snap.VM, api.ReplicaOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaWork) error {
 		progress(w.DoneBytes)
 		return nil

@@ -18,8 +18,8 @@ func TestReplicaBackupEligibility(t *testing.T) {
 	b := newFixture(t)
 	b.Commands.Core = lease.NewDriver(b.Commands.DB, slog.New(slog.DiscardHandler)) // a lease core that has never heard from the peer
 	for level, notApplicable := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
-		g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
-		statetest.Set(g, func(s *statetest.Fields) { s.Machine = &state.Machine{} })
+		g := b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
+		statetest.SetState(g, func(s *statetest.StateFields) { s.Machine = &state.Machine{} })
 		if err := b.checkReplicaUsable(g, api.BackupOptions{}); errors.Is(err, errReplicaNotApplicable) != notApplicable {
 			t.Errorf("%s: %v", level, err)
 		}

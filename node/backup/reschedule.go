@@ -10,7 +10,7 @@ import (
 )
 
 // scheduledPlans returns the guest's plans that have a schedule, at most one per target.
-func (b *Backups) scheduledPlans(vm string) (list []records.BackupPlan, err error) {
+func (b *Manager) scheduledPlans(vm string) (list []records.BackupPlan, err error) {
 	targets, err := b.Catalog.targets()
 	if err != nil {
 		return nil, err
@@ -29,7 +29,7 @@ func (b *Backups) scheduledPlans(vm string) (list []records.BackupPlan, err erro
 
 // reschedule gives a guest that a restore has created the backup plan that is stored in the backup.
 // It returns warnings about the guest's future backups. A clone gets no schedule.
-func (b *Backups) reschedule(ctx context.Context, from storedBackup, uuid, name string, clone bool) (warnings []string, err error) {
+func (b *Manager) reschedule(ctx context.Context, from storedBackup, uuid, name string, clone bool) (warnings []string, err error) {
 	if clone && !from.foreign {
 		return nil, nil
 	}
@@ -69,7 +69,7 @@ func (b *Backups) reschedule(ctx context.Context, from storedBackup, uuid, name 
 
 // foreignRestoreStatus reports whether a guest was restored from another cluster's backup and, if
 // so, whether it has a backup schedule.
-func (b *Backups) foreignRestoreStatus(vm string) (restored, scheduled bool) {
+func (b *Manager) foreignRestoreStatus(vm string) (restored, scheduled bool) {
 	key := records.BackupRestoredKey(vm, true)
 	if marks, err := b.Catalog.marks(key); err != nil || !marks[key] {
 		return false, false

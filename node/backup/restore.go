@@ -14,8 +14,8 @@ import (
 // RestoreBackup restores a guest from a backup or, if o.As is set, creates a new guest from the
 // backup. Data that is already on this node, for example from an interrupted attempt, is not
 // transferred again.
-func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
-	found, warnings, err := b.selectWithWarnings(ctx, name, o)
+func (b *Manager) RestoreBackup(ctx context.Context, guestName string, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	found, warnings, err := b.selectWithWarnings(ctx, guestName, o)
 	if err != nil {
 		return work, err
 	}
@@ -35,9 +35,9 @@ func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRe
 	return work, err
 }
 
-func (b *Backups) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	if o.As == "" || o.Start || o.Instant {
-		if err := b.Commands.CheckPrerequisites("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
+		if err := b.Commands.CheckHostNetwork("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
 			return work, err
 		}
 	}
@@ -83,9 +83,9 @@ func (b *Backups) restore(ctx context.Context, found storedBackup, o api.BackupR
 
 // checkRestoreName fails if the restored guest's name is invalid or in use. It runs before the
 // download, which may take hours.
-func (b *Backups) checkRestoreName(found storedBackup, as string) error {
+func (b *Manager) checkRestoreName(found storedBackup, as string) error {
 	if as != "" {
-		return b.Snapshots.CheckNewName(as)
+		return b.Snapshots.CheckNewGuestName(as)
 	}
 	if other, err := b.Commands.Guests.Lookup(found.Spec.Name); err == nil && b.Commands.Guests.Get(found.VM) == nil {
 		return api.Errorf(api.Conflict, "restore %s: another guest has that name, with UUID %s", found.Spec.Name, other.ID).WithHint("Restore under a new name with --as NAME.")
@@ -95,7 +95,7 @@ func (b *Backups) checkRestoreName(found storedBackup, as string) error {
 
 // fetch copies a backup into the local snapshot store and verifies it. Local data from before the
 // copy may be damaged, and is then repaired from the target.
-func (b *Backups) fetch(ctx context.Context, found storedBackup, progress func(read int64)) (snap snapshot.Snapshot, err error) {
+func (b *Manager) fetch(ctx context.Context, found storedBackup, progress func(read int64)) (snap snapshot.Snapshot, err error) {
 	local, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return snap, err
@@ -113,7 +113,7 @@ func (b *Backups) fetch(ctx context.Context, found storedBackup, progress func(r
 }
 
 // download copies a backup into the local store, unless the store already has the snapshot.
-func download(ctx context.Context, b *Backups, found storedBackup, to *snapshot.Store, progress func(read int64)) (snapshot.Snapshot, error) {
+func download(ctx context.Context, b *Manager, found storedBackup, to *snapshot.Store, progress func(read int64)) (snapshot.Snapshot, error) {
 	if snap, err := b.findLocalSnapshot(ctx, found.ID); err == nil {
 		return snap.Snapshot, nil
 	}

@@ -34,8 +34,8 @@ const (
 
 // TestBackup runs a restore test: it starts a guest from the backup on this node, without a
 // network, and then removes that guest.
-func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
-	found, err := b.selectBackup(ctx, name, api.BackupRestoreOptions{ID: o.ID, Place: o.Place, Origin: o.Origin})
+func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.BackupTestOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	found, err := b.selectBackup(ctx, guestName, api.BackupRestoreOptions{ID: o.ID, Place: o.Place, Origin: o.Origin})
 	if err != nil {
 		return work, err
 	}
@@ -92,7 +92,7 @@ func isDamaged(t *records.RestoreTest) bool { return strings.HasPrefix(t.Failed,
 
 // verifyInTarget reads the entire backup from its target, because a local copy proves nothing about
 // the target. failed describes any damage; an error means that the result is unknown.
-func verifyInTarget(ctx context.Context, b *Backups, found storedBackup, progress func(read int64)) (failed string, err error) {
+func verifyInTarget(ctx context.Context, b *Manager, found storedBackup, progress func(read int64)) (failed string, err error) {
 	unlock, err := b.locks.lockTarget(ctx, found.target.Name)
 	if err != nil {
 		return "", err
@@ -116,19 +116,19 @@ func verifyInTarget(ctx context.Context, b *Backups, found storedBackup, progres
 
 // checkTestResources fails if this host lacks the memory or disk space to run the backup next to
 // its guests.
-func (b *Backups) checkTestResources(snap snapshot.Snapshot) error {
-	free, err := host.System{}.AvailableMemory()
+func (b *Manager) checkTestResources(snap snapshot.Snapshot) error {
+	free, err := host.KernelFiles{}.AvailableMemoryBytes()
 	if err != nil {
 		return err
 	}
-	if needs := int64(snap.Spec.ResourceUse().Memory) + b.Commands.Budget.Reserve(); free < needs {
+	if needs := int64(snap.Spec.ResourceUse().Memory) + b.Commands.Budget.ReservedBytes(); free < needs {
 		return fmt.Errorf("it needs %v of memory, and %v are free", vm.Size(needs), vm.Size(free)/vm.MiB*vm.MiB)
 	}
-	left, total, err := disk.Space(b.Commands.StateDir)
+	left, total, err := disk.FileSystemSpace(b.Commands.StateDir)
 	if err != nil {
 		return err
 	}
-	if needs := 2*snap.Bytes + snapshot.ReservedSpace(total); left < needs { // the data is stored twice: as a local snapshot and as the test guest's disks
+	if needs := 2*snap.Bytes + snapshot.ReservedFreeBytes(total); left < needs { // the data is stored twice: as a local snapshot and as the test guest's disks
 		return fmt.Errorf("it needs %v of disk space, and %v are free", vm.Size(needs)/vm.MiB*vm.MiB, vm.Size(left)/vm.MiB*vm.MiB)
 	}
 	return nil
@@ -137,10 +137,10 @@ func (b *Backups) checkTestResources(snap snapshot.Snapshot) error {
 // bootTestGuest boots a local snapshot as a guest without a network, waits until it is up, and
 // removes it. failed describes why the backup does not work; an error means that the result is
 // unknown.
-func (b *Backups) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o api.BackupTestOptions, progress func(api.SnapshotWork)) (took time.Duration, failed string, err error) {
+func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o api.BackupTestOptions, progress func(api.SnapshotWork)) (took time.Duration, failed string, err error) {
 	b.restoreTestMu.Lock()
 	defer b.restoreTestMu.Unlock()
-	uuid, err := b.Snapshots.CreateTestGuest(ctx, snap.ID, testGuestPrefix+strings.ToLower(snap.ID[:min(shortIDLength, len(snap.ID))]), o.Force, progress)
+	uuid, err := b.Snapshots.CreateRestoreTestGuest(ctx, snap.ID, testGuestPrefix+strings.ToLower(snap.ID[:min(shortIDLength, len(snap.ID))]), o.Force, progress)
 	if err != nil {
 		return 0, "", err
 	}
@@ -205,7 +205,7 @@ func (bootTimeoutError) Is(target error) bool { return target == errNoBootSignal
 // lacksBootSignal reports whether the original guest shows neither a login prompt nor a guest
 // agent. A backup that shows neither may then still work. It returns false if the user named
 // console text to wait for, because that text is assumed to appear.
-func lacksBootSignal(b *Backups, vm string, o api.BackupTestOptions) bool {
+func lacksBootSignal(b *Manager, vm string, o api.BackupTestOptions) bool {
 	g := b.Commands.Guests.Get(vm)
 	return o.Console == "" && g != nil && !hasBooted(g, loginPrompt)
 }
@@ -215,17 +215,17 @@ func hasBooted(g *guest.Guest, marker string) bool {
 	if hasGuestAgent(g) {
 		return true
 	}
-	console, err := os.ReadFile(g.Layout.SerialLog())
+	console, err := os.ReadFile(g.Layout.SerialLogPath())
 	return err == nil && bytes.Contains(console, []byte(marker))
 }
 
 // hasGuestAgent reports whether the guest agent responds.
 func hasGuestAgent(g *guest.Guest) bool {
 	m := g.State().Machine()
-	return m != nil && m.Clock != nil && m.Clock.Status().Responding
+	return m != nil && m.Clock != nil && m.Clock.GuestAgentStatus().Responding
 }
 
-// isTestGuest reports whether a spec is one that CreateTestGuest produces. The name alone
+// isTestGuest reports whether a spec is one that CreateRestoreTestGuest produces. The name alone
 // is not enough, because a user may give a guest such a name.
 func isTestGuest(s vm.Spec) bool {
 	id, named := strings.CutPrefix(s.Name, testGuestPrefix)
@@ -234,7 +234,7 @@ func isTestGuest(s vm.Spec) bool {
 }
 
 // removeStaleTestGuests removes the guests of restore tests that a previous agent did not finish.
-func (b *Backups) removeStaleTestGuests(ctx context.Context) {
+func (b *Manager) removeStaleTestGuests(ctx context.Context) {
 	if !b.restoreTestMu.TryLock() { // a test is running, and its guest is not stale
 		return
 	}
@@ -258,12 +258,12 @@ const (
 
 // runRestoreTests tests the newest backup of each of this node's guests in each target once a week,
 // resources permitting, until ctx is cancelled.
-func (b *Backups) runRestoreTests(ctx context.Context) {
+func (b *Manager) runRestoreTests(ctx context.Context) {
 	task.Every(ctx, restoreTestPollInterval, func() { testNextDue(ctx, b, time.Now()) })
 }
 
 // testNextDue runs at most one due restore test.
-func testNextDue(ctx context.Context, b *Backups, now time.Time) {
+func testNextDue(ctx context.Context, b *Manager, now time.Time) {
 	rows, err := b.Catalog.guestStatuses("")
 	if err != nil {
 		b.Commands.Log.Warn("cannot read which backups were tested", "error", err)

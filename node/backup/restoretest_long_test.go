@@ -16,19 +16,19 @@ import (
 // is tested when it returns.
 func TestWeeklyRestoreTestPerTarget(t *testing.T) {
 	b := newFixture(t)
-	b.Commands.Budget = &host.MemoryBudget{}
+	b.Commands.Budget = &host.RAMCopyBudget{}
 	snap, dirs := b.snapshot("web", "first", randomBytes(1, 1<<16)), map[string]string{}
 	for _, target := range []string{"disk", "nas", "usb"} {
 		dirs[target] = b.addDirectoryTarget(target)
 		b.backup(target, snap)
 		b.corrupt(dirs[target], "packs/*/*")
 	}
-	console := b.addGuest("web").Layout.SerialLog()
+	console := b.addGuest("web").Layout.SerialLogPath()
 	b.must(os.MkdirAll(filepath.Dir(console), 0o700))
 	b.must(os.WriteFile(console, []byte(loginPrompt), 0o600))
 	poll := func(want string) {
 		t.Helper()
-		testNextDue(t.Context(), b.Backups, time.Now())
+		testNextDue(t.Context(), b.Manager, time.Now())
 		rows, err := b.Catalog.guestStatuses("web-uuid")
 		b.must(err)
 		var tested []string

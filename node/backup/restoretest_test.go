@@ -16,7 +16,7 @@ import (
 // exists, and that a copy in another target still counts as good.
 func TestRestoreTestReadsTarget(t *testing.T) {
 	b, disk := newFixture(t), randomBytes(1, 1<<16)
-	b.Commands.Budget = &host.MemoryBudget{}
+	b.Commands.Budget = &host.RAMCopyBudget{}
 	dir := b.addDirectoryTarget("nas")
 	b.addDirectoryTarget("usb")
 	snap := b.snapshot("web", "first", disk)
@@ -27,7 +27,7 @@ func TestRestoreTestReadsTarget(t *testing.T) {
 	if err != nil || !strings.Contains(work.Trial.Failed, "damaged in place nas") {
 		t.Fatalf("%+v, %v", work.Trial, err)
 	}
-	if left, err := goodBackups(b.Backups, both); err != nil || len(left) != 1 || left[0].target.Name != "usb" {
+	if left, err := goodBackups(b.Manager, both); err != nil || len(left) != 1 || left[0].target.Name != "usb" {
 		t.Errorf("good are %+v, %v", left, err)
 	}
 }
@@ -37,7 +37,7 @@ func TestRestoreTestReadsTarget(t *testing.T) {
 // The backups are damaged so that no guest has to boot.
 func TestWeeklyRestoreTest(t *testing.T) {
 	b := newFixture(t)
-	b.Commands.Budget = &host.MemoryBudget{}
+	b.Commands.Budget = &host.RAMCopyBudget{}
 	dir, names := b.addDirectoryTarget("nas"), []string{"large", "mute", "till", "web"}
 	for _, name := range names {
 		b.backup("nas", b.snapshot(name, "first", randomBytes(1, 1<<16), func(r *snapshot.Record) {
@@ -45,7 +45,7 @@ func TestWeeklyRestoreTest(t *testing.T) {
 				r.Bytes = 1 << 60
 			}
 		}))
-		if console := b.addGuest(name).Layout.SerialLog(); name != "mute" {
+		if console := b.addGuest(name).Layout.SerialLogPath(); name != "mute" {
 			b.must(os.MkdirAll(filepath.Dir(console), 0o700))
 			b.must(os.WriteFile(console, []byte(loginPrompt), 0o600))
 		}
@@ -56,10 +56,10 @@ func TestWeeklyRestoreTest(t *testing.T) {
 		after  time.Duration
 		tested string
 	}{{0, "till"}, {restoreTestPollInterval, "web"}, {restoreTestInterval - time.Hour, ""}, {restoreTestInterval + time.Hour, "till"}} {
-		testNextDue(t.Context(), b.Backups, time.Now().Add(round.after))
+		testNextDue(t.Context(), b.Manager, time.Now().Add(round.after))
 		tested := ""
 		for _, name := range names {
-			if result := b.GuestStatus(name + "-uuid").Tried; result != nil && !result.Time.Equal(last[name]) {
+			if result := b.GuestBackupStatus(name + "-uuid").Tried; result != nil && !result.Time.Equal(last[name]) {
 				tested, last[name] = tested+name, result.Time.Time
 			}
 		}

@@ -21,8 +21,8 @@ import (
 const backupSnapshotPrefix = "backup-"
 
 // Backup takes a snapshot of a guest and copies it to a backup target.
-func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
-	g, err := b.Commands.OwnedGuest(name)
+func (b *Manager) Backup(ctx context.Context, guestName string, o api.BackupOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	g, err := b.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return work, err
 	}
@@ -68,7 +68,7 @@ func withPendingHint(err error, snapshotName string) error {
 }
 
 // take snapshots the guest from its replica on the peer if possible, and otherwise on this node.
-func (b *Backups) take(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
+func (b *Manager) take(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
 	snap, peerErr := b.takeOnPeer(ctx, g, o, progress)
 	if peerErr == nil || ctx.Err() != nil {
 		return snap, nil, peerErr
@@ -83,13 +83,13 @@ func (b *Backups) take(ctx context.Context, g *guest.Guest, o api.BackupOptions,
 }
 
 // takeLocal snapshots the guest on this node.
-func (b *Backups) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
+func (b *Manager) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
 	store, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return snap, nil, err
 	}
 	list, _ := store.List(ctx) // ignore unreadable records: they have no name that the new one could repeat
-	name := snapshot.NewName(backupSnapshotPrefix, time.Now(), func(name string) bool {
+	name := snapshot.GenerateName(backupSnapshotPrefix, time.Now(), func(name string) bool {
 		return slices.ContainsFunc(list, func(s snapshot.Snapshot) bool { return s.VM == g.ID && s.Name == name })
 	})
 	options := api.SnapshotOptions{Name: name, Description: o.Description, NoMemory: o.NoMemory, Quiesce: o.Quiesce, Backup: true}
@@ -102,7 +102,7 @@ func (b *Backups) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOpt
 }
 
 // findSnapshot returns the snapshot with the given ID from either node, preferring the local copy.
-func (b *Backups) findSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
+func (b *Manager) findSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
 	if snap, err = b.findLocalSnapshot(ctx, id); !errors.Is(err, errSnapshotGone) {
 		return snap, err
 	}
@@ -114,7 +114,7 @@ func (b *Backups) findSnapshot(ctx context.Context, id string) (snap LocatedSnap
 }
 
 // findLocalSnapshot returns the snapshot with the given ID from this node.
-func (b *Backups) findLocalSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
+func (b *Manager) findLocalSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
 	store, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return snap, err
@@ -132,7 +132,7 @@ var errSnapshotGone = errors.New("the snapshot to be copied no longer exists")
 // queueCopy records that a snapshot is waiting to be copied to a target. It replaces and deletes an
 // older waiting snapshot, so that a long outage of the target does not use more local space every
 // day.
-func (b *Backups) queueCopy(ctx context.Context, vm, target string, snap snapshot.Snapshot) error {
+func (b *Manager) queueCopy(ctx context.Context, vm, target string, snap snapshot.Snapshot) error {
 	err := b.Catalog.updateStatus(vm, target, func(r *records.BackupStatus) {
 		if r.Waiting == "" {
 			r.Since = time.Now()
@@ -147,7 +147,7 @@ func (b *Backups) queueCopy(ctx context.Context, vm, target string, snap snapsho
 
 // copyAndRecord copies a snapshot from either node to a target, unless the target already has it,
 // and records the outcome in the Catalog.
-func (b *Backups) copyAndRecord(ctx context.Context, p records.BackupTarget, snap snapshot.Snapshot, progress func(read int64)) (view api.Backup, err error) {
+func (b *Manager) copyAndRecord(ctx context.Context, p records.BackupTarget, snap snapshot.Snapshot, progress func(read int64)) (view api.Backup, err error) {
 	from, err := b.findSnapshot(ctx, snap.ID)
 	switch {
 	case err != nil:
@@ -178,7 +178,7 @@ func (b *Backups) copyAndRecord(ctx context.Context, p records.BackupTarget, sna
 	return view, err
 }
 
-func (b *Backups) copyToTarget(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (created storedBackup, err error) {
+func (b *Manager) copyToTarget(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (created storedBackup, err error) {
 	unlock, err := b.locks.lockTarget(ctx, p.Name)
 	if err != nil {
 		return created, err
@@ -215,7 +215,7 @@ func (b *Backups) copyToTarget(ctx context.Context, p records.BackupTarget, snap
 // removeStaleSnapshots deletes the guest's backup snapshots, except those pending for a target and
 // the newest, which is the base of the next incremental backup. Snapshots that the user took are
 // never deleted, whatever their names.
-func (b *Backups) removeStaleSnapshots(ctx context.Context, vm string) {
+func (b *Manager) removeStaleSnapshots(ctx context.Context, vm string) {
 	store, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return

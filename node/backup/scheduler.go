@@ -50,7 +50,7 @@ func withStallTimeout(ctx context.Context) (_ context.Context, advance func(read
 }
 
 // isRunning reports whether Run has started and the agent is not shutting down.
-func (b *Backups) isRunning() bool {
+func (b *Manager) isRunning() bool {
 	agentCtx := b.agentCtx.Load()
 	return agentCtx != nil && (*agentCtx).Err() == nil
 }
@@ -58,7 +58,7 @@ func (b *Backups) isRunning() bool {
 // Run takes scheduled backups, retries pending copies and runs restore tests until ctx is
 // cancelled. Each target is handled by its own goroutine, so a slow target does not delay the
 // others.
-func (b *Backups) Run(ctx context.Context) {
+func (b *Manager) Run(ctx context.Context) {
 	b.agentCtx.Store(&ctx)
 	var jobs sync.WaitGroup
 	defer waitForShutdown(&jobs)
@@ -75,7 +75,7 @@ func (b *Backups) Run(ctx context.Context) {
 		for _, p := range targets {
 			w := workers[p.Name]
 			if w == nil {
-				w = &targetWorker{Backups: b, retries: map[string]retryState{}}
+				w = &targetWorker{Manager: b, retries: map[string]retryState{}}
 				workers[p.Name] = w
 			}
 			if !w.busy.CompareAndSwap(false, true) {
@@ -111,7 +111,7 @@ func waitForShutdown(jobs *sync.WaitGroup) {
 
 // targetWorker runs the scheduled work of one backup target.
 type targetWorker struct {
-	*Backups
+	*Manager
 	busy    atomic.Bool
 	retries map[string]retryState // keyed by guest UUID, by copyRetryKey, or by "" for the target itself
 	space   spaceCheck

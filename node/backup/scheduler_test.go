@@ -15,7 +15,7 @@ func TestFailingCopyDoesNotBlockOthers(t *testing.T) {
 	disk := randomBytes(2, 1<<16)
 	snap := b.snapshot("web", "first", disk)
 	b.must(b.queueCopy(t.Context(), b.addGuest("web").ID, "nas", snap))
-	worker := &targetWorker{Backups: b.Backups, retries: map[string]retryState{}}
+	worker := &targetWorker{Manager: b.Manager, retries: map[string]retryState{}}
 	b.must(worker.runOnce(t.Context(), b.target("nas"), time.Now()))
 	b.expectBackup("nas", snap, disk)
 }

@@ -12,14 +12,14 @@ import (
 
 // selectBackup returns the guest's backup that matches the requested ID prefix. Without an ID it
 // returns the newest backup, preferring this cluster's backups to those of other clusters.
-func (b *Backups) selectBackup(ctx context.Context, name string, o api.BackupRestoreOptions) (storedBackup, error) {
+func (b *Manager) selectBackup(ctx context.Context, name string, o api.BackupRestoreOptions) (storedBackup, error) {
 	found, _, err := b.selectWithWarnings(ctx, name, o)
 	return found, err
 }
 
 // selectWithWarnings is like selectBackup, but also returns warnings when the user may have
 // expected a different backup.
-func (b *Backups) selectWithWarnings(ctx context.Context, name string, o api.BackupRestoreOptions) (newest storedBackup, warnings []string, err error) {
+func (b *Manager) selectWithWarnings(ctx context.Context, name string, o api.BackupRestoreOptions) (newest storedBackup, warnings []string, err error) {
 	list, unreachable, err := b.listTargets(ctx, o.Place)
 	if err != nil {
 		return newest, nil, err
@@ -79,7 +79,7 @@ func (b *Backups) selectWithWarnings(ctx context.Context, name string, o api.Bac
 }
 
 // noBackupError returns the error that explains why no backup of the guest was found.
-func (b *Backups) noBackupError(ctx context.Context, name string, o api.BackupRestoreOptions, unreachable map[string]error) error {
+func (b *Manager) noBackupError(ctx context.Context, name string, o api.BackupRestoreOptions, unreachable map[string]error) error {
 	for _, err := range unreachable {
 		return targetError("look for backups of "+name, err)
 	}
@@ -94,7 +94,7 @@ func (b *Backups) noBackupError(ctx context.Context, name string, o api.BackupRe
 
 // checkNoNewerMissing fails if the cluster that wrote found also wrote a newer backup whose record
 // is missing from its target.
-func (b *Backups) checkNoNewerMissing(ctx context.Context, found storedBackup, from string, unreachable map[string]error) error {
+func (b *Manager) checkNoNewerMissing(ctx context.Context, found storedBackup, from string, unreachable map[string]error) error {
 	l, target := b.findMissing(ctx, from, unreachable, func(l catalogEntry) bool {
 		return l.Guest == found.VM && l.Time.After(found.Time) && (l.originID == found.origin.ID || l.originID == found.provenance.Origin.ID)
 	})
@@ -108,7 +108,7 @@ func (b *Backups) checkNoNewerMissing(ctx context.Context, found storedBackup, f
 // findMissing returns a missing backup that satisfies match, and the name of its target. The name
 // is empty if there is no such backup. Errors are ignored, because an unreadable catalog must not
 // prevent a restore.
-func (b *Backups) findMissing(ctx context.Context, from string, unreachable map[string]error, match func(catalogEntry) bool) (catalogEntry, string) {
+func (b *Manager) findMissing(ctx context.Context, from string, unreachable map[string]error, match func(catalogEntry) bool) (catalogEntry, string) {
 	targets, _ := b.Catalog.targets()
 	for _, p := range targets {
 		if from != "" && from != p.Name || unreachable[p.Name] != nil {
@@ -145,7 +145,7 @@ func newestBackup(list []storedBackup) storedBackup {
 
 // checkNoNewerUnreachable fails if a newer backup is known to be in an unreachable target. A user
 // who asks for the newest backup must not silently get an older one.
-func (b *Backups) checkNoNewerUnreachable(found storedBackup, unreachable map[string]error) error {
+func (b *Manager) checkNoNewerUnreachable(found storedBackup, unreachable map[string]error) error {
 	rows, err := b.Catalog.guestStatuses(found.VM)
 	if err != nil {
 		return err

@@ -20,13 +20,13 @@ import (
 	"vmctl/vm"
 )
 
-// Snapshots takes, restores and clones snapshots of this node's guests. It implements
+// SnapshotManager takes, restores and clones snapshots of this node's guests. It implements
 // api.Snapshotter.
-type Snapshots struct {
+type SnapshotManager struct {
 	Commands service.InternalAPI
 	Local    *snapshot.LocalStore
 	QEMU     string // QEMU version, for display
-	Peer     *Peer
+	Peer     *PeerSnapshotStore
 	Alarms   *events.Alarms
 
 	lowSpace   bool         // low-space alarm state; used only by Run
@@ -36,13 +36,13 @@ type Snapshots struct {
 }
 
 // Snapshots lists the snapshots of a guest, or of all guests if guestName is empty.
-func (s *Snapshots) Snapshots(ctx context.Context, name string) ([]api.Snapshot, error) {
+func (s *SnapshotManager) Snapshots(ctx context.Context, guestName string) ([]api.Snapshot, error) {
 	var list []storedSnapshot
 	var err error
-	if name == "" {
+	if guestName == "" {
 		list, err = s.list(ctx)
 	} else {
-		list, err = s.listForGuest(ctx, name)
+		list, err = s.listForGuest(ctx, guestName)
 	}
 	if err != nil {
 		return nil, err
@@ -60,8 +60,8 @@ func (s *Snapshots) Snapshots(ctx context.Context, name string) ([]api.Snapshot,
 }
 
 // ShowSnapshot returns the named snapshot, including its spec.
-func (s *Snapshots) ShowSnapshot(ctx context.Context, vmName, name string) (api.Snapshot, error) {
-	snap, err := s.find(ctx, vmName, name)
+func (s *SnapshotManager) ShowSnapshot(ctx context.Context, vmName, snapshotName string) (api.Snapshot, error) {
+	snap, err := s.find(ctx, vmName, snapshotName)
 	if err != nil {
 		return api.Snapshot{}, err
 	}
@@ -69,7 +69,7 @@ func (s *Snapshots) ShowSnapshot(ctx context.Context, vmName, name string) (api.
 	return s.view(list, snap), err
 }
 
-func (s *Snapshots) view(list []storedSnapshot, snap storedSnapshot) api.Snapshot {
+func (s *SnapshotManager) view(list []storedSnapshot, snap storedSnapshot) api.Snapshot {
 	v := api.Snapshot{
 		VM: snap.Spec.Name, UUID: snap.VM, Name: snap.Name, ID: snap.ID, Node: snap.Node, Nodes: snap.nodes, Time: api.Time{Time: snap.Time}, Description: snap.Description,
 		State: snap.RunState, Memory: snap.Memory, Quiesced: snap.Quiesced, PauseMS: float64(snap.Pause.Microseconds()) / 1000,
@@ -88,24 +88,24 @@ func (s *Snapshots) view(list []storedSnapshot, snap storedSnapshot) api.Snapsho
 	for _, k := range list {
 		snapshots = append(snapshots, k.Snapshot)
 	}
-	if parent := snapshot.Parent(snapshots, snap.Before); parent != "" {
+	if parent := snapshot.NearestAncestorID(snapshots, snap.Before); parent != "" {
 		v.Parent = snapshots[slices.IndexFunc(snapshots, func(s snapshot.Snapshot) bool { return s.ID == parent })].Name
 	}
 	if g := s.Commands.Guests.Get(snap.VM); g != nil {
 		now := g.State()
-		v.VM, v.Current = now.Record().Spec.Name, snapshot.Parent(snapshots, now.Record().Snapshots) == snap.ID
+		v.VM, v.Current = now.Record().Spec.Name, snapshot.NearestAncestorID(snapshots, now.Record().Snapshots) == snap.ID
 	}
 	return v
 }
 
 // RemoveSnapshot removes the named snapshot from both nodes.
-func (s *Snapshots) RemoveSnapshot(ctx context.Context, vmName, name string) error {
-	snap, err := s.find(ctx, vmName, name)
+func (s *SnapshotManager) RemoveSnapshot(ctx context.Context, vmName, snapshotName string) error {
+	snap, err := s.find(ctx, vmName, snapshotName)
 	if err != nil {
-		return removeDamagedSnapshot(ctx, s, name, err)
+		return removeDamagedSnapshot(ctx, s, snapshotName, err)
 	}
 	if s.isInUse(snap) {
-		return api.Errorf(api.Conflict, "remove snapshot %s of %s: the guest is being restored from it", name, vmName).WithHint("Try again when that is done.")
+		return api.Errorf(api.Conflict, "remove snapshot %s of %s: the guest is being restored from it", snapshotName, vmName).WithHint("Try again when that is done.")
 	}
 	if err := s.remove(ctx, snap); err != nil {
 		return err
@@ -128,10 +128,10 @@ func snapshotError(op string, err error) error {
 	return api.Errorf(api.Failed, "%s: %v", op, err)
 }
 
-// CheckNewName fails if name is invalid or in use by a guest. Call it before copying data for a new
+// CheckNewGuestName fails if name is invalid or in use by a guest. Call it before copying data for a new
 // guest.
-func (s *Snapshots) CheckNewName(name string) error {
-	if err := vm.CheckName(name); err != nil {
+func (s *SnapshotManager) CheckNewGuestName(name string) error {
+	if err := vm.CheckGuestName(name); err != nil {
 		return api.Errorf(api.Usage, "%v", err)
 	}
 	if other, err := s.Commands.Guests.Lookup(name); err == nil {

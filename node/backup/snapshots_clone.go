@@ -17,19 +17,19 @@ import (
 )
 
 // CloneSnapshot creates a new guest from the named snapshot.
-func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, options api.CloneOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
-	if err := s.CheckNewName(options.Name); err != nil {
+func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotName string, options api.CloneOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+	if err := s.CheckNewGuestName(options.Name); err != nil {
 		return work, err
 	}
-	snap, err := s.find(ctx, vmName, name)
+	snap, err := s.find(ctx, vmName, snapshotName)
 	if err != nil {
 		return work, err
 	}
-	if err := snap.CheckComplete(); err != nil {
+	if err := snap.CheckDisksMatchSpec(); err != nil {
 		return work, err
 	}
 	if options.Memory && !snap.Memory {
-		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, name).WithHint("Omit --memory to boot the new guest instead.")
+		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, snapshotName).WithHint("Omit --memory to boot the new guest instead.")
 	}
 	work = api.SnapshotWork{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // removed at the next start if the agent is killed
@@ -47,7 +47,7 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 			work.Warnings = append(work.Warnings, fmt.Sprintf("NIC %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, snap.Spec.Name))
 		}
 	}
-	v, err := s.Commands.Create(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
+	v, err := s.Commands.CreateKeepingHardware(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
@@ -78,7 +78,7 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 }
 
 // resumeClone starts a clone, which already has the snapshot's disks, from the snapshot's memory.
-func (s *Snapshots) resumeClone(ctx context.Context, uuid string, snap storedSnapshot) error {
+func (s *SnapshotManager) resumeClone(ctx context.Context, uuid string, snap storedSnapshot) error {
 	g, err := s.Commands.OwnedGuest(uuid)
 	if err != nil {
 		return err
@@ -86,14 +86,14 @@ func (s *Snapshots) resumeClone(ctx context.Context, uuid string, snap storedSna
 	if snap, err = s.fetch(ctx, snap); err != nil {
 		return err
 	}
-	plan := records.Restore{Snapshot: snap.Key, Name: snap.Name, Spec: g.Spec(), Memory: true}
+	plan := records.PendingRestore{Snapshot: snap.Key, Name: snap.Name, Spec: g.Spec(), Memory: true}
 	for _, d := range plan.Spec.Disks {
-		file := g.Disk(d)
+		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
-	if err := (guest.Restorer{Guest: g}).From(ctx, plan); err != nil {
+	if err := (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan); err != nil {
 		return err
 	}
 	return s.Commands.StartGuest(ctx, g, false)
@@ -106,9 +106,9 @@ const maxBootFileSize = 2 << 30
 // created.
 const clonePrefix = "clone-"
 
-// Sweep removes the temporary clone and import directories that a previous agent left in stateDir.
+// RemoveStaleTempDirs removes the temporary clone and import directories that a previous agent left in stateDir.
 // No clone or import may run concurrently.
-func Sweep(stateDir string) error {
+func RemoveStaleTempDirs(stateDir string) error {
 	stale, err := filepath.Glob(filepath.Join(stateDir, clonePrefix+"*"))
 	for _, dir := range stale {
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -120,9 +120,9 @@ func Sweep(stateDir string) error {
 // boot files to dir.
 func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.Spec, error) {
 	spec := snap.Spec
-	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClone()
+	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClonedGuest()
 	spec.Disks, spec.NICs = nil, append([]vm.NIC{}, snap.Spec.NICs...)
-	spec.CDROMs = vm.EmptyDrives(spec.CDROMs) // snapshots do not include CD images
+	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
 	for i := range spec.NICs {
 		spec.NICs[i].MAC = ""
 	}
@@ -140,7 +140,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 		if err != nil {
 			return spec, err
 		}
-		if err = errors.Join(snap.store.RestoreBootFile(ctx, snap.Key, part, snapshot.LimitTarget(file, maxBootFileSize)), file.Close()); err != nil {
+		if err = errors.Join(snap.store.RestoreBootFile(ctx, snap.Key, part, snapshot.LimitTargetSize(file, maxBootFileSize)), file.Close()); err != nil {
 			return spec, err
 		}
 	}
@@ -149,19 +149,19 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 
 // VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if
 // snapshotName is empty.
-func (s *Snapshots) VerifySnapshots(ctx context.Context, vmName, name string, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+func (s *SnapshotManager) VerifySnapshots(ctx context.Context, vmName, snapshotName string, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	list, err := s.listForGuest(ctx, vmName)
 	if err != nil {
 		return work, err
 	}
-	if name != "" {
-		snap, err := s.find(ctx, vmName, name)
+	if snapshotName != "" {
+		snap, err := s.find(ctx, vmName, snapshotName)
 		if err != nil {
 			return work, err
 		}
 		list = []storedSnapshot{snap}
 	}
-	work = api.SnapshotWork{VM: vmName, Snapshot: name, Phase: api.SnapshotVerifying, Damaged: map[string]string{}}
+	work = api.SnapshotWork{VM: vmName, Snapshot: snapshotName, Phase: api.SnapshotVerifying, Damaged: map[string]string{}}
 	for _, snap := range list {
 		work.TotalBytes += snap.Bytes
 	}

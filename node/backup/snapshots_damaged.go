@@ -11,13 +11,13 @@ import (
 )
 
 // damagedRecords returns the local store and the keys of its unreadable records.
-func damagedRecords(ctx context.Context, s *Snapshots) (*snapshot.Store, []string, error) {
+func damagedRecords(ctx context.Context, s *SnapshotManager) (*snapshot.Store, []string, error) {
 	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	_, err = store.List(ctx)
-	if keys := snapshot.UnreadableKeys(err); len(keys) > 0 {
+	if keys := snapshot.UnreadableSnapshotKeys(err); len(keys) > 0 {
 		return store, keys, nil
 	}
 	return store, nil, err
@@ -31,7 +31,7 @@ func damagedText(node, key string) string {
 
 // removeDamagedSnapshot removes the unreadable record with the given key. It returns fallback if
 // key does not name an unreadable record.
-func removeDamagedSnapshot(ctx context.Context, s *Snapshots, key string, fallback error) error {
+func removeDamagedSnapshot(ctx context.Context, s *SnapshotManager, key string, fallback error) error {
 	store, keys, err := damagedRecords(ctx, s)
 	if err != nil {
 		return err

@@ -20,7 +20,7 @@ import (
 const damagedKey = "7e69a2e04f052b3282edf7eec624c546"
 
 // withDamage returns a node with one unreadable record and the snapshot "good" of guest web.
-func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
+func withDamage(t *testing.T) (s *SnapshotManager, goodKey string) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -31,19 +31,19 @@ func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	s = &Snapshots{
-		Commands: service.InternalAPI{Commands: &service.Commands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal}},
-		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }},
+	s = &SnapshotManager{
+		Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal}},
+		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Name: func() string { return "" }},
 	}
 	_, err := s.Local.Open(t.Context())
 	must(err)
 	r, err := repository.Open(t.Context(), s.Local.Backend(), repository.Options{})
 	must(err)
-	w, err := r.Begin(t.Context(), nil)
+	w, err := r.BeginSnapshot(t.Context(), nil)
 	must(err)
 	record, err := json.Marshal(snapshot.Record{ID: "1", VM: "web", Name: "good", Spec: vm.Spec{Name: "web"}})
 	must(err)
-	good, err := w.Commit(t.Context(), repository.Description{Guest: "web", More: map[string]string{"record": string(record)}})
+	good, err := w.Commit(t.Context(), repository.SnapshotDescription{Guest: "web", More: map[string]string{"record": string(record)}})
 	must(err)
 	must(os.WriteFile(filepath.Join(dir, "snapshots", "snapshots", damagedKey), []byte("junk"), 0o600))
 	return s, good.ID
@@ -53,7 +53,7 @@ func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
 // good record's key, and that pruning then works again.
 func TestRemoveDamagedRecord(t *testing.T) {
 	s, good := withDamage(t)
-	if err := s.prune(t.Context()); len(snapshot.UnreadableKeys(err)) != 1 {
+	if err := s.prune(t.Context()); len(snapshot.UnreadableSnapshotKeys(err)) != 1 {
 		t.Errorf("prune with it: %v", err)
 	}
 	work, err := s.VerifySnapshots(t.Context(), "web", "", func(api.SnapshotWork) {})
@@ -80,7 +80,7 @@ func TestPeerSyncWithDamagedRecord(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Peer = &Peer{Name: func() string { return "b" }, storeNode: "b", store: store}
+	s.Peer = &PeerSnapshotStore{Name: func() string { return "b" }, storeNode: "b", store: store}
 	if err := s.RemoveSnapshot(t.Context(), "web", "good"); err != nil {
 		t.Fatal(err)
 	}

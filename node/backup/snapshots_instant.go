@@ -17,8 +17,8 @@ import (
 // The caller must export each disk there under its name. The guest is unprotected until all blocks
 // have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
 // in Recreate.
-func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.Snapshot, store *snapshot.Store, name string, sameIdentity, force bool) (v api.VM, err error) {
-	if err := snap.CheckComplete(); err != nil {
+func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snapshot.Snapshot, store *snapshot.Store, guestName string, sameIdentity, skipAdmission bool) (v api.VM, err error) {
+	if err := snap.CheckDisksMatchSpec(); err != nil {
 		return v, err
 	}
 	uuidFree := false
@@ -32,7 +32,7 @@ func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.S
 		return v, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	spec, err := cloneSpec(ctx, storedSnapshot{Snapshot: snap, store: store}, name, dir)
+	spec, err := cloneSpec(ctx, storedSnapshot{Snapshot: snap, store: store}, guestName, dir)
 	if err != nil {
 		return v, err
 	}
@@ -53,13 +53,13 @@ func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.S
 		}
 		spec.Disks[i].Format, spec.Disks[i].Preallocate = vm.FormatQcow2, false
 	}
-	v, err = s.Commands.Create(ctx, spec, force, func(ctx context.Context, l vm.Layout) error {
+	v, err = s.Commands.CreateKeepingHardware(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
 		for _, d := range spec.Disks {
-			tool, path := disk.Tool{Path: s.Commands.Host.QEMUImg}, l.Disk(d, false).Path
-			if err := tool.SetNBDBacking(ctx, path, l.Backing(), d.Name); err != nil {
+			tool, path := disk.QEMUImg{Path: s.Commands.Host.QEMUImg}, l.DiskFile(d, false).Path
+			if err := tool.SetNBDBacking(ctx, path, l.BackingNBDSocket(), d.Name); err != nil {
 				return err
 			}
-			holes, err := store.Holes(ctx, snap.Key, d.Name)
+			holes, err := store.DiskHoles(ctx, snap.Key, d.Name)
 			if err != nil {
 				return err
 			}
@@ -76,8 +76,8 @@ func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.S
 	if sameIdentity {
 		v.Warnings = append(v.Warnings, userFileWarnings(snap.Spec)...)
 	}
-	for _, name := range preallocated {
-		v.Warnings = append(v.Warnings, fmt.Sprintf("disk %s is no longer preallocated", name))
+	for _, guestName := range preallocated {
+		v.Warnings = append(v.Warnings, fmt.Sprintf("disk %s is no longer preallocated", guestName))
 	}
 	return v, err
 }

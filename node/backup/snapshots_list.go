@@ -23,8 +23,8 @@ type storedSnapshot struct {
 
 func (k storedSnapshot) isOn(node string) bool { return slices.Contains(k.nodes, node) }
 
-// Peer gives access to the other node's snapshot store.
-type Peer struct {
+// PeerSnapshotStore gives access to the other node's snapshot store.
+type PeerSnapshotStore struct {
 	// Name returns the peer's name, or "" if there is no reachable peer that supports snapshots.
 	Name      func() string
 	Transport func(node string) http.RoundTripper // connects to the named node's snapshot store
@@ -39,7 +39,7 @@ type Peer struct {
 var errNoPeer = errors.New("the other node does not answer")
 
 // open returns the peer's snapshot store and the peer's name.
-func (p *Peer) open(ctx context.Context) (*snapshot.Store, string, error) {
+func (p *PeerSnapshotStore) open(ctx context.Context) (*snapshot.Store, string, error) {
 	name := p.Name()
 	if name == "" {
 		return nil, "", errNoPeer
@@ -64,13 +64,13 @@ func (p *Peer) open(ctx context.Context) (*snapshot.Store, string, error) {
 const peerListTimeout = 3 * time.Second
 
 // listLocal returns this node's store and its snapshots. Unreadable records are logged and skipped.
-func (s *Snapshots) listLocal(ctx context.Context) (*snapshot.Store, []storedSnapshot, error) {
+func (s *SnapshotManager) listLocal(ctx context.Context) (*snapshot.Store, []storedSnapshot, error) {
 	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the snapshots of this node: %w", err)
 	}
 	list, err := store.List(ctx)
-	if err != nil && len(snapshot.UnreadableKeys(err)) == 0 {
+	if err != nil && len(snapshot.UnreadableSnapshotKeys(err)) == 0 {
 		return nil, nil, err
 	}
 	if err != nil {
@@ -85,7 +85,7 @@ func (s *Snapshots) listLocal(ctx context.Context) (*snapshot.Store, []storedSna
 
 // list returns the snapshots of both nodes, oldest first. If the peer is unreachable, list returns
 // only the local snapshots.
-func (s *Snapshots) list(ctx context.Context) ([]storedSnapshot, error) {
+func (s *SnapshotManager) list(ctx context.Context) ([]storedSnapshot, error) {
 	_, all, err := s.listLocal(ctx)
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ type LocatedSnapshot struct {
 
 // ListAll returns the snapshots of both nodes, oldest first. The peer's snapshots are omitted if
 // the peer is unreachable.
-func (s *Snapshots) ListAll(ctx context.Context) (all []LocatedSnapshot, err error) {
+func (s *SnapshotManager) ListAll(ctx context.Context) (all []LocatedSnapshot, err error) {
 	list, err := s.list(ctx)
 	for _, snap := range list {
 		all = append(all, LocatedSnapshot{snap.Snapshot, snap.store, snap.isOn(s.Commands.Node)})
@@ -138,7 +138,7 @@ func snapshotsOfGuest(all []storedSnapshot, uuid string) []storedSnapshot {
 }
 
 // listForGuest returns the snapshots of a guest, which may have been deleted.
-func (s *Snapshots) listForGuest(ctx context.Context, name string) ([]storedSnapshot, error) {
+func (s *SnapshotManager) listForGuest(ctx context.Context, name string) ([]storedSnapshot, error) {
 	all, err := s.list(ctx)
 	if err != nil {
 		return nil, err
@@ -164,7 +164,7 @@ func (s *Snapshots) listForGuest(ctx context.Context, name string) ([]storedSnap
 }
 
 // find returns the guest's snapshot with the given name or ID.
-func (s *Snapshots) find(ctx context.Context, vmName, name string) (snap storedSnapshot, err error) {
+func (s *SnapshotManager) find(ctx context.Context, vmName, name string) (snap storedSnapshot, err error) {
 	list, err := s.listForGuest(ctx, vmName)
 	if err != nil {
 		return snap, err
@@ -185,7 +185,7 @@ func (s *Snapshots) find(ctx context.Context, vmName, name string) (snap storedS
 }
 
 // fetch copies a snapshot from the peer, unless this node already has it.
-func (s *Snapshots) fetch(ctx context.Context, snap storedSnapshot) (storedSnapshot, error) {
+func (s *SnapshotManager) fetch(ctx context.Context, snap storedSnapshot) (storedSnapshot, error) {
 	if snap.isOn(s.Commands.Node) {
 		return snap, nil
 	}

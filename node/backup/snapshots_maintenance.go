@@ -17,7 +17,7 @@ const maintenanceInterval = 10 * time.Second
 
 // Run maintains the local snapshot store until ctx is cancelled. It deletes expired snapshots,
 // updates the low-space alarm, syncs copies to the peer and frees unreferenced data.
-func (s *Snapshots) Run(ctx context.Context) {
+func (s *SnapshotManager) Run(ctx context.Context) {
 	s.needsPrune.Store(true) // a previous agent may have died while writing a snapshot
 	task.Every(ctx, maintenanceInterval, func() {
 		if !s.Local.Exists() {
@@ -42,12 +42,12 @@ func (s *Snapshots) Run(ctx context.Context) {
 }
 
 // expire deletes this node's expired snapshots. The peer expires its own copies.
-func (s *Snapshots) expire(ctx context.Context) error {
+func (s *SnapshotManager) expire(ctx context.Context) error {
 	_, list, err := s.listLocal(ctx)
 	if err != nil {
 		return err
 	}
-	now, uptime := time.Now(), time.Duration(guard.Now())
+	now, uptime := time.Now(), time.Duration(guard.BoottimeNS())
 	s.clock.observe(now, uptime)
 	for _, snap := range list {
 		if snap.Expires.IsZero() || !s.clock.hasExpired(snap.Time, snap.Expires, now, uptime) || s.isInUse(snap) {
@@ -63,7 +63,7 @@ func (s *Snapshots) expire(ctx context.Context) error {
 }
 
 // isInUse reports whether a guest is being restored from the snapshot.
-func (s *Snapshots) isInUse(snap storedSnapshot) bool {
+func (s *SnapshotManager) isInUse(snap storedSnapshot) bool {
 	g := s.Commands.Guests.Get(snap.VM)
 	if g == nil {
 		return false
@@ -73,13 +73,13 @@ func (s *Snapshots) isInUse(snap storedSnapshot) bool {
 	return restore != nil && restore.Snapshot == snap.Key
 }
 
-func (s *Snapshots) prune(ctx context.Context) error {
+func (s *SnapshotManager) prune(ctx context.Context) error {
 	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return err
 	}
 	freed, err := store.Prune(ctx)
-	for _, key := range snapshot.UnreadableKeys(err) {
+	for _, key := range snapshot.UnreadableSnapshotKeys(err) {
 		s.Commands.Journal.Record(events.Warning, "snapshot-damaged", "", damagedText(s.Commands.Node, key))
 	}
 	if freed > 0 {

@@ -15,7 +15,7 @@ import (
 
 // syncToPeer copies this node's snapshots of protected guests to the peer, and deletes the peer's
 // copies of snapshots that the user has removed.
-func (s *Snapshots) syncToPeer(ctx context.Context) error {
+func (s *SnapshotManager) syncToPeer(ctx context.Context) error {
 	if !s.peerSyncMu.TryLock() { // a sync is running; the next round handles the rest
 		return nil
 	}
@@ -38,7 +38,7 @@ func (s *Snapshots) syncToPeer(ctx context.Context) error {
 		return err
 	}
 	peerSnapshots, err := peerStore.List(ctx)
-	partial := len(snapshot.UnreadableKeys(err)) > 0
+	partial := len(snapshot.UnreadableSnapshotKeys(err)) > 0
 	if partial {
 		err = nil
 	}
@@ -74,7 +74,7 @@ func (s *Snapshots) syncToPeer(ctx context.Context) error {
 }
 
 // needsPeerCopy reports whether the peer should have a copy of a local snapshot.
-func (s *Snapshots) needsPeerCopy(k storedSnapshot) bool {
+func (s *SnapshotManager) needsPeerCopy(k storedSnapshot) bool {
 	g := s.Commands.Guests.Get(k.VM)
 	if k.Replica && g != nil && !g.IsOwner() { // a snapshot of a replica is not copied to the owner, which has the guest itself
 		return false
@@ -82,10 +82,10 @@ func (s *Snapshots) needsPeerCopy(k storedSnapshot) bool {
 	return k.Node == s.Commands.Node && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
 }
 
-func (s *Snapshots) copyRecords() (map[string]records.SnapshotCopy, error) {
+func (s *SnapshotManager) copyRecords() (map[string]records.SnapshotCopy, error) {
 	copies := map[string]records.SnapshotCopy{}
 	err := s.Commands.DB.View(func(tx *store.Tx) error {
-		for row, err := range records.SnapshotCopies.Prefix(tx, "") {
+		for row, err := range records.SnapshotCopies.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
 			}
@@ -98,7 +98,7 @@ func (s *Snapshots) copyRecords() (map[string]records.SnapshotCopy, error) {
 
 // markCopied records that the peer has a copy. It preserves the Remove flag, in case the snapshot
 // was deleted during the copy.
-func (s *Snapshots) markCopied(id string) error {
+func (s *SnapshotManager) markCopied(id string) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		row, err := records.SnapshotCopies.Get(tx, id)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -111,10 +111,10 @@ func (s *Snapshots) markCopied(id string) error {
 }
 
 // setCopyRecord stores the record of a peer copy, or deletes the record if c is nil.
-func (s *Snapshots) setCopyRecord(id string, c *records.SnapshotCopy) error {
+func (s *SnapshotManager) setCopyRecord(id string, c *records.SnapshotCopy) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		if c == nil {
-			return records.SnapshotCopies.Remove(tx, id)
+			return records.SnapshotCopies.DeleteIfExists(tx, id)
 		}
 		_, err := records.SnapshotCopies.Put(tx, id, *c)
 		return err
@@ -122,17 +122,17 @@ func (s *Snapshots) setCopyRecord(id string, c *records.SnapshotCopy) error {
 }
 
 // RemoveLocalCopy removes a snapshot from this node's repository, and leaves the peer's copy.
-func (s *Snapshots) RemoveLocalCopy(ctx context.Context, key string) error {
+func (s *SnapshotManager) RemoveLocalCopy(ctx context.Context, snapshotKey string) error {
 	localStore, err := s.Local.Open(ctx)
 	if err != nil {
 		return err
 	}
 	defer s.needsPrune.Store(true)
-	return localStore.Remove(ctx, key)
+	return localStore.Remove(ctx, snapshotKey)
 }
 
 // remove deletes a snapshot from both nodes. If the peer is unreachable, its copy is deleted later.
-func (s *Snapshots) remove(ctx context.Context, snap storedSnapshot) error {
+func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error {
 	copies, err := s.copyRecords()
 	if err != nil {
 		return err

@@ -20,7 +20,7 @@ import (
 // file name: the restore writes a temporary file and renames it over the disk once the guest is
 // stopped.
 type placement struct {
-	plan      records.Restore         // only Spec, Disks, Staged and Old are set
+	plan      records.PendingRestore  // only Spec, Disks, Staged and Old are set
 	raw       []records.RelocatedDisk // raw files that the snapshot is written to
 	converted []vm.DiskFile           // the same files after format conversion
 	retain    []string                // files supplied by the user (path=) whose old content must be preserved
@@ -36,16 +36,16 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 	for i, d := range snap.Disks {
 		diskSpec := &p.plan.Spec.Disks[i]
 		at := slices.IndexFunc(current.Disks, func(o vm.Disk) bool { return o.Name == d.Name && (o.Path == diskSpec.Path || o.Path == "") })
-		final := vm.DiskFile{Path: g.Layout.Disk(vm.Disk{Name: d.Name}, true).Path, Format: vm.FormatRaw}
+		final := vm.DiskFile{Path: g.Layout.DiskFile(vm.Disk{Name: d.Name}, true).Path, Format: vm.FormatRaw}
 		if at >= 0 {
-			final = g.Disk(current.Disks[at])
+			final = g.DiskFile(current.Disks[at])
 		}
 		written := final
-		if filepath.Dir(final.Path) == g.Layout.Disks() {
-			final.Path = p.unusedPath(g.Layout.Disks(), d.Name, final.Format)
+		if filepath.Dir(final.Path) == g.Layout.DisksDir() {
+			final.Path = p.unusedPath(g.Layout.DisksDir(), d.Name, final.Format)
 			written = final
 		} else {
-			target := disk.LinkTarget(final.Path)
+			target := disk.FollowSymlinks(final.Path)
 			if err := disk.CheckReplaceable(target); err != nil {
 				return p, err
 			}
@@ -58,11 +58,11 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 			diskSpec.Path, diskSpec.Size, diskSpec.Format = "", vm.Size(d.Size), final.Format
 		case diskSpec.Path == final.Path:
 			diskSpec.Format = final.Format // the user may have converted the file since
-			if other := disk.ReferencedFile(final.Path, final.Format); other != "" {
+			if other := disk.BackingOrDataFile(final.Path, final.Format); other != "" {
 				p.warnings = append(p.warnings, fmt.Sprintf("%s holds the whole disk, and does not depend on %q any more", final.Path, other))
 			}
-			if disk.HasSnapshots(final.Path, final.Format) {
-				p.retain = append(p.retain, disk.LinkTarget(final.Path))
+			if disk.HasInternalSnapshots(final.Path, final.Format) {
+				p.retain = append(p.retain, disk.FollowSymlinks(final.Path))
 			}
 		}
 		raw := records.RelocatedDisk{Name: d.Name, Path: written.Path, Format: vm.FormatRaw}
@@ -73,7 +73,7 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 		p.plan.Disks = append(p.plan.Disks, records.RelocatedDisk{Name: d.Name, Path: final.Path, Format: final.Format})
 	}
 	for _, d := range current.Disks {
-		switch path := g.Disk(d).Path; {
+		switch path := g.DiskFile(d).Path; {
 		case replaced[path]:
 		case path == d.Path:
 			p.warnings = append(p.warnings, fmt.Sprintf("%s stays, but is no longer a disk of the guest: the snapshot was taken without it", path))
@@ -84,10 +84,10 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 	return p, nil
 }
 
-// unusedPath is like vm.NewDiskPath, but also avoids the paths already planned for other disks.
+// unusedPath is like vm.UnusedDiskPath, but also avoids the paths already planned for other disks.
 func (p placement) unusedPath(dir, name, format string) string {
 	for ; ; name += "-2" {
-		path := vm.NewDiskPath(dir, name, format)
+		path := vm.UnusedDiskPath(dir, name, format)
 		if !slices.ContainsFunc(p.converted, func(f vm.DiskFile) bool { return f.Path == path }) {
 			return path
 		}
@@ -110,7 +110,7 @@ func (p placement) directories() []string {
 	for _, raw := range p.raw {
 		dirs = append(dirs, filepath.Dir(raw.Path))
 	}
-	return disk.OnePerFileSystem(dirs)
+	return disk.OneDirPerFileSystem(dirs)
 }
 
 // spaceNeeded returns an upper bound on the bytes that the restore writes to the file system of
@@ -131,7 +131,7 @@ func (p placement) spaceNeeded(dir string, snap snapshot.Snapshot) int64 {
 
 // finish converts the raw files to their final formats, and prepares them to replace the current
 // files.
-func (p *placement) finish(ctx context.Context, tool disk.Tool) error {
+func (p *placement) finish(ctx context.Context, tool disk.QEMUImg) error {
 	for i, raw := range p.raw {
 		if to := p.converted[i]; to.Path != raw.Path {
 			request := disk.CreateOptions{Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: vm.FormatRaw, Preallocate: p.plan.Spec.Disks[i].Preallocate}

@@ -16,7 +16,7 @@ import (
 // relocated disk, which would be deleted with the guest.
 func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 	d := vm.Disk{Name: "data", Path: filepath.Join(t.TempDir(), "data.img"), Format: vm.FormatQcow2}
-	on := statetest.New(t, "a")
+	on := statetest.NewGuest(t, "a")
 	on.SetDisks(d)
 	d.Format = vm.FormatRaw // the format when the snapshot was taken
 	var snap snapshot.Snapshot
@@ -27,8 +27,8 @@ func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 		t.Fatal(err)
 	}
 	var after records.LocalState
-	to.plan.Apply(&after)
-	if f, ok := after.UserFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Moved) > 0 {
+	to.plan.ApplyDisks(&after)
+	if f, ok := after.UserDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Moved) > 0 {
 		t.Errorf("the user's files are %v, and vmctl's are %v", after.UserFiles, after.Moved)
 	}
 }

@@ -18,8 +18,8 @@ import (
 // The guest resumes from the snapshot's memory, or stays stopped if there is none. The old UUID
 // cannot be reused until the peer and the witness have acknowledged the deletion. If they have not,
 // the guest gets a new UUID and boots instead of resuming.
-func (s *Snapshots) Recreate(ctx context.Context, id string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
-	snap, err := s.findLocalByID(ctx, id)
+func (s *SnapshotManager) Recreate(ctx context.Context, snapshotID string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {
 		return work, err
 	}
@@ -60,29 +60,29 @@ func (s *Snapshots) Recreate(ctx context.Context, id string, options api.Restore
 	return work, nil
 }
 
-// CreateTestGuest creates a guest for a restore test from a local snapshot. The guest has a new
+// CreateRestoreTestGuest creates a guest for a restore test from a local snapshot. The guest has a new
 // identity and no NICs, and is never failed over or restarted.
-func (s *Snapshots) CreateTestGuest(ctx context.Context, id, name string, force bool, progress func(api.SnapshotWork)) (uuid string, err error) {
-	snap, err := s.findLocalByID(ctx, id)
+func (s *SnapshotManager) CreateRestoreTestGuest(ctx context.Context, snapshotID, guestName string, skipAdmission bool, progress func(api.SnapshotWork)) (uuid string, err error) {
+	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {
 		return "", err
 	}
 	var work api.SnapshotWork
-	v, err := s.createGuest(ctx, snap, name, force, func(spec *vm.Spec) {
+	v, err := s.createGuest(ctx, snap, guestName, skipAdmission, func(spec *vm.Spec) {
 		spec.NICs, spec.CPUs, spec.Autostart, spec.Recovery = nil, 1, false, vm.Recovery{}
 		spec.Protection, spec.Restart = vm.Protection{Level: vm.ProtectNone}, vm.Restart{Policy: vm.RestartNever}
 	}, &work, progress)
 	return v.UUID, err
 }
 
-func (s *Snapshots) findLocalByID(ctx context.Context, id string) (storedSnapshot, error) {
+func (s *SnapshotManager) findLocalByID(ctx context.Context, id string) (storedSnapshot, error) {
 	_, all, err := s.listLocal(ctx)
 	if err != nil {
 		return storedSnapshot{}, err
 	}
 	for _, k := range all {
 		if k.ID == id {
-			return k, k.CheckComplete()
+			return k, k.CheckDisksMatchSpec()
 		}
 	}
 	return storedSnapshot{}, api.Errorf(api.NotFound, "there is no snapshot %s on this node", id)
@@ -90,7 +90,7 @@ func (s *Snapshots) findLocalByID(ctx context.Context, id string) (storedSnapsho
 
 // createGuest creates a guest with the snapshot's disks. adjust makes the final changes to its
 // spec.
-func (s *Snapshots) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*vm.Spec), work *api.SnapshotWork, progress func(api.SnapshotWork)) (v api.VM, err error) {
+func (s *SnapshotManager) createGuest(ctx context.Context, snap storedSnapshot, name string, force bool, adjust func(*vm.Spec), work *api.SnapshotWork, progress func(api.SnapshotWork)) (v api.VM, err error) {
 	*work = api.SnapshotWork{VM: name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, "clone-")
 	if err != nil {
@@ -103,19 +103,19 @@ func (s *Snapshots) createGuest(ctx context.Context, snap storedSnapshot, name s
 	}
 	spec.Accel = vm.AccelAuto
 	adjust(&spec)
-	return s.Commands.Create(ctx, spec, force, s.diskWriter(snap, spec, work, progress))
+	return s.Commands.CreateKeepingHardware(ctx, spec, force, s.diskWriter(snap, spec, work, progress))
 }
 
 // diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
 // if free space falls below the reserve for the other guests.
-func (s *Snapshots) diskWriter(snap storedSnapshot, spec vm.Spec, work *api.SnapshotWork, progress func(api.SnapshotWork)) func(context.Context, vm.Layout) error {
+func (s *SnapshotManager) diskWriter(snap storedSnapshot, spec vm.Spec, work *api.SnapshotWork, progress func(api.SnapshotWork)) func(context.Context, vm.Layout) error {
 	return func(ctx context.Context, l vm.Layout) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		defer watchSpace(ctx, s.Commands.StateDir, cancel)()
 		var files []records.RelocatedDisk
 		for _, d := range spec.Disks {
-			files = append(files, records.RelocatedDisk{Name: d.Name, Path: l.Disk(d, false).Path, Format: vm.FormatRaw})
+			files = append(files, records.RelocatedDisk{Name: d.Name, Path: l.DiskFile(d, false).Path, Format: vm.FormatRaw})
 		}
 		if err := s.fillDisks(ctx, snap, files, work, progress); err != nil {
 			return causeOr(ctx, err)
@@ -131,18 +131,18 @@ const minTargetRate = 4 << 20
 // ResumeFromMemory starts a guest, just created with the snapshot's disks, from the snapshot's
 // memory. target names the backup target that holds the snapshot, or is empty for a local snapshot.
 // resumed is false if the memory was unusable and the guest booted.
-func (s *Snapshots) ResumeFromMemory(ctx context.Context, snap snapshot.Snapshot, target string) (resumed bool, err error) {
+func (s *SnapshotManager) ResumeFromMemory(ctx context.Context, snap snapshot.Snapshot, target string) (resumed bool, err error) {
 	g, err := s.Commands.OwnedGuest(snap.VM)
 	if err != nil {
 		return false, err
 	}
-	plan := records.Restore{Snapshot: snap.Key, Place: target, Name: snap.Name, From: snap.Lineage(), Spec: g.Spec(), Memory: true}
+	plan := records.PendingRestore{Snapshot: snap.Key, Place: target, Name: snap.Name, From: snap.LineageIDs(), Spec: g.Spec(), Memory: true}
 	for _, d := range plan.Spec.Disks {
-		file := g.Disk(d)
+		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
 	g.OpLock.Lock()
-	err = (guest.Restorer{Guest: g}).From(ctx, plan)
+	err = (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
 	g.OpLock.Unlock()
 	if err != nil {
 		return false, err

@@ -18,7 +18,7 @@ import (
 
 // SnapshotReplica takes a snapshot of the peer's guest from the local replica, without disturbing
 // the guest. The replica's checkpoint must not be older than notBefore, by the owner's clock.
-func (s *Snapshots) SnapshotReplica(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, after time.Time, progress func(read int64)) (snapshot.Snapshot, error) {
+func (s *SnapshotManager) SnapshotReplica(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, notBefore time.Time, progress func(bytesRead int64)) (snapshot.Snapshot, error) {
 	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return snapshot.Snapshot{}, err
@@ -26,7 +26,7 @@ func (s *Snapshots) SnapshotReplica(ctx context.Context, g *guest.Guest, options
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer watchSpace(ctx, s.Commands.StateDir, cancel)()
-	request := replication.CheckpointOptions{After: after}
+	request := replication.CheckpointViewOptions{After: notBefore}
 	request.Memory, request.Usable = !options.NoMemory, func(id string) bool { return store.HasMemory(ctx, g.ID, id) }
 	snap, err := s.storeReplicaView(ctx, g, options, store, request, progress)
 	if errors.Is(err, memory.ErrNotCopied) {
@@ -39,9 +39,9 @@ func (s *Snapshots) SnapshotReplica(ctx context.Context, g *guest.Guest, options
 	return snap, nil
 }
 
-func (s *Snapshots) storeReplicaView(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, request replication.CheckpointOptions, progress func(read int64)) (snap snapshot.Snapshot, err error) {
+func (s *SnapshotManager) storeReplicaView(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, request replication.CheckpointViewOptions, progress func(read int64)) (snap snapshot.Snapshot, err error) {
 	request.ID = rand.Text()
-	replicaView, spec, err := g.Secondary.OpenCheckpoint(ctx, request)
+	replicaView, spec, err := g.Secondary.OpenCheckpointView(ctx, request)
 	if err != nil {
 		return snap, err
 	}
@@ -60,7 +60,7 @@ func (s *Snapshots) storeReplicaView(ctx context.Context, g *guest.Guest, option
 	for i, d := range spec.Disks {
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: replicaView.Disks[i].Size()})
 	}
-	t.Bases = replicaView.BaseCandidates()
+	t.Bases = replicaView.IncrementalBaseCandidates()
 	if request.Memory {
 		t.Memory, t.Devices, t.MemoryBase = replicaView.Memory, replicaView.DeviceState, replicaView.Since
 	}
@@ -77,7 +77,7 @@ func (s *Snapshots) storeReplicaView(ctx context.Context, g *guest.Guest, option
 var errChangesUnknown = errors.New("the changed blocks are unknown")
 
 func changedExtents(replicaView *checkpoint.ReplicaView, disk int, id string) (repository.Extents, error) {
-	spans, known := replicaView.Changed(disk, id)
+	spans, known := replicaView.ChangedSince(disk, id)
 	if !known {
 		return nil, errChangesUnknown
 	}

@@ -17,26 +17,26 @@ import (
 )
 
 // RestoreSnapshot reverts a guest to the named snapshot.
-func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotName string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	g, err := s.Commands.OwnedGuest(vmName)
 	if err != nil {
 		return work, err
 	}
-	snap, err := s.find(ctx, vmName, name)
+	snap, err := s.find(ctx, vmName, snapshotName)
 	if err != nil {
 		return work, err
 	}
-	if err := s.Commands.CheckAcceptsGuests("restore", g.Name()); err != nil {
+	if err := s.Commands.CheckNodeAcceptsGuests("restore", g.Name()); err != nil {
 		return work, err
 	}
-	if !g.Primary.Relocator.TryBegin() {
+	if !g.Primary.Relocator.TryReserveDisks() {
 		return work, disksBusyError("restore", g)
 	}
-	defer g.Primary.Relocator.End()
-	if err := s.Commands.CheckSettled(ctx, g, "restore"); err != nil {
+	defer g.Primary.Relocator.ReleaseDisks()
+	if err := s.Commands.CheckGuestNotBusy(ctx, g, "restore"); err != nil {
 		return work, err
 	}
-	if err := s.Commands.CheckPrerequisites("restore "+g.Name(), snap.Spec, options.Force); err != nil {
+	if err := s.Commands.CheckHostNetwork("restore "+g.Name(), snap.Spec, options.Force); err != nil {
 		return work, err
 	}
 	resumes := snap.Memory && !options.NoMemory
@@ -45,7 +45,7 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 			WithHint("Nothing was changed. Set --protection resume first, or restore only the disks with --no-memory.")
 	}
 	if resumes && !g.ShouldRun() { // a refused start would leave the restore half done
-		if err := s.Commands.CheckMemory("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
+		if err := s.Commands.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
 	}
@@ -58,7 +58,7 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 		work.Kept, work.Warnings = saved.Name, warnings
 	}
 	current := g.Spec()
-	if err := errors.Join(snap.CheckComplete(), s.Commands.CheckHardware(ctx, restoredSpec(current, snap.Spec), current)); err != nil {
+	if err := errors.Join(snap.CheckDisksMatchSpec(), s.Commands.CheckHardwareRestorable(ctx, restoredSpec(current, snap.Spec), current)); err != nil {
 		return work, err
 	}
 	to, err := planPlacement(g, snap.Snapshot)
@@ -87,7 +87,7 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 		work.Resumed = m != nil && m.Restored
 	}
 	if g.State().Machine() == nil { // for a running guest, the old disk files are deleted in the background
-		g.Primary.Relocator.Sweep()
+		g.Primary.Relocator.RemoveLeftoverFiles()
 	}
 	if resumes && !work.Resumed {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("the guest boots from the disks of the snapshot, because its memory could not be used: see `vmctl events --vm %s`", g.Name()))
@@ -98,9 +98,9 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 
 // checkRestoreSpace fails if writing need bytes to dir would use up the free space reserve, unless
 // force is set.
-func (s *Snapshots) checkRestoreSpace(g *guest.Guest, dir string, need int64, force bool) error {
-	free, total, err := disk.Space(dir)
-	if err != nil || force || free-need >= snapshot.ReservedSpace(total) {
+func (s *SnapshotManager) checkRestoreSpace(g *guest.Guest, dir string, need int64, force bool) error {
+	free, total, err := disk.FileSystemSpace(dir)
+	if err != nil || force || free-need >= snapshot.ReservedFreeBytes(total) {
 		return err
 	}
 	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s", g.Name(), vm.Size(need)/vm.MiB*vm.MiB, s.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
@@ -115,17 +115,17 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 	if spec.Protection.Level == vm.ProtectFT && spec.UsesVhost() {
 		spec.Vhost = nil
 	}
-	spec.CDROMs = vm.EmptyDrives(spec.CDROMs)
+	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs)
 	copy(spec.CDROMs, current.CDROMs) // snapshots do not include CD images
 	return spec
 }
 
 // restore writes the snapshot's disks next to the guest's current disks, then switches the guest
 // over to them.
-func (s *Snapshots) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to placement, resumes bool, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
+func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to placement, resumes bool, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
 	plan := to.plan
-	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.Lineage(), resumes
-	return g.Primary.Relocator.StageFiles(ctx, to.paths(), func(ctx context.Context) error {
+	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.LineageIDs(), resumes
+	return g.Primary.Relocator.StageDiskFiles(ctx, to.paths(), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		for _, dir := range to.directories() {
@@ -134,27 +134,27 @@ func (s *Snapshots) restore(ctx context.Context, g *guest.Guest, snap storedSnap
 		if err := s.writeDisks(ctx, snap, to.raw, work, progress); err != nil {
 			return causeOr(ctx, err)
 		}
-		if err := to.finish(ctx, disk.Tool{Path: s.Commands.Host.QEMUImg}); err != nil {
+		if err := to.finish(ctx, disk.QEMUImg{Path: s.Commands.Host.QEMUImg}); err != nil {
 			return causeOr(ctx, err)
 		}
 		work.Warnings = append(work.Warnings, to.warnings...)
 		g.OpLock.Lock()
 		defer g.OpLock.Unlock()
-		if err := s.Commands.CheckSettled(ctx, g, "restore"); err != nil {
+		if err := s.Commands.CheckGuestNotBusy(ctx, g, "restore"); err != nil {
 			return err
 		}
-		return (guest.Restorer{Guest: g}).From(ctx, plan)
+		return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
 	})
 }
 
 // writeDisks creates the files and durably writes the snapshot's disks to them.
-func (s *Snapshots) writeDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
+func (s *SnapshotManager) writeDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
 	for i, d := range snap.Disks {
 		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
 		for _, spec := range snap.Spec.Disks {
 			request.Preallocate = request.Preallocate || spec.Name == d.Name && spec.Preallocate
 		}
-		if err := (disk.Tool{Path: s.Commands.Host.QEMUImg}).Create(ctx, request); err != nil {
+		if err := (disk.QEMUImg{Path: s.Commands.Host.QEMUImg}).Create(ctx, request); err != nil {
 			return err
 		}
 	}
@@ -163,10 +163,10 @@ func (s *Snapshots) writeDisks(ctx context.Context, snap storedSnapshot, files [
 
 // fillDisks writes the snapshot's disks to existing raw files, which must have the right sizes and
 // contain only zeroes.
-func (s *Snapshots) fillDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
+func (s *SnapshotManager) fillDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
 	work.TotalBytes = 0
 	for _, d := range snap.Disks {
-		size, err := snap.store.DataSize(ctx, snap.Key, d.Name)
+		size, err := snap.store.DiskDataSize(ctx, snap.Key, d.Name)
 		if err != nil {
 			return err
 		}
@@ -186,7 +186,7 @@ func (s *Snapshots) fillDisks(ctx context.Context, snap storedSnapshot, files []
 		if err != nil {
 			return err
 		}
-		err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitTarget(file, d.Size), func(n int) { done.Add(int64(n)) })
+		err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitTargetSize(file, d.Size), func(n int) { done.Add(int64(n)) })
 		if err == nil {
 			err = file.Sync()
 		}

@@ -14,12 +14,12 @@ import (
 // RollBackAfterCrash resumes a crashed guest from its newest snapshot with memory. If takenBefore
 // is not zero, the snapshot must be older than that time. The crashed state is saved as a snapshot
 // first. If the rollback fails, the guest boots instead.
-func (s *Snapshots) RollBackAfterCrash(ctx context.Context, uuid string, before time.Time) {
+func (s *SnapshotManager) RollBackAfterCrash(ctx context.Context, uuid string, takenBefore time.Time) {
 	g := s.Commands.Guests.Get(uuid)
 	if g == nil {
 		return
 	}
-	name, err := s.rollbackSnapshot(ctx, uuid, g.State().Record().Snapshots, before)
+	name, err := s.rollbackSnapshot(ctx, uuid, g.State().Record().Snapshots, takenBefore)
 	if err == nil {
 		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotWork) {})
 	}
@@ -32,7 +32,7 @@ func (s *Snapshots) RollBackAfterCrash(ctx context.Context, uuid string, before 
 // rollbackSnapshot returns the ID of the guest's newest snapshot with memory, skipping those whose
 // state a restore has discarded. ancestors lists the snapshots from which the guest's current state
 // descends.
-func (s *Snapshots) rollbackSnapshot(ctx context.Context, uuid string, ancestors []string, before time.Time) (string, error) {
+func (s *SnapshotManager) rollbackSnapshot(ctx context.Context, uuid string, ancestors []string, before time.Time) (string, error) {
 	list, err := s.listForGuest(ctx, uuid)
 	if err != nil {
 		return "", err

@@ -20,19 +20,19 @@ func TestCrashAfterRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := &Snapshots{
-		Commands: service.InternalAPI{Commands: &service.Commands{Node: "a", Guests: guest.NewManager(&guest.Host{})}},
-		Local:    snapshot.NewLocalStore(t.TempDir()), Peer: &Peer{Name: func() string { return "" }},
+	s := &SnapshotManager{
+		Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", Guests: guest.NewManager(&guest.NodeDeps{})}},
+		Local:    snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{Name: func() string { return "" }},
 	}
 	r, err := repository.Init(t.Context(), s.Local.Backend(), repository.Options{})
 	must(err)
 	var before []string
 	for i, name := range []string{"good", "before-restore-of-mine", "before-restore-20261224-103015", "before-restore-20261224-103015-2"} {
-		w, err := r.Begin(t.Context(), nil)
+		w, err := r.BeginSnapshot(t.Context(), nil)
 		must(err)
 		record, err := json.Marshal(snapshot.Record{ID: name, VM: "web", Name: name, Memory: true, Before: before})
 		must(err)
-		_, err = w.Commit(t.Context(), repository.Description{Time: time.Unix(int64(i), 0), More: map[string]string{"record": string(record)}})
+		_, err = w.Commit(t.Context(), repository.SnapshotDescription{Time: time.Unix(int64(i), 0), More: map[string]string{"record": string(record)}})
 		must(err)
 		before = append([]string{name}, before...)
 	}

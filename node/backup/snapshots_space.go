@@ -15,13 +15,13 @@ const alarmSnapshotsLow = "snapshots-low"
 // snapshotSpace returns the space still available to snapshots in dir, and the size of the file
 // system. Tests replace it.
 var snapshotSpace = func(dir string) (left, total int64, err error) {
-	free, total, err := disk.Space(dir)
-	return max(0, free-snapshot.ReservedSpace(total)), total, err
+	free, total, err := disk.FileSystemSpace(dir)
+	return max(0, free-snapshot.ReservedFreeBytes(total)), total, err
 }
 
 // updateSpaceAlarm raises or clears the low-space alarm. The reserve for guests does not count as
 // available, because snapshots fail before they use it.
-func (s *Snapshots) updateSpaceAlarm(ctx context.Context) error {
+func (s *SnapshotManager) updateSpaceAlarm(ctx context.Context) error {
 	left, total, err := snapshotSpace(s.Commands.StateDir)
 	if err != nil {
 		return err
@@ -34,7 +34,7 @@ func (s *Snapshots) updateSpaceAlarm(ctx context.Context) error {
 	for _, snap := range list {
 		all = append(all, snap.Snapshot)
 	}
-	next := snapshot.EstimateGrowth(all)
+	next := snapshot.EstimateRepositoryGrowth(all)
 	s.lowSpace = len(all) > 0 && snapshot.IsSpaceLow(left, total, next, s.lowSpace)
 	s.Alarms.Set(alarmSnapshotsLow, "", s.lowSpace, "snapshots and backups will soon run out of space on this node: "+freeSpaceText(left, next))
 	return nil

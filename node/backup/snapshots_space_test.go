@@ -29,8 +29,8 @@ func TestSnapshotSpaceAlarm(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	desk := eventstest.NewFixture(t, db)
-	s := &Snapshots{
-		Commands: service.InternalAPI{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal}},
+	s := &SnapshotManager{
+		Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal}},
 		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Alarms: desk.Alarms,
 	}
 	const total = 40 << 20
@@ -51,12 +51,12 @@ func TestSnapshotSpaceAlarm(t *testing.T) {
 			t.Fatal(err)
 		}
 		desk.Journal.Flush()
-		return slices.Contains(desk.Kinds(), alarmSnapshotsLow)
+		return slices.Contains(desk.ActiveAlarmKinds(), alarmSnapshotsLow)
 	}
 	for n := 0; left >= 5<<20; n++ {
 		data := make([]byte, 5<<20)
 		_, _ = rand.Read(data)
-		w, err := r.Begin(t.Context(), nil)
+		w, err := r.BeginSnapshot(t.Context(), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func TestSnapshotSpaceAlarm(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := w.Commit(t.Context(), repository.Description{Guest: "web", Time: time.Now(), More: map[string]string{"record": string(record)}}); err != nil {
+		if _, err := w.Commit(t.Context(), repository.SnapshotDescription{Guest: "web", Time: time.Now(), More: map[string]string{"record": string(record)}}); err != nil {
 			t.Fatal(err)
 		}
 		left -= 5 << 20
@@ -93,13 +93,13 @@ func TestCloneRespectsSpaceReserve(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, err := r.Begin(t.Context(), nil)
+	w, err := r.BeginSnapshot(t.Context(), nil)
 	if err == nil {
 		err = w.AddStream(t.Context(), "disk.disk0", 4<<10, repository.BytesSource(make([]byte, 4<<10)), nil)
 	}
 	var committed repository.Snapshot
 	if err == nil {
-		committed, err = w.Commit(t.Context(), repository.Description{Guest: "web", Time: time.Now()})
+		committed, err = w.Commit(t.Context(), repository.SnapshotDescription{Guest: "web", Time: time.Now()})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -108,11 +108,11 @@ func TestCloneRespectsSpaceReserve(t *testing.T) {
 	snap.Key, snap.Disks = committed.ID, []snapshot.Disk{{Name: "disk0", Size: 4 << 10}}
 	spec := vm.Spec{Name: "new", Disks: []vm.Disk{{Name: "disk0"}}}
 	layout := vm.Layout{State: t.TempDir()}
-	path := layout.Disk(spec.Disks[0], false).Path
+	path := layout.DiskFile(spec.Disks[0], false).Path
 	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	s := &Snapshots{Commands: service.InternalAPI{Commands: &service.Commands{StateDir: dir}}}
+	s := &SnapshotManager{Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{StateDir: dir}}}
 	fill := s.diskWriter(snap, spec, &api.SnapshotWork{}, func(api.SnapshotWork) {})
 	if err := fill(t.Context(), layout); err != nil {
 		t.Errorf("with room: %v", err)

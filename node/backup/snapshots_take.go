@@ -22,15 +22,15 @@ import (
 )
 
 // TakeSnapshot takes a snapshot of a guest that this node owns.
-func (s *Snapshots) TakeSnapshot(ctx context.Context, name string, options api.SnapshotOptions, progress func(api.SnapshotWork)) (api.SnapshotWork, error) {
-	g, err := s.Commands.OwnedGuest(name)
+func (s *SnapshotManager) TakeSnapshot(ctx context.Context, guestName string, options api.SnapshotOptions, progress func(api.SnapshotWork)) (api.SnapshotWork, error) {
+	g, err := s.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return api.SnapshotWork{}, err
 	}
-	if !g.Primary.Relocator.TryBegin() {
+	if !g.Primary.Relocator.TryReserveDisks() {
 		return api.SnapshotWork{}, disksBusyError("take a snapshot of", g)
 	}
-	defer g.Primary.Relocator.End()
+	defer g.Primary.Relocator.ReleaseDisks()
 	snap, warnings, err := s.take(ctx, g, options, "", progress)
 	if err != nil {
 		return api.SnapshotWork{}, snapshotError("take a snapshot of "+g.Name(), err)
@@ -48,7 +48,7 @@ func disksBusyError(verb string, g *guest.Guest) error {
 }
 
 // take snapshots a guest. If options has no name, take generates one that starts with prefix.
-func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, progress func(api.SnapshotWork)) (snap storedSnapshot, warnings []string, err error) {
+func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, progress func(api.SnapshotWork)) (snap storedSnapshot, warnings []string, err error) {
 	c := s.Commands
 	store, err := s.Local.Open(ctx)
 	if err != nil {
@@ -63,7 +63,7 @@ func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.Snapsh
 		return slices.ContainsFunc(existing, func(k storedSnapshot) bool { return k.Name == name })
 	}
 	if options.Name == "" {
-		options.Name = snapshot.NewName(prefix, time.Now(), nameTaken)
+		options.Name = snapshot.GenerateName(prefix, time.Now(), nameTaken)
 	}
 	if err := snapshot.CheckName(options.Name); err != nil {
 		return snap, nil, api.Errorf(api.Usage, "%v", err)
@@ -85,7 +85,7 @@ func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.Snapsh
 		return snap, nil, causeOr(ctx, err)
 	}
 	snap = storedSnapshot{stored, store, []string{c.Node}}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.Lineage() }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.LineageIDs() }); err != nil {
 		warnings = append(warnings, fmt.Sprintf("cannot record the snapshot as the parent of the guest's current state: %v", err))
 	}
 	c.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest was paused for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds()))
@@ -94,7 +94,7 @@ func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.Snapsh
 
 // captureAndStore captures the guest at one point in time and writes the capture to the store. If
 // it fails with memory.ErrNotCopied, the next call captures all of the memory instead of a delta.
-func (s *Snapshots) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotWork, progress func(api.SnapshotWork)) (stored snapshot.Snapshot, err error) {
+func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotWork, progress func(api.SnapshotWork)) (stored snapshot.Snapshot, err error) {
 	c := s.Commands
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -108,7 +108,7 @@ func (s *Snapshots) captureAndStore(ctx context.Context, g *guest.Guest, options
 		}
 	}()
 	defer task.Start(ctx, func(ctx context.Context) {
-		if err := captured.WaitInvalid(ctx); err != nil {
+		if err := captured.WaitUntilInvalid(ctx); err != nil {
 			cancel(err)
 		}
 	})()
@@ -124,12 +124,12 @@ func (s *Snapshots) captureAndStore(ctx context.Context, g *guest.Guest, options
 		progress(update)
 	})
 	if errors.Is(err, memory.ErrNotCopied) {
-		captured.DropBaseline()
+		captured.DropMemoryBaseline()
 	}
 	if err != nil {
 		return stored, causeOr(ctx, err)
 	}
-	if err := captured.Commit(ctx); err != nil {
+	if err := captured.MarkStored(ctx); err != nil {
 		c.Log.Info("the next snapshot will read the entire disks", "vm", g.Name(), "reason", err)
 	}
 	return stored, nil
@@ -144,10 +144,10 @@ func causeOr(ctx context.Context, err error) error {
 }
 
 // capture takes a point-in-time capture of the guest. The caller must close the capture.
-func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store, options api.SnapshotOptions) (t snapshot.PutRequest, captured *replication.Capture, err error) {
+func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store, options api.SnapshotOptions) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
-	if err := s.Commands.CheckSettled(ctx, g, "take a snapshot of"); err != nil {
+	if err := s.Commands.CheckGuestNotBusy(ctx, g, "take a snapshot of"); err != nil {
 		return t, nil, err
 	}
 	m, err := g.WaitForStart(ctx)
@@ -169,7 +169,7 @@ func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot
 	t.BootFiles = bootFiles(g.Layout, spec)
 	if m == nil {
 		for _, d := range spec.Disks {
-			t.Files = append(t.Files, g.Stamp(d))
+			t.Files = append(t.Files, g.DiskChangeStamp(d))
 		}
 		captured, err = g.Primary.Capturer.CaptureOffline(ctx, replication.CaptureOptions{ID: t.ID, Transient: options.Passing})
 	} else {
@@ -184,7 +184,7 @@ func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot
 	t.Time, t.Pause, t.RunState = captured.Time, captured.Pause, captured.RunState
 	t.Memory, t.Devices, t.Record.Memory = captured.Memory, captured.Devices, captured.Memory != nil
 	t.MemoryBase = captured.Since
-	if t.Bases, err = captured.TrackedSnapshots(ctx); err != nil {
+	if t.Bases, err = captured.IncrementalBaseIDs(ctx); err != nil {
 		s.Commands.Log.Info("reading the entire disks", "vm", g.Name(), "reason", err)
 	}
 	if t.Changed = captured.ChangedExtents; m == nil {
@@ -192,7 +192,7 @@ func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot
 			if changed, err := captured.ChangedExtents(ctx, disk, earlier); err == nil {
 				return changed, nil
 			}
-			return store.OfflineChanges(ctx, t.Record, disk, earlier)
+			return store.StoppedDiskChanges(ctx, t.Record, disk, earlier)
 		}
 	}
 	t.Open, t.CheckConsistent, t.Expires = captured.OpenDisk, captured.CheckValid, expiresAt(captured.Time, options.ExpiresAfter())
@@ -202,10 +202,10 @@ func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot
 func bootFiles(l vm.Layout, spec vm.Spec) map[string]string {
 	files := map[string]string{}
 	if spec.Kernel != "" {
-		files[snapshot.Kernel] = l.Kernel()
+		files[snapshot.Kernel] = l.KernelPath()
 	}
 	if spec.Initrd != "" {
-		files[snapshot.Initrd] = l.Initrd()
+		files[snapshot.Initrd] = l.InitrdPath()
 	}
 	return files
 }
@@ -220,8 +220,8 @@ const spaceCheckInterval = time.Second
 // guest disks. The first check runs before watchSpace returns.
 func watchSpace(ctx context.Context, dir string, abort context.CancelCauseFunc) (stop func()) {
 	abortIfLow := func() bool {
-		free, total, err := disk.Space(dir)
-		if err != nil || free >= snapshot.ReservedSpace(total) {
+		free, total, err := disk.FileSystemSpace(dir)
+		if err != nil || free >= snapshot.ReservedFreeBytes(total) {
 			return false
 		}
 		abort(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))

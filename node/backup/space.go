@@ -27,14 +27,14 @@ type capacity struct {
 
 // targetCapacity returns the space left in a target, under its size limit or on its file system,
 // whichever is smaller.
-func (b *Backups) targetCapacity(ctx context.Context, p records.BackupTarget) (r capacity, err error) {
+func (b *Manager) targetCapacity(ctx context.Context, p records.BackupTarget) (r capacity, err error) {
 	if p.Limit > 0 {
 		backend, err := b.repositories().backend(ctx, p)
 		if err != nil {
 			return r, err
 		}
 		if quota, ok := backend.(*repository.QuotaBackend); ok {
-			used, err := quota.Used(ctx)
+			used, err := quota.UsedBytes(ctx)
 			if err != nil {
 				return r, err
 			}
@@ -45,8 +45,8 @@ func (b *Backups) targetCapacity(ctx context.Context, p records.BackupTarget) (r
 	if !isDirectory {
 		return r, nil
 	}
-	free, total, err := disk.Space(path)
-	if left := max(0, free-snapshot.ReservedSpace(total)); err == nil && (!r.known || left < r.free) {
+	free, total, err := disk.FileSystemSpace(path)
+	if left := max(0, free-snapshot.ReservedFreeBytes(total)); err == nil && (!r.known || left < r.free) {
 		r = capacity{true, left, total}
 	}
 	return r, err
@@ -70,7 +70,7 @@ func (w *targetWorker) checkFreeSpace(ctx context.Context, target records.Backup
 	if err != nil || !r.known { // the next write reports any error
 		return
 	}
-	list, _, err := listReadable(ctx, w.Backups, target)
+	list, _, err := listReadable(ctx, w.Manager, target)
 	if err != nil {
 		return
 	}
@@ -78,7 +78,7 @@ func (w *targetWorker) checkFreeSpace(ctx context.Context, target records.Backup
 	for _, t := range list {
 		all = append(all, t.Snapshot)
 	}
-	next := snapshot.EstimateGrowth(all)
+	next := snapshot.EstimateRepositoryGrowth(all)
 	if w.space.low = snapshot.IsSpaceLow(r.free, r.total, next, w.space.low); !w.space.low {
 		w.lowSpace.Store(target.Name, "")
 		return
@@ -87,7 +87,7 @@ func (w *targetWorker) checkFreeSpace(ctx context.Context, target records.Backup
 }
 
 // lowSpaceText describes the nearly full targets that this node's guests use, or returns "".
-func (b *Backups) lowSpaceText(targets []records.BackupTarget, rows []records.BackupStatus) string {
+func (b *Manager) lowSpaceText(targets []records.BackupTarget, rows []records.BackupStatus) string {
 	reasons := map[string]string{}
 	for _, p := range targets {
 		text, seen := b.lowSpace.Load(p.Name)

@@ -21,17 +21,17 @@ func TestTargetLowAlarm(t *testing.T) {
 	options := api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir(), LimitBytes: 10 << 20}
 	_, err := b.AddPlace(t.Context(), options)
 	b.must(err)
-	g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web-uuid"})
+	g := b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: "web-uuid"})
 	b.Commands.Guests.Add(g)
 	g.SetOwner("a", 1)
-	worker, now := &targetWorker{Backups: b.Backups, retries: map[string]retryState{}}, time.Now()
+	worker, now := &targetWorker{Manager: b.Manager, retries: map[string]retryState{}}, time.Now()
 	raised := func() bool {
 		t.Helper()
 		now = now.Add(targetSpaceInterval)
 		worker.checkFreeSpace(t.Context(), b.target("nas"), now)
 		b.must(b.updateAlarms(now))
 		b.desk.Journal.Flush()
-		return slices.Contains(b.desk.Kinds(), alarmTargetLow)
+		return slices.Contains(b.desk.ActiveAlarmKinds(), alarmTargetLow)
 	}
 	warned := 0
 	for n := 0; err == nil; n++ {

@@ -6,11 +6,11 @@ import (
 	"vmctl/node/api"
 )
 
-// GuestStatus returns a guest's backup status from the Catalog. It returns nil if the guest has no
+// GuestBackupStatus returns a guest's backup status from the Catalog. It returns nil if the guest has no
 // backup, has no pending copy, and was not restored from another cluster's backup.
-func (b *Backups) GuestStatus(vm string) *api.GuestBackup {
-	rows, err := b.Catalog.guestStatuses(vm)
-	restored, scheduled := b.foreignRestoreStatus(vm)
+func (b *Manager) GuestBackupStatus(guestUUID string) *api.GuestBackup {
+	rows, err := b.Catalog.guestStatuses(guestUUID)
+	restored, scheduled := b.foreignRestoreStatus(guestUUID)
 	if err != nil || len(rows) == 0 && !restored {
 		return nil
 	}

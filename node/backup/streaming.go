@@ -74,10 +74,10 @@ func (f *streamSet) end(id string) {
 	delete(f.active, id)
 }
 
-// RunStreaming completes instant restores until ctx is cancelled. It serves guests' disk reads from
+// RunInstantRestores completes instant restores until ctx is cancelled. It serves guests' disk reads from
 // their backups, and streams the remaining blocks while the guests run. After it returns, a read of
 // a block that is not streamed yet waits until the next agent serves it.
-func (b *Backups) RunStreaming(ctx context.Context) {
+func (b *Manager) RunInstantRestores(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer waitForShutdown(&jobs)
 	for ctx.Err() == nil {
@@ -106,7 +106,7 @@ var errNotOwner = errors.New("this node no longer owns the guest")
 
 // completeInstantRestore streams the guest's disks from its backup, then re-enables the guest's
 // protection.
-func (b *Backups) completeInstantRestore(ctx context.Context, g *guest.Guest) error {
+func (b *Manager) completeInstantRestore(ctx context.Context, g *guest.Guest) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer task.Start(ctx, func(ctx context.Context) {
@@ -133,7 +133,7 @@ func (b *Backups) completeInstantRestore(ctx context.Context, g *guest.Guest) er
 }
 
 // serveFromBackup exports the backup's disks to QEMU over NBD until block streaming is complete.
-func (b *Backups) serveFromBackup(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
+func (b *Manager) serveFromBackup(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	exports, stalled := map[string]nbd.Export{}, stalledDisks{causes: map[string]error{}}
@@ -142,13 +142,13 @@ func (b *Backups) serveFromBackup(ctx context.Context, g *guest.Guest, from reco
 	}
 	stalled.notify("") // clear an alarm left by a previous agent
 	for _, d := range from.Disks {
-		export := &snapshot.DiskExport{
+		export := &snapshot.InstantRestoreDisk{
 			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, Key: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Place, cause) },
-			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return b.Store(ctx, from.Place) },
+			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return b.OpenTargetStore(ctx, from.Place) },
 		}
 		exports[d.Name] = export.NBDExport(ctx)
 	}
-	listener, err := listenForQEMU(g.Layout.Backing())
+	listener, err := listenForQEMU(g.Layout.BackingNBDSocket())
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (l *stalledDisks) update(disk, target string, cause error) {
 
 // streamUntilDone runs block streaming whenever the guest is running, and retries until all disks
 // are complete.
-func (b *Backups) streamUntilDone(ctx context.Context, g *guest.Guest) error {
+func (b *Manager) streamUntilDone(ctx context.Context, g *guest.Guest) error {
 	for {
 		var m *state.Machine
 		if err := g.Await(ctx, func(s *state.State) bool { m = s.Machine(); return m != nil }); err != nil {
@@ -225,9 +225,9 @@ func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 		totalSize += d.Size
 	}
 	for i, d := range disks {
-		err := m.StreamDisk(ctx, i, func(done, total int64) {
+		err := m.StreamFromBacking(ctx, i, func(done, total int64) {
 			part := float64(done) / float64(max(total, 1)) * float64(d.Size)
-			g.SetStreamedFraction((float64(before) + part) / float64(max(totalSize, 1)))
+			g.SetInstantRestoreProgress((float64(before) + part) / float64(max(totalSize, 1)))
 		})
 		if err != nil {
 			return err
@@ -239,7 +239,7 @@ func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 
 // restoreProtection gives the guest the protection level and crash policy that it had when it was
 // backed up.
-func (b *Backups) restoreProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) {
+func (b *Manager) restoreProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) {
 	level := from.Protection.Level
 	if level == vm.ProtectNone || level == "" {
 		return

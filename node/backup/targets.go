@@ -22,13 +22,13 @@ import (
 var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 // AddPlace adds a backup target to both nodes.
-func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.BackupPlace, error) {
+func (b *Manager) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.BackupPlace, error) {
 	op := "add target " + o.Name
 	if !targetNamePattern.MatchString(o.Name) {
 		return api.BackupPlace{}, api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
 	}
 	if path, ok := strings.CutPrefix(o.URL, directoryScheme); ok {
-		if err := b.Commands.CheckUserPath(op, path); err != nil {
+		if err := b.Commands.CheckOutsideGuestDirs(op, path); err != nil {
 			return api.BackupPlace{}, err
 		}
 	}
@@ -64,7 +64,7 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 		return api.BackupPlace{}, targetError(op, err)
 	}
 	// Store the target even if the client has disconnected, or a generated key would be lost.
-	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.Backup) error { r.Place = &p; return nil }); err != nil {
+	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error { r.Place = &p; return nil }); err != nil {
 		return api.BackupPlace{}, err
 	}
 	b.Commands.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
@@ -104,7 +104,7 @@ func duplicateTarget(p records.BackupTarget, all []records.BackupTarget) (string
 }
 
 // targetStatus returns the API view of a target, with its plans, backup count and free space.
-func (b *Backups) targetStatus(ctx context.Context, p records.BackupTarget) api.BackupPlace {
+func (b *Manager) targetStatus(ctx context.Context, p records.BackupTarget) api.BackupPlace {
 	view := api.BackupPlace{Name: p.Name, URL: p.URL, Sealed: p.Key != "", LimitBytes: p.Limit}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -139,7 +139,7 @@ func isReadOnly(p records.BackupTarget) bool {
 }
 
 // Places lists the backup targets.
-func (b *Backups) Places(ctx context.Context) ([]api.BackupPlace, error) {
+func (b *Manager) Places(ctx context.Context) ([]api.BackupPlace, error) {
 	all, err := b.Catalog.targets()
 	views := make([]api.BackupPlace, len(all))
 	var wg sync.WaitGroup
@@ -151,17 +151,17 @@ func (b *Backups) Places(ctx context.Context) ([]api.BackupPlace, error) {
 }
 
 // RemovePlace removes a backup target from both nodes. The data in the target is not deleted.
-func (b *Backups) RemovePlace(_ context.Context, name string) error {
-	if name == "" {
+func (b *Manager) RemovePlace(_ context.Context, targetName string) error {
+	if targetName == "" {
 		return api.Errorf(api.Usage, "the target name is empty")
 	}
-	p, err := b.Catalog.target(name)
+	p, err := b.Catalog.target(targetName)
 	if err != nil {
 		return err
 	}
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Place == name {
-			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", name, g.Name()).WithHint("`vmctl vm show %s` shows the progress.", g.Name())
+		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Place == targetName {
+			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", targetName, g.Name()).WithHint("`vmctl vm show %s` shows the progress.", g.Name())
 		}
 	}
 	guests, err := b.Catalog.guestStatuses("")
@@ -169,24 +169,24 @@ func (b *Backups) RemovePlace(_ context.Context, name string) error {
 		return err
 	}
 	for _, g := range guests {
-		if g.Place == name {
-			if err := errors.Join(b.Catalog.remove(records.BackupStatusKey(g.VM, name)), b.Catalog.remove(records.RestoreTestKey(g.VM, name))); err != nil {
+		if g.Place == targetName {
+			if err := errors.Join(b.Catalog.remove(records.BackupStatusKey(g.VM, targetName)), b.Catalog.remove(records.RestoreTestKey(g.VM, targetName))); err != nil {
 				return err
 			}
 		}
 	}
-	plans, err := b.Catalog.plans(name)
+	plans, err := b.Catalog.plans(targetName)
 	if err != nil {
 		return err
 	}
 	for _, plan := range plans {
-		if err := b.Catalog.remove(records.BackupPlanKey(name, plan.VM)); err != nil {
+		if err := b.Catalog.remove(records.BackupPlanKey(targetName, plan.VM)); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(b.Catalog.remove(records.BackupDamageKey(name)), b.Catalog.remove(records.BackupTargetKey(name))); err != nil {
+	if err := errors.Join(b.Catalog.remove(records.BackupDamageKey(targetName)), b.Catalog.remove(records.BackupTargetKey(targetName))); err != nil {
 		return err
 	}
-	b.Commands.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("removed backup target %s; the backups in %s are not deleted", name, p.URL))
+	b.Commands.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("removed backup target %s; the backups in %s are not deleted", targetName, p.URL))
 	return nil
 }

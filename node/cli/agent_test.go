@@ -100,7 +100,7 @@ func TestShowOutputIsValidSpec(t *testing.T) {
 	spec := vm.Spec{
 		Name: "yes", UUID: exampleVM.UUID, CPUs: 2, Memory: 1536 * vm.MiB, Append: "a: b # c", RNG: &off, Disks: []vm.Disk{{Name: "1e3", Size: vm.GiB}},
 		NICs: []vm.NIC{{}}, Protection: vm.Protection{Level: "restart", ResyncRate: vm.MiB}, Restart: vm.Restart{WindowSeconds: 30 * 86400},
-	}.Defaults(vm.Host{})
+	}.WithDefaults(vm.Host{})
 	shown := exampleVM
 	shown.Spec = spec
 	a := startFakeAgent(t, shown)

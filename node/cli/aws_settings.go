@@ -124,7 +124,7 @@ func (o awsOptions) loadProfile() (name string, credentials, config awsProfile, 
 }
 
 func readAWSProfiles(path string, isConfig bool) (map[string]awsProfile, error) {
-	data, err := parse.ReadFile(path)
+	data, err := parse.ReadTextFile(path)
 	if err != nil {
 		return nil, err
 	}

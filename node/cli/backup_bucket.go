@@ -47,7 +47,7 @@ func awsEndpoint(region string) string {
 // readCA returns the certificates in a PEM file and drops any private keys. If the file is too
 // large to send, readCA also drops the certificates that this host already trusts.
 func readCA(path string) (string, error) {
-	data, err := parse.ReadFile(path)
+	data, err := parse.ReadTextFile(path)
 	if err != nil {
 		return "", err
 	}

@@ -81,7 +81,7 @@ func targetAdd(c *cli.Context) error {
 	}
 	file := c.String("key-file")
 	if file != "" {
-		key, err := parse.ReadFile(file)
+		key, err := parse.ReadTextFile(file)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return usageErrorf(c, "--key-file: %v", err)
 		}

@@ -49,7 +49,7 @@ func TestTimingText(t *testing.T) {
 	for _, length := range []time.Duration{ha.MinLease, ha.DefaultTiming().Lease, ha.MaxLease} {
 		timing := ha.DefaultTiming()
 		timing.Lease = length
-		if got := timingText(api.Cluster{LeaseSeconds: length.Seconds(), TakeoverSeconds: timing.Window().Seconds()}); strings.Contains(got, "sooner") {
+		if got := timingText(api.Cluster{LeaseSeconds: length.Seconds(), TakeoverSeconds: timing.LeaseExpiryWait().Seconds()}); strings.Contains(got, "sooner") {
 			t.Error(got)
 		}
 	}

@@ -30,9 +30,9 @@ const (
 // and listen address.
 func checkConfigFile(file string) doctor.Finding {
 	listen, missing := "", ""
-	err := node.CheckFile(file, func(config *node.Config) {
+	err := node.CheckConfigFile(file, func(config *node.Config) {
 		listen = config.Listen
-		if config.Fence != nil && errors.Is(config.Fence.CheckInstalled(), cluster.ErrFenceAgentMissing) {
+		if config.Fence != nil && errors.Is(config.Fence.CheckAgentInstalled(), cluster.ErrFenceAgentMissing) {
 			missing = config.Fence.Agent
 		}
 		config.StateDir, config.RuntimeDir = cmp.Or(config.StateDir, defaultStateDir), cmp.Or(config.RuntimeDir, defaultRuntimeDir)
@@ -151,7 +151,7 @@ func doctorCommand() *cli.Command {
 			if c.IsSet("config") {
 				findings = append(findings, checkConfigFile(c.String("config")))
 			} else {
-				findings = doctor.Examine(c.Context)
+				findings = doctor.ExamineHost(c.Context)
 				if _, err := os.Stat(defaultConfig); err == nil {
 					findings = append(findings, checkConfigFile(defaultConfig))
 				}

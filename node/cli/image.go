@@ -63,7 +63,7 @@ func isHTTPURL(image string) bool {
 // returns the spec with local paths instead. The checksum applies to the first download.
 func downloadSpecImages(c *cli.Context, spec []byte, checksum string) ([]byte, error) {
 	var document yaml.Node
-	if parse.Unmarshal(spec, &document) != nil { // the agent reports the syntax error
+	if parse.UnmarshalUntrustedYAML(spec, &document) != nil { // the agent reports the syntax error
 		return spec, nil
 	}
 	fetched := false

@@ -96,11 +96,11 @@ func nodeRun(c *cli.Context) error {
 	complete := func(config *node.Config) { applyNodeFlags(c, config) }
 	ready := func(n *node.Node) {
 		_, _ = daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=serving as "+n.Name())
-		logger(c).Info("agent is ready", "name", n.Name(), "socket", n.Socket())
+		logger(c).Info("agent is ready", "name", n.Name(), "socket", n.APISocketPath())
 		feedSystemdWatchdog(c, n)
 	}
 	if file := c.String("config"); file != "" {
-		return node.RunFile(c.Context, file, complete, ready)
+		return node.RunWithConfigFile(c.Context, file, complete, ready)
 	}
 	var config node.Config
 	complete(&config)
@@ -122,7 +122,7 @@ func feedSystemdWatchdog(c *cli.Context, n *node.Node) {
 				return
 			case <-ticker.C:
 			}
-			if n.IsHealthy(c.Context, interval/3) {
+			if n.IsLeaseProtocolResponsive(c.Context, interval/3) {
 				_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
 			}
 		}

@@ -15,7 +15,7 @@ func redactArgSecrets(err error, args []string) error {
 		return err
 	}
 	e, secrets := classifyError(err), secretsIn(args)
-	e.Message, e.Hint = redact.Values(e.Message, secrets), redact.Values(e.Hint, secrets)
+	e.Message, e.Hint = redact.KnownSecrets(e.Message, secrets), redact.KnownSecrets(e.Hint, secrets)
 	return &e
 }
 

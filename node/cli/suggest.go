@@ -30,7 +30,7 @@ func suggestFlag(c *cli.Context, name string) string {
 		return "; use " + known
 	}
 	for _, flag := range c.Command.Flags {
-		if known := flag.Names()[0]; parse.IsTypo(name, known) || len(name) == 1 && known[:1] == name {
+		if known := flag.Names()[0]; parse.DifferByTypo(name, known) || len(name) == 1 && known[:1] == name {
 			return "; did you mean --" + known + "?"
 		}
 	}
@@ -73,7 +73,7 @@ func suggestCommand(c *cli.Context, typed string) string {
 	}
 	candidate := cmp.Or(commandEquivalents[typed], typed)
 	for _, command := range c.Command.Subcommands {
-		if !command.Hidden && (command.HasName(candidate) || parse.IsTypo(typed, command.Name)) {
+		if !command.Hidden && (command.HasName(candidate) || parse.DifferByTypo(typed, command.Name)) {
 			return "; did you mean `" + strings.TrimSpace(c.Command.HelpName+" "+command.Name) + "`?"
 		}
 	}

@@ -77,7 +77,7 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 		var data []byte
 		if file := c.String("cloud-init"); file != "" {
 			var err error
-			if data, err = parse.ReadFile(file); err != nil {
+			if data, err = parse.ReadTextFile(file); err != nil {
 				return nil, api.Errorf(api.Usage, "--cloud-init: %v", err)
 			}
 		}
@@ -89,10 +89,10 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 // readPublicKeys returns the SSH public keys in the file named by from. If from is itself a public
 // key, readPublicKeys returns that key.
 func readPublicKeys(from string) (keys []string, err error) {
-	if cloudinit.CheckKey(from) == nil {
+	if cloudinit.CheckSSHKey(from) == nil {
 		return []string{from}, nil
 	}
-	data, err := parse.ReadFile(from)
+	data, err := parse.ReadTextFile(from)
 	if err != nil {
 		return nil, err
 	}
@@ -107,7 +107,7 @@ func readPublicKeys(from string) (keys []string, err error) {
 		if line = strings.TrimSpace(line); line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
-		if err := cloudinit.CheckKey(line); err != nil {
+		if err := cloudinit.CheckSSHKey(line); err != nil {
 			return nil, fmt.Errorf("%s: %w", from, err)
 		}
 		keys = append(keys, line)

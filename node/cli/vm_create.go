@@ -117,7 +117,7 @@ func extractSpec(data []byte) []byte {
 		UUID string    `yaml:"uuid"`
 		Spec yaml.Node `yaml:"spec"`
 	}
-	if parse.Unmarshal(data, &shown) != nil || shown.UUID == "" || shown.Spec.Kind != yaml.MappingNode {
+	if parse.UnmarshalUntrustedYAML(data, &shown) != nil || shown.UUID == "" || shown.Spec.Kind != yaml.MappingNode {
 		return data
 	}
 	spec, err := yaml.Marshal(&shown.Spec)
@@ -152,9 +152,9 @@ func readSpecFile(c *cli.Context, file string) ([]byte, error) {
 
 func readFileOrStdin(stdin io.Reader, file string) ([]byte, error) {
 	if file == "-" {
-		return parse.ReadAll(stdin, "it")
+		return parse.ReadText(stdin, "it")
 	}
-	return parse.ReadFile(file)
+	return parse.ReadTextFile(file)
 }
 
 func vmSetCommand() *cli.Command {

@@ -62,7 +62,7 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 	}
 	found := false
 	for i, d := range spec.Disks {
-		if !d.IsInternal() && (!singleDisk || d.Name == name) {
+		if !d.IsFirmwareOrTPM() && (!singleDisk || d.Name == name) {
 			spec.Disks[i].Bus, spec.Disks[i].Removable, found = bus, d.Removable && bus == vm.BusVirtio, true
 		}
 	}

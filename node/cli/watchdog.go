@@ -17,8 +17,8 @@ func watchdogCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			return watchdog.Main(c.Context, watchdog.Config{
-				Device: args[0], Socket: args[1], StopTimeout: ha.DefaultTiming().Stop, Open: watchdog.Open, Log: logger(c),
+			return watchdog.RunDaemon(c.Context, watchdog.DaemonConfig{
+				Device: args[0], Socket: args[1], StopTimeout: ha.DefaultTiming().Stop, Open: watchdog.OpenAndArm, Log: logger(c),
 			})
 		},
 	}

@@ -76,7 +76,7 @@ func parseRole(c *cli.Context) (api.Role, error) {
 		return "", nil
 	}
 	for _, role := range []api.Role{api.Look, api.Operate, api.Administer} {
-		if given == web.RoleName(role) || given == string(role) {
+		if given == web.RoleDisplayName(role) || given == string(role) {
 			return role, nil
 		}
 	}
@@ -104,7 +104,7 @@ func accountSet(c *cli.Context, gate api.Gate) (err error) {
 		return err
 	}
 	return printResult(c, a, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, ifElse(a.User, a.Name+" has the role "+web.RoleName(a.Role), a.Secret))
+		fmt.Fprintln(w, ifElse(a.User, a.Name+" has the role "+web.RoleDisplayName(a.Role), a.Secret))
 	})
 }
 
@@ -112,7 +112,7 @@ func readAccountPassword(c *cli.Context) (string, error) {
 	if terminal := terminalFile(c.App.Reader); terminal != nil {
 		return promptPassword(terminal, c.App.ErrWriter)
 	}
-	data, err := parse.ReadAll(c.App.Reader, "the password")
+	data, err := parse.ReadText(c.App.Reader, "the password")
 	return strings.TrimRight(string(parse.NormalizeText(data)), "\r\n"), err
 }
 
@@ -128,7 +128,7 @@ func accountList(c *cli.Context, gate api.Gate) error {
 			if a.Expires != nil {
 				expires = a.Expires.Local().Format(time.DateTime)
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), web.RoleName(a.Role), expires)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), web.RoleDisplayName(a.Role), expires)
 		}
 	})
 }

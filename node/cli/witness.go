@@ -69,7 +69,7 @@ func witnessToken(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	token, err := witness.ReadToken(c.String("state-dir"))
+	token, err := witness.ReadEnrolToken(c.String("state-dir"))
 	if err != nil {
 		return api.Errorf(api.NotFound, "%v", err).WithHint("Run this command on the witness's machine, after the witness has started once. Give its directory with --state-dir.")
 	}

@@ -31,8 +31,8 @@ const (
 	minReportedLag = time.Second
 )
 
-// Agent is a connection to the guest agent. qga.Client implements it.
-type Agent interface {
+// GuestAgent is a connection to the guest agent. qga.Client implements it.
+type GuestAgent interface {
 	Time(context.Context) (time.Time, error)
 	SetTime(context.Context, time.Time) error
 	Close() error
@@ -41,7 +41,7 @@ type Agent interface {
 // Config holds the functions through which a Syncer reaches its guest and reports to its caller.
 type Config struct {
 	// Dial connects to the guest agent.
-	Dial func(context.Context) (Agent, error)
+	Dial func(context.Context) (GuestAgent, error)
 	// IsRunning reports whether the guest is executing.
 	IsRunning func(context.Context) bool
 	// OnSet is called when the guest's clock was corrected after a resume from a checkpoint.
@@ -55,7 +55,7 @@ type Config struct {
 	OnOffset func(behind time.Duration)
 	// OnPoll, if not nil, is called after each successful exchange, so that the caller can send its
 	// own queries.
-	OnPoll func(context.Context, Agent)
+	OnPoll func(context.Context, GuestAgent)
 	// Resumed is set if the guest was resumed from a checkpoint. The clock is then checked as soon
 	// as possible. The caller must report the downtime with AddLostTime.
 	Resumed bool
@@ -63,9 +63,9 @@ type Config struct {
 	Now func() time.Time
 }
 
-// Status is the last known state of the guest agent. Behind is the lag of the guest's clock at
+// GuestAgentStatus is the last known state of the guest agent. Behind is the lag of the guest's clock at
 // LastSeen, and is negative if the clock was ahead.
-type Status struct {
+type GuestAgentStatus struct {
 	Responding  bool
 	LastSeen    time.Time // zero if the guest agent has never answered
 	LastFailure time.Time // last unanswered request; zero if it has answered since
@@ -76,7 +76,7 @@ type Status struct {
 // Syncer corrects the clock of one guest. Its Run goroutine owns the connection to the guest agent.
 type Syncer struct {
 	config Config
-	agent  Agent // nil when disconnected; Run goroutine only
+	agent  GuestAgent // nil when disconnected; Run goroutine only
 	// behind is the largest lag that the Syncer has tried to correct since the last success. It is
 	// retained after a failed attempt, because the guest agent may have set the clock and then
 	// stopped answering. Only the Run goroutine uses it.
@@ -93,33 +93,33 @@ type Syncer struct {
 	since         time.Time     // when lost became nonzero
 	resumePending bool          // the guest was resumed from a checkpoint, and its clock has not been checked since
 	lateReported  bool          // OnLate was called
-	status        Status
+	status        GuestAgentStatus
 }
 
-// New returns a Syncer, which does nothing until Run is called.
-func New(c Config) *Syncer {
+// NewSyncer returns a Syncer, which does nothing until Run is called.
+func NewSyncer(c Config) *Syncer {
 	return &Syncer{config: c, resumePending: c.Resumed, since: c.Now(), requests: make(chan accessRequest)}
 }
 
 // AddLostTime records that the guest was paused for the given duration.
-func (k *Syncer) AddLostTime(d time.Duration) {
+func (k *Syncer) AddLostTime(pauseDuration time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.lost == 0 && !k.resumePending {
 		k.since = k.config.Now()
 	}
-	k.lost += max(d, 0)
+	k.lost += max(pauseDuration, 0)
 }
 
-// Pending returns how much of the guest's pause time has not yet been added to its clock.
-func (k *Syncer) Pending() time.Duration {
+// UncorrectedLostTime returns how much of the guest's pause time has not yet been added to its clock.
+func (k *Syncer) UncorrectedLostTime() time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.lost
 }
 
-// Status returns the last known state of the guest agent.
-func (k *Syncer) Status() Status {
+// GuestAgentStatus returns the last known state of the guest agent.
+func (k *Syncer) GuestAgentStatus() GuestAgentStatus {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.status
@@ -157,7 +157,7 @@ func (k *Syncer) Run(ctx context.Context) {
 		case l := <-k.requests:
 			k.disconnect()
 			l.done <- l.do(l.ctx)
-			failing, retry, next = false, minRetryDelay, time.Now() // sync now, because the WithAgent callback may have kept the guest paused
+			failing, retry, next = false, minRetryDelay, time.Now() // sync now, because the WithExclusiveGuestAgent callback may have kept the guest paused
 		case <-ctx.Done():
 			return
 		}
@@ -171,9 +171,9 @@ type accessRequest struct {
 	done chan error // capacity 1
 }
 
-// WithAgent disconnects from the guest agent, which serves one client at a time, and calls do while
+// WithExclusiveGuestAgent disconnects from the guest agent, which serves one client at a time, and calls do while
 // syncing is suspended.
-func (k *Syncer) WithAgent(ctx context.Context, do func(context.Context) error) error {
+func (k *Syncer) WithExclusiveGuestAgent(ctx context.Context, do func(context.Context) error) error {
 	l := accessRequest{ctx, do, make(chan error, 1)}
 	select {
 	case k.requests <- l:
@@ -268,7 +268,7 @@ func (k *Syncer) recordSuccess(lost, late time.Duration) {
 	now := k.config.Now()
 	k.lost -= lost
 	k.since, k.resumePending, k.lateReported = now, false, false
-	k.status = Status{Responding: true, LastSeen: now, Behind: late}
+	k.status = GuestAgentStatus{Responding: true, LastSeen: now, Behind: late}
 }
 
 // recordFailure records that the guest agent could not be used, and calls OnLate once if the

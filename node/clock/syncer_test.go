@@ -71,8 +71,8 @@ func (g *fakeGuest) change(f func()) {
 
 // startSyncer runs a Syncer for the guest until the test ends.
 func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *Syncer {
-	k := New(Config{
-		Dial: func(ctx context.Context) (Agent, error) {
+	k := NewSyncer(Config{
+		Dial: func(ctx context.Context) (GuestAgent, error) {
 			g.change(func() { g.dials++ })
 			_, err := g.Time(ctx)
 			return g, err
@@ -101,7 +101,7 @@ func TestResumed(t *testing.T) {
 		if len(g.sets) != 1 || g.behind != 0 || len(g.reportedSets) != 1 || g.reportedSets[0] != 3*time.Second {
 			t.Errorf("set %v, told %v, %v behind", g.sets, g.reportedSets, g.behind)
 		}
-		if s := k.Status(); !s.Responding || s.Behind > minStep || s.Reason != "" {
+		if s := k.GuestAgentStatus(); !s.Responding || s.Behind > minStep || s.Reason != "" {
 			t.Errorf("status %+v", s)
 		}
 	})
@@ -145,7 +145,7 @@ func TestOnlyForward(t *testing.T) {
 				if len(g.sets) > 0 || g.behind != test.behind {
 					t.Errorf("set %v", g.sets)
 				}
-				if s := k.Status(); !s.Responding || s.Behind != test.behind {
+				if s := k.GuestAgentStatus(); !s.Responding || s.Behind != test.behind {
 					t.Errorf("status %+v", s)
 				}
 			})
@@ -190,16 +190,16 @@ func TestAgentUnreachable(t *testing.T) {
 		g := &fakeGuest{silent: true, behind: 2 * time.Second}
 		k := g.startSyncer(t, true)
 		advance(10 * time.Minute)
-		if len(g.late) != 1 || k.Status().Responding || k.Status().Reason == "" {
-			t.Errorf("late %v, status %+v", g.late, k.Status())
+		if len(g.late) != 1 || k.GuestAgentStatus().Responding || k.GuestAgentStatus().Reason == "" {
+			t.Errorf("late %v, status %+v", g.late, k.GuestAgentStatus())
 		}
 		if g.dials > 40 {
 			t.Errorf("dialled %d times in ten minutes", g.dials)
 		}
 		g.change(func() { g.silent = false })
 		advance(2 * maxRetryDelay)
-		if g.behind > minStep || len(g.reportedSets) != 1 || !k.Status().Responding {
-			t.Errorf("%v behind, told %v, status %+v", g.behind, g.reportedSets, k.Status())
+		if g.behind > minStep || len(g.reportedSets) != 1 || !k.GuestAgentStatus().Responding {
+			t.Errorf("%v behind, told %v, status %+v", g.behind, g.reportedSets, k.GuestAgentStatus())
 		}
 	})
 }
@@ -235,7 +235,7 @@ func TestSetIsJudgedByReadback(t *testing.T) {
 		if erroring.behind != 0 || len(erroring.late) != 0 {
 			t.Errorf("an agent that complains: %v behind, late %v", erroring.behind, erroring.late)
 		}
-		if len(ignoring.late) != 1 || k.Status().Responding {
+		if len(ignoring.late) != 1 || k.GuestAgentStatus().Responding {
 			t.Errorf("an agent that does not set: late %v", ignoring.late)
 		}
 	})
@@ -254,7 +254,7 @@ func TestPausedGuest(t *testing.T) {
 		g.lose(k, time.Hour)
 		g.change(func() { g.stopped = false })
 		advance(2 * time.Second)
-		if g.behind > minStep || k.Status().Behind > minStep {
+		if g.behind > minStep || k.GuestAgentStatus().Behind > minStep {
 			t.Errorf("%v behind", g.behind)
 		}
 	})
@@ -274,7 +274,7 @@ func TestWithAgent(t *testing.T) {
 		k := g.startSyncer(t, false)
 		advance(5 * time.Second)
 		dials := g.dials
-		err := k.WithAgent(t.Context(), func(context.Context) error {
+		err := k.WithExclusiveGuestAgent(t.Context(), func(context.Context) error {
 			advance(time.Minute)
 			if g.dials != dials {
 				t.Error("the keeper has not let go of the agent")
@@ -290,7 +290,7 @@ func TestWithAgent(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := New(Config{Now: time.Now}).WithAgent(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
+		if err := NewSyncer(Config{Now: time.Now}).WithExclusiveGuestAgent(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("without a keeper: %v", err)
 		}
 	})

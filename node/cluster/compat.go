@@ -7,11 +7,11 @@ import (
 	"vmctl/vm"
 )
 
-// CheckSupports returns an error if the vmctl release of the node that i describes does not know
+// CheckSupportsSpec returns an error if the vmctl release of the node that i describes does not know
 // every field that spec uses. That node would ignore the fields and give the guest different
 // virtual hardware.
-func (i NodeInfo) CheckSupports(spec vm.Spec) error {
-	for _, field := range spec.UsedNewFields() {
+func (i NodeInfo) CheckSupportsSpec(spec vm.Spec) error {
+	for _, field := range spec.UsedFieldsSinceLastRelease() {
 		if !slices.Contains(i.Words, field) {
 			return fmt.Errorf("the other node's version of vmctl does not know %s: upgrade vmctl there", field)
 		}

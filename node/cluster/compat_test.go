@@ -13,13 +13,13 @@ import (
 // must not replace the complete spec after the peer is upgraded.
 func TestOlderPeerSpecFields(t *testing.T) {
 	spec := vm.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
-	if err := (NodeInfo{}).CheckSupports(spec); err == nil {
+	if err := (NodeInfo{}).CheckSupportsSpec(spec); err == nil {
 		t.Error("the last release knows cloud_init")
 	}
-	if err := (NodeInfo{Words: vm.NewSpecFields}).CheckSupports(spec); err != nil {
+	if err := (NodeInfo{Words: vm.FieldsSinceLastRelease}).CheckSupportsSpec(spec); err != nil {
 		t.Error(err)
 	}
-	if err := (NodeInfo{}).CheckSupports(vm.Spec{Name: "web"}); err != nil {
+	if err := (NodeInfo{}).CheckSupportsSpec(vm.Spec{Name: "web"}); err != nil {
 		t.Error(err)
 	}
 	ours := records.Guest{Spec: spec, Epoch: 3, Version: 7}

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Contact tracks when messages from the peer last arrived and when they last stopped. Waiting for a
+// PeerContact tracks when messages from the peer last arrived and when they last stopped. Waiting for a
 // connection to break would reveal a dead peer only much later.
-type Contact struct {
+type PeerContact struct {
 	mu                sync.Mutex
 	last, lastSilence time.Time
 }
@@ -17,7 +17,7 @@ type Contact struct {
 const silenceThreshold = time.Second
 
 // MarkSeen records that a message from the peer arrived at now.
-func (c *Contact) MarkSeen(now time.Time) {
+func (c *PeerContact) MarkSeen(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isSilent(now) {
@@ -27,20 +27,20 @@ func (c *Contact) MarkSeen(now time.Time) {
 }
 
 // LastSeen returns when the peer's last message arrived, or the zero Time if none has.
-func (c *Contact) LastSeen() time.Time {
+func (c *PeerContact) LastSeen() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
 // isSilent reports whether the peer is currently silent. The caller must hold c.mu.
-func (c *Contact) isSilent(now time.Time) bool {
+func (c *PeerContact) isSilent(now time.Time) bool {
 	return !c.last.IsZero() && now.Sub(c.last) > silenceThreshold
 }
 
-// SilentSince returns the start of the peer's most recent silence, which may still last. It returns
+// LatestSilenceStart returns the start of the peer's most recent silence, which may still last. It returns
 // the zero Time if the peer has never gone silent.
-func (c *Contact) SilentSince(now time.Time) time.Time {
+func (c *PeerContact) LatestSilenceStart(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isSilent(now) {

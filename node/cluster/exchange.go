@@ -28,20 +28,20 @@ const syncInterval = 15 * time.Second
 // milliseconds.
 const minSyncGap = 50 * time.Millisecond
 
-// SyncMessage carries one node's guest records, settings and status to the other node. Applying
+// RecordSyncMessage carries one node's guest records, settings and status to the other node. Applying
 // messages is idempotent and independent of their order.
-type SyncMessage struct {
-	Guests    map[string]records.Guest           `msgpack:"guests"`
-	Witnesses []Witness                          `msgpack:"witnesses"`
-	Node      NodeInfo                           `msgpack:"node"`  // empty if sent by an earlier release
-	State     NodeState                          `msgpack:"state"` // the sender's maintenance and shutdown state; empty if sent by an earlier release
-	Kept      map[string][]records.DivergedDisks `msgpack:"kept"`  // disk copies that the sender set aside after failovers, by guest
-	Backups   map[string]records.Backup          `msgpack:"backups,omitempty"`
-	Settings  map[string]records.Setting         `msgpack:"settings,omitempty"`
+type RecordSyncMessage struct {
+	Guests    map[string]records.Guest              `msgpack:"guests"`
+	Witnesses []Witness                             `msgpack:"witnesses"`
+	Node      NodeInfo                              `msgpack:"node"`  // empty if sent by an earlier release
+	State     NodeAdminState                        `msgpack:"state"` // the sender's maintenance and shutdown state; empty if sent by an earlier release
+	Kept      map[string][]records.DivergedDisks    `msgpack:"kept"`  // disk copies that the sender set aside after failovers, by guest
+	Backups   map[string]records.BackupCatalogEntry `msgpack:"backups,omitempty"`
+	Settings  map[string]records.Setting            `msgpack:"settings,omitempty"`
 	// Versions lists the version of every guest record that the sender has. Guests then holds only
 	// the records that the receiver lacks. An earlier release omits Versions and sends all records
 	// in Guests.
-	Versions map[string]records.Version `msgpack:"versions,omitempty"`
+	Versions map[string]records.GuestVersion `msgpack:"versions,omitempty"`
 	// More is set if the receiver is missing more records than fit into one message.
 	More bool `msgpack:"more,omitempty"`
 }
@@ -63,13 +63,13 @@ type NodeInfo struct {
 	Holds       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
 	Buckets     bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
 	Lists       bool                  `msgpack:"lists,omitempty"`     // the node answers the peer's request for a guest list without querying the peer in turn
-	Words       []string              `msgpack:"words,omitempty"`     // spec fields that the node supports and the last release does not; see vm.NewSpecFields
+	Words       []string              `msgpack:"words,omitempty"`     // spec fields that the node supports and the last release does not; see vm.FieldsSinceLastRelease
 	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
 	Alarm       string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
 	Running     []string              `msgpack:"running"`             // UUIDs of the guests running on the node
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
 	// that waits to resume the guest. The key is the guest's UUID.
-	Standbys map[string]records.Standby `msgpack:"standbys,omitempty"`
+	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`
 	// Lacks says, for each guest of which the node has a replica, what the node is missing to run
 	// the guest, such as a bridge. The key is the guest's UUID.
 	Lacks map[string]string `msgpack:"lacks,omitempty"`
@@ -78,16 +78,16 @@ type NodeInfo struct {
 	Leading []string `msgpack:"leading,omitempty"`
 	// Fallbacks holds, for each of the node's out-of-sync replicas, the older guest state from
 	// which a manual failover could start. The key is the guest's UUID.
-	Fallbacks map[string]records.Fallback `msgpack:"fallbacks,omitempty"`
+	Fallbacks map[string]records.ReplicaFallback `msgpack:"fallbacks,omitempty"`
 }
 
-// Exchange synchronizes the guest records, settings and backup records of the two nodes.
-type Exchange struct {
+// RecordExchange synchronizes the guest records, settings and backup records of the two nodes.
+type RecordExchange struct {
 	// These fields must be set before the first sync.
-	OnGuestRecord func(id string, record records.Guest)                  // receives a newer guest record from the peer
-	LocalInfo     func() NodeInfo                                        // returns this node's info
-	LocalState    func() (NodeState, map[string][]records.DivergedDisks) // returns this node's state and diverged disks
-	OnPeerState   func(NodeState, map[string][]records.DivergedDisks)    // receives the peer's state and diverged disks
+	OnGuestRecord func(id string, record records.Guest)                       // receives a newer guest record from the peer
+	LocalInfo     func() NodeInfo                                             // returns this node's info
+	LocalState    func() (NodeAdminState, map[string][]records.DivergedDisks) // returns this node's state and diverged disks
+	OnPeerState   func(NodeAdminState, map[string][]records.DivergedDisks)    // receives the peer's state and diverged disks
 
 	db      *store.DB
 	members *Members
@@ -99,33 +99,33 @@ type Exchange struct {
 	mergeMu sync.Mutex
 
 	mu             sync.Mutex
-	tombstoneSince map[string]time.Time       // by guest ID: when this node first saw that both nodes know of the guest's removal
-	peerInfo       NodeInfo                   // the peer's latest advertised info
-	peerVersions   map[string]records.Version // the peer's record versions at the last sync; replaced, never modified
-	peerInfoSeq    uint64                     // sequence number of peerInfo
+	tombstoneSince map[string]time.Time            // by guest ID: when this node first saw that both nodes know of the guest's removal
+	peerInfo       NodeInfo                        // the peer's latest advertised info
+	peerVersions   map[string]records.GuestVersion // the peer's record versions at the last sync; replaced, never modified
+	peerInfoSeq    uint64                          // sequence number of peerInfo
 }
 
-// NewExchange returns an exchange that is idle until Run starts the periodic syncs.
-func NewExchange(db *store.DB, members *Members, log *slog.Logger) *Exchange {
-	return &Exchange{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
+// NewRecordExchange returns an exchange that is idle until Run starts the periodic syncs.
+func NewRecordExchange(db *store.DB, members *Members, log *slog.Logger) *RecordExchange {
+	return &RecordExchange{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
 }
 
 // PeerInfo returns the peer's latest advertised info and its sequence number, which is 0 if none
 // has arrived yet.
-func (x *Exchange) PeerInfo() (info NodeInfo, sequence uint64) {
+func (x *RecordExchange) PeerInfo() (info NodeInfo, sequence uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.peerInfo, x.peerInfoSeq
 }
 
 // BlockMerges keeps this node from merging the peer's records until release is called.
-func (x *Exchange) BlockMerges() (release func()) {
+func (x *RecordExchange) BlockMerges() (release func()) {
 	x.mergeMu.Lock()
 	return x.mergeMu.Unlock
 }
 
-// Trigger requests a sync in the background. It never blocks.
-func (x *Exchange) Trigger() {
+// TriggerSync requests a sync in the background. It never blocks.
+func (x *RecordExchange) TriggerSync() {
 	select {
 	case x.kick <- struct{}{}:
 	default:
@@ -133,7 +133,7 @@ func (x *Exchange) Trigger() {
 }
 
 // Run syncs with the peer periodically and whenever a sync is requested, until ctx is done.
-func (x *Exchange) Run(ctx context.Context) {
+func (x *RecordExchange) Run(ctx context.Context) {
 	ticker := time.NewTicker(syncInterval)
 	defer ticker.Stop()
 	for {
@@ -147,18 +147,18 @@ func (x *Exchange) Run(ctx context.Context) {
 		if !ok {
 			continue
 		}
-		if err := x.Sync(ctx, other.Name); err != nil {
+		if err := x.SyncWith(ctx, other.Name); err != nil {
 			x.log.Debug("cannot exchange the list of guests with the peer", "error", err)
 		}
 		task.Sleep(ctx, minSyncGap)
 	}
 }
 
-// Sync synchronizes once with the named node and returns when each node has the other's records.
-func (x *Exchange) Sync(ctx context.Context, node string) error {
+// SyncWith synchronizes once with the named node and returns when each node has the other's records.
+func (x *RecordExchange) SyncWith(ctx context.Context, nodeName string) error {
 	x.BlockMerges()() // wait for a join in progress, which must drop this node's old settings before any are sent
 	for range maxRounds {
-		if done, err := x.round(ctx, node); done || err != nil {
+		if done, err := x.round(ctx, nodeName); done || err != nil {
 			return err
 		}
 	}
@@ -170,7 +170,7 @@ const maxRounds = 256
 
 // round sends one message and reads the answer. done is false if either node is still missing
 // records.
-func (x *Exchange) round(ctx context.Context, node string) (done bool, err error) {
+func (x *RecordExchange) round(ctx context.Context, node string) (done bool, err error) {
 	all, err := x.collect()
 	if err != nil {
 		return false, err
@@ -187,23 +187,23 @@ func (x *Exchange) round(ctx context.Context, node string) (done bool, err error
 		return false, err
 	}
 	defer conn.Close()
-	var theirs SyncMessage
+	var theirs RecordSyncMessage
 	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
-	if err := x.Merge(theirs); err != nil {
+	if err := x.MergeFromPeer(theirs); err != nil {
 		return false, err
 	}
 	x.updatePeerAddr(theirs, conn)
 	return !theirs.More && !ours.hasUnsent(theirs.versions()), x.pruneTombstones(ours, theirs)
 }
 
-// Serve answers a sync request from the peer.
-func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
-	var theirs, ours SyncMessage
+// ServeSync answers a sync request from the peer.
+func (x *RecordExchange) ServeSync(_ context.Context, conn *wire.Conn, _ wire.Hello) {
+	var theirs, ours RecordSyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
 		// Merge before answering, so that both nodes see changes that were made concurrently.
-		if err := x.Merge(theirs); err != nil {
+		if err := x.MergeFromPeer(theirs); err != nil {
 			return nil, err
 		}
 		x.updatePeerAddr(theirs, conn)
@@ -222,30 +222,30 @@ func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 }
 
 // updatePeerAddr stores the peer's address, which may change with its configuration.
-func (x *Exchange) updatePeerAddr(theirs SyncMessage, conn *wire.Conn) {
-	if err := x.members.UpdateAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr()); err != nil {
+func (x *RecordExchange) updatePeerAddr(theirs RecordSyncMessage, conn *wire.Conn) {
+	if err := x.members.UpdateMemberAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr()); err != nil {
 		x.log.Warn("cannot store the peer's address", "error", err)
 	}
 }
 
-func (x *Exchange) collect() (SyncMessage, error) {
-	record, _ := x.members.Current()
-	k := SyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.Backup{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.LocalInfo()}
+func (x *RecordExchange) collect() (RecordSyncMessage, error) {
+	record, _ := x.members.RecordAndIdentity()
+	k := RecordSyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.BackupCatalogEntry{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.LocalInfo()}
 	k.State, k.Kept = x.LocalState()
 	err := x.db.View(func(tx *store.Tx) error {
-		for row, err := range records.Guests.Prefix(tx, "") {
+		for row, err := range records.Guests.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
 			}
 			k.Guests[row.Key] = row.Value
 		}
-		for row, err := range records.SharedSettings.Prefix(tx, "") {
+		for row, err := range records.SharedSettings.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
 			}
 			k.Settings[row.Key] = row.Value
 		}
-		for row, err := range records.Backups.Prefix(tx, "") {
+		for row, err := range records.Backups.ScanPrefix(tx, "") {
 			if err != nil {
 				return err
 			}
@@ -256,8 +256,8 @@ func (x *Exchange) collect() (SyncMessage, error) {
 	return k, err
 }
 
-// Merge stores the records in a message from the peer that are newer than this node's.
-func (x *Exchange) Merge(theirs SyncMessage) error {
+// MergeFromPeer stores the records in a message from the peer that are newer than this node's.
+func (x *RecordExchange) MergeFromPeer(theirs RecordSyncMessage) error {
 	x.mergeMu.Lock()
 	defer x.mergeMu.Unlock()
 	if x.members.Identity() == nil {
@@ -319,7 +319,7 @@ const tombstoneTTL = 10 * time.Minute
 
 // pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after a
 // message from the peer first showed that the peer knows of the removal.
-func (x *Exchange) pruneTombstones(ours, theirs SyncMessage) error {
+func (x *RecordExchange) pruneTombstones(ours, theirs RecordSyncMessage) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var expired []string
@@ -344,7 +344,7 @@ func (x *Exchange) pruneTombstones(ours, theirs SyncMessage) error {
 	}
 	return x.db.Update(func(tx *store.Tx) error {
 		for _, id := range expired {
-			if err := records.Guests.Remove(tx, id); err != nil {
+			if err := records.Guests.DeleteIfExists(tx, id); err != nil {
 				return err
 			}
 		}

@@ -19,15 +19,15 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 	}
 	defer db.Close()
 	var added []string
-	x := NewExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
+	x := NewRecordExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
 	x.OnGuestRecord = func(id string, _ records.Guest) { added = append(added, id) }
-	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeState, map[string][]records.DivergedDisks) { return NodeState{}, nil }
-	message := SyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
+	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
+	message := RecordSyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
 	for _, member := range []bool{false, true} {
 		if member {
 			x.members.identity = &transport.Identity{}
 		}
-		err := x.Merge(message)
+		err := x.MergeFromPeer(message)
 		stored, failed := x.collect()
 		if failed != nil {
 			t.Fatal(failed)

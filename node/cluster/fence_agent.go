@@ -59,9 +59,9 @@ func (d FenceDevice) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent
 	return a, nil
 }
 
-// CheckInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not installed
+// CheckAgentInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not installed
 // on this host.
-func (d FenceDevice) CheckInstalled() error {
+func (d FenceDevice) CheckAgentInstalled() error {
 	_, err := findFenceAgent(d.Agent)
 	return err
 }

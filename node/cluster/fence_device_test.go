@@ -21,7 +21,7 @@ func TestRealFenceAgent(t *testing.T) {
 	state := filepath.Join(t.TempDir(), "power")
 	writeFile(t, state, "on", 0o600)
 	d := FenceDevice{Agent: "fence_dummy", Options: map[string]string{"status_file": state}, Timeout: 20 * time.Second}
-	if power, err := d.Verify(t.Context(), nil); power != PowerOn || err != nil {
+	if power, err := d.QueryPowerState(t.Context(), nil); power != PowerOn || err != nil {
 		t.Fatalf("before: %v, %v", power, err)
 	}
 	if err := d.PowerOff(t.Context(), nil); err != nil {
@@ -30,7 +30,7 @@ func TestRealFenceAgent(t *testing.T) {
 	if data, err := os.ReadFile(state); string(data) != "off" {
 		t.Errorf("state %q, %v", data, err)
 	}
-	if power, err := d.Verify(t.Context(), nil); power != PowerOff || err != nil {
+	if power, err := d.QueryPowerState(t.Context(), nil); power != PowerOff || err != nil {
 		t.Errorf("after: %v, %v", power, err)
 	}
 	// Fencing a node that is already off succeeds.
@@ -61,7 +61,7 @@ func TestUnsafeFenceAgentsAreRejected(t *testing.T) {
 		{FenceDevice{Agent: "/bin/true"}, "is it a fence agent?"},
 		{FenceDevice{Agent: "../bin/sh"}, "give a name"},
 	} {
-		if _, err := test.d.Verify(t.Context(), nil); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says) {
+		if _, err := test.d.QueryPowerState(t.Context(), nil); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says) {
 			t.Errorf("%s: verify: %v", test.d.Agent, err)
 		}
 		if err := test.d.PowerOff(t.Context(), nil); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says) {

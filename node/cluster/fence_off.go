@@ -103,11 +103,11 @@ func (a *fenceAgent) status(ctx context.Context) (PowerState, error) {
 	return power, nil
 }
 
-// Verify queries the node's power state without changing it, to test the configuration before it is
+// QueryPowerState queries the node's power state without changing it, to test the configuration before it is
 // needed. If a node that is known to be up is reported as off, the device belongs to another
 // machine. If the error is nil, the state is not PowerUnknown. Errors wrap ErrFenceAgent. The query
 // takes at most Timeout.
-func (d FenceDevice) Verify(ctx context.Context, log *slog.Logger) (PowerState, error) {
+func (d FenceDevice) QueryPowerState(ctx context.Context, log *slog.Logger) (PowerState, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, d.timeout(), errors.New("the fencing timeout has expired"))
 	defer cancel()
 	a, err := d.prepare(ctx, log)

@@ -266,7 +266,7 @@ case $action in off) printf "%s\n" "login as root:$password failed"; exit 1;; st
 	if !errors.Is(err, ErrFenceAgent) {
 		t.Errorf("got %v", err)
 	}
-	if _, err := d.Verify(t.Context(), slog.New(slog.NewTextHandler(&log, nil))); err != nil {
+	if _, err := d.QueryPowerState(t.Context(), slog.New(slog.NewTextHandler(&log, nil))); err != nil {
 		t.Error(err)
 	}
 	if !strings.Contains(readAgentFile(t, d, "input"), "password="+secret+"\n") || !strings.Contains(readAgentFile(t, d, "input"), "plug=3\n") {
@@ -312,7 +312,7 @@ func TestFenceVerify(t *testing.T) {
 		{body: `echo "Unable to connect/login to fencing device" >&2; exit 1`, says: "Unable to connect"}, {body: `exit 2`, says: "no clear answer"},
 	} {
 		d := newFakeDevice(t, test.body)
-		got, err := d.Verify(t.Context(), nil)
+		got, err := d.QueryPowerState(t.Context(), nil)
 		if got != test.want || (err != nil) != (test.want == PowerUnknown) || err != nil && (!errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says)) {
 			t.Errorf("%s: %v, %v", test.body, got, err)
 		}

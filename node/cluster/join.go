@@ -20,9 +20,9 @@ import (
 // tokenTTL is how long a join token is valid.
 const tokenTTL = time.Hour
 
-// NewToken creates and stores a token that admits one node until the returned expiry time.
-func (m *Members) NewToken() (tokenText string, expiresAt time.Time, _ error) {
-	_, id := m.Current()
+// NewJoinToken creates and stores a token that admits one node until the returned expiry time.
+func (m *Members) NewJoinToken() (tokenText string, expiresAt time.Time, _ error) {
+	_, id := m.RecordAndIdentity()
 	if id == nil {
 		return "", time.Time{}, NotInClusterError("make a token")
 	}
@@ -32,7 +32,7 @@ func (m *Members) NewToken() (tokenText string, expiresAt time.Time, _ error) {
 	}
 	expires := time.Now().Add(tokenTTL)
 	err = m.db.Update(func(tx *store.Tx) error {
-		_, err := tokenTable.Create(tx, token.Hash(), joinToken{Expires: expires})
+		_, err := tokenTable.Create(tx, token.SecretHash(), joinToken{Expires: expires})
 		return err
 	})
 	if err != nil {
@@ -49,21 +49,21 @@ type joinExtra struct {
 	// Mode is the cluster's tiebreaker mode, or empty from an earlier release. The joining node's
 	// lease state machine learns the mode from the peer's heartbeats, not from this field. The
 	// field only tells the join command which mode to wait for.
-	Mode ha.Mode `msgpack:"mode,omitempty"`
+	Mode ha.TiebreakerMode `msgpack:"mode,omitempty"`
 }
 
-// Admit handles a join request. The token is consumed and the node is durably recorded as a member
+// AdmitJoiningNode handles a join request. The token is consumed and the node is durably recorded as a member
 // before it receives its certificate.
-func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mode) (transport.JoinReply, error) {
+func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr, quorumMode ha.TiebreakerMode) (transport.JoinReply, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	refuse := func(code model.Code, format string, args ...any) (transport.JoinReply, error) {
-		return transport.JoinReply{}, &wire.Refused{Code: string(code), Message: fmt.Sprintf(format, args...)}
+		return transport.JoinReply{}, &wire.RefusedError{Code: string(code), Message: fmt.Sprintf(format, args...)}
 	}
 	if m.identity == nil {
 		return refuse(model.Conflict, "node %s is not in a cluster", m.self)
 	}
-	if !IsValidName(request.Node) {
+	if !IsValidNodeOrClusterName(request.Node) {
 		return refuse(model.Usage, "node name %q is not usable", request.Node)
 	}
 	if request.Node == m.self {
@@ -72,17 +72,17 @@ func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mo
 	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
 		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s", m.self, other.Name)
 	}
-	if err := m.useToken(transport.Token{Secret: request.Secret}.Hash(), request.Node); err != nil {
+	if err := m.useToken(transport.Token{Secret: request.Secret}.SecretHash(), request.Node); err != nil {
 		return transport.JoinReply{}, err
 	}
 	record := m.record
 	record.Members = []Member{{Name: m.self, Addr: m.addr, Told: m.addr}, {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Told: request.Addr}}
 	record.Joins++
-	extra, err := msgpack.Marshal(joinExtra{record.Members, record.Witnesses, record.Joins, mode})
+	extra, err := msgpack.Marshal(joinExtra{record.Members, record.Witnesses, record.Joins, quorumMode})
 	if err != nil {
 		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
 	}
-	reply, err := m.identity.Admit(request, extra)
+	reply, err := m.identity.IssueJoinReply(request, extra)
 	if err != nil {
 		return reply, err
 	}
@@ -95,13 +95,13 @@ func (m *Members) useToken(hash, node string) error {
 		row, err := tokenTable.Get(tx, hash)
 		switch {
 		case errors.Is(err, store.ErrNotFound):
-			return &wire.Refused{Code: string(model.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
+			return &wire.RefusedError{Code: string(model.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
 		case err != nil:
 			return err
 		case row.Value.UsedBy != "":
-			return &wire.Refused{Code: string(model.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
+			return &wire.RefusedError{Code: string(model.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
 		case time.Now().After(row.Value.Expires):
-			return &wire.Refused{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
+			return &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
 		}
 		row.Value.UsedBy = node
 		_, err = tokenTable.Put(tx, hash, row.Value)
@@ -150,49 +150,49 @@ func isOwnAddr(addr, own string) bool {
 
 // Join joins the cluster of the node at the given address and returns the cluster's tiebreaker
 // mode, or "" if that is not known yet.
-func (m *Members) Join(ctx context.Context, addr, tokenText string) (ha.Mode, error) {
+func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.TiebreakerMode, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity != nil {
-		return "", model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s", addr, m.record.Identity.ClusterName).
+		return "", model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s", memberAddr, m.record.Identity.ClusterName).
 			WithHint("To leave that cluster, use `vmctl cluster leave`.")
 	}
 	if m.addr == "" {
-		return "", model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", addr).
+		return "", model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", memberAddr).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
-	if isOwnAddr(addr, m.addr) {
-		return "", model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", addr).
+	if isOwnAddr(memberAddr, m.addr) {
+		return "", model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
 			WithHint("Give the address of the other node, where the token is from.")
 	}
 	token, err := transport.ParseToken(tokenText, transport.JoinToken)
 	if err != nil {
 		return "", model.Errorf(model.Usage, "%v", err)
 	}
-	id, extraBytes, err := transport.Join(ctx, addr, token, m.self, m.addr)
+	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, m.self, m.addr)
 	if err != nil {
-		return "", ConnectError(err, "Check that the agent there runs, that `listen` is set in its /etc/vmctl/vmctl.yaml, and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
+		return "", ConnectErrorWithHint(err, "Check that the agent there runs, that `listen` is set in its /etc/vmctl/vmctl.yaml, and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
 	}
 	var extra joinExtra
 	if err := wire.Decode(extraBytes, &extra); err != nil {
-		return "", fmt.Errorf("read the members from %s: %w", addr, err)
+		return "", fmt.Errorf("read the members from %s: %w", memberAddr, err)
 	}
 	for i := range extra.Members {
 		if extra.Members[i].Name != m.self {
-			extra.Members[i].Addr = preferDialedAddr(extra.Members[i].Addr, addr)
+			extra.Members[i].Addr = preferDialedAddr(extra.Members[i].Addr, memberAddr)
 		}
 	}
-	return extra.Mode, m.save(Cluster{Identity: id.Credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins})
+	return extra.Mode, m.save(MembershipRecord{Identity: id.Credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins})
 }
 
 // SetPeerAddr stores a new address for the peer, after verifying that the peer answers there.
 func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
-	record, id := m.Current()
+	record, id := m.RecordAndIdentity()
 	peerNode, ok := record.PeerOf(m.self)
 	if id == nil || !ok {
 		return model.Errorf(model.Conflict, "look for the peer at %s: this node has none", addr)
 	}
-	conn, err := id.Dial(ctx, transport.Remote{Name: peerNode.Name, Addr: addr}, PurposeRecords, "", wire.Options{})
+	conn, err := id.Dial(ctx, transport.DialTarget{Name: peerNode.Name, Addr: addr}, PurposeRecords, "", wire.Options{})
 	if err != nil {
 		return model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v", addr, record.Identity.ClusterName, peerNode.Name, err).
 			WithHint("Give the address at which %s listens. To leave the cluster, use `vmctl cluster leave`.", peerNode.Name)
@@ -218,10 +218,10 @@ func preferDialedAddr(advertised, dialed string) string {
 	return advertised
 }
 
-// ConnectError converts a connection error to an API error. unreachableHint is shown if nothing
+// ConnectErrorWithHint converts a connection error to an API error. unreachableHint is shown if nothing
 // answers, and wrongPeerHint if the answer comes from a host that did not issue the token.
-func ConnectError(err error, unreachableHint, wrongPeerHint string) error {
-	var refused *wire.Refused
+func ConnectErrorWithHint(err error, unreachableHint, wrongPeerHint string) error {
+	var refused *wire.RefusedError
 	switch {
 	case errors.As(err, &refused):
 		return &model.Error{Code: model.ParseCode(refused.Code), Message: err.Error()}

@@ -7,31 +7,33 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Link bundles what package replication needs from the peer: connections, record syncs,
+// PeerLink bundles what package replication needs from the peer: connections, record syncs,
 // reachability and advertised capabilities.
-type Link struct {
+type PeerLink struct {
 	Members  *Members
-	Exchange *Exchange
+	Exchange *RecordExchange
 	Core     *lease.Driver
 }
 
 // PartnerOf returns the name of the other node that holds a guest: its replica node if this node
 // owns the guest, and its owner otherwise.
-func (l Link) PartnerOf(guest string) (nodeName string) { return l.Members.PartnerOf(guest) }
+func (l PeerLink) PartnerOf(guest string) (nodeName string) { return l.Members.PartnerOf(guest) }
 
 // Dial opens a connection to the named node for the given purpose.
-func (l Link) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+func (l PeerLink) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	return l.Members.Dial(ctx, node, purpose, guest, opts)
 }
 
 // SyncRecords synchronizes the guest records with the named node.
-func (l Link) SyncRecords(ctx context.Context, node string) error { return l.Exchange.Sync(ctx, node) }
+func (l PeerLink) SyncRecords(ctx context.Context, node string) error {
+	return l.Exchange.SyncWith(ctx, node)
+}
 
 // IsReachable reports whether a lease protocol message has recently arrived from the peer.
-func (l Link) IsReachable() bool { return l.Core.IsPeerReachable() }
+func (l PeerLink) IsReachable() bool { return l.Core.IsPeerReachable() }
 
 // Info returns the peer's latest advertised info.
-func (l Link) Info() NodeInfo {
+func (l PeerLink) Info() NodeInfo {
 	info, _ := l.Exchange.PeerInfo()
 	return info
 }

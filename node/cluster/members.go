@@ -23,8 +23,8 @@ import (
 
 var namePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$`)
 
-// IsValidName reports whether name is a valid node or cluster name.
-func IsValidName(name string) bool { return namePattern.MatchString(name) }
+// IsValidNodeOrClusterName reports whether name is a valid node or cluster name.
+func IsValidNodeOrClusterName(name string) bool { return namePattern.MatchString(name) }
 
 // Members holds this node's cluster membership. The stored membership record is replaced as a whole
 // under mu, and is durable before it is used.
@@ -34,15 +34,15 @@ type Members struct {
 	addr string // address that this node advertises to its peer
 
 	mu         sync.Mutex
-	record     Cluster
+	record     MembershipRecord
 	identity   *transport.Identity // nil if the node is not in a cluster
 	dialFailed bool                // the last dial of the peer got no answer
 }
 
 // NewMembers returns the cluster membership of this node, given its name and the address that it
 // advertises. Call Load to read the stored state.
-func NewMembers(db *store.DB, self, addr string) *Members {
-	return &Members{db: db, self: self, addr: addr}
+func NewMembers(db *store.DB, selfName, advertisedAddr string) *Members {
+	return &Members{db: db, self: selfName, addr: advertisedAddr}
 }
 
 // NotInClusterError returns the API error for an operation that requires a cluster.
@@ -53,7 +53,7 @@ func NotInClusterError(operation string) error {
 
 // Load reads the stored cluster record.
 func (m *Members) Load() error {
-	var row store.Row[Cluster]
+	var row store.Row[MembershipRecord]
 	err := m.db.View(func(tx *store.Tx) (err error) {
 		row, err = Clusters.Get(tx, store.SingletonKey)
 		return err
@@ -68,11 +68,11 @@ func (m *Members) Load() error {
 	if m.identity, err = transport.ParseIdentity(row.Value.Identity); err != nil {
 		return err
 	}
-	return m.UpdateAddr(m.self, m.addr, nil)
+	return m.UpdateMemberAddr(m.self, m.addr, nil)
 }
 
 // save stores record durably and then makes it current. The caller must hold m.mu.
-func (m *Members) save(record Cluster) error {
+func (m *Members) save(record MembershipRecord) error {
 	identity, err := transport.ParseIdentity(record.Identity)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func (m *Members) save(record Cluster) error {
 	return nil
 }
 
-func (m *Members) Current() (Cluster, *transport.Identity) {
+func (m *Members) RecordAndIdentity() (MembershipRecord, *transport.Identity) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.record, m.identity
@@ -96,13 +96,13 @@ func (m *Members) Current() (Cluster, *transport.Identity) {
 
 // Identity returns this node's identity, or nil if the node is not in a cluster.
 func (m *Members) Identity() *transport.Identity {
-	_, id := m.Current()
+	_, id := m.RecordAndIdentity()
 	return id
 }
 
 // Peer returns the other node and reports whether there is one.
 func (m *Members) Peer() (peer Member, ok bool) {
-	record, id := m.Current()
+	record, id := m.RecordAndIdentity()
 	if id == nil {
 		return Member{}, false
 	}
@@ -121,51 +121,51 @@ func (m *Members) PeerName() string {
 // peer for every guest, or "" if there is no peer.
 func (m *Members) PartnerOf(guest string) (nodeName string) { return m.PeerName() }
 
-func (r Cluster) PeerOf(self string) (peer Member, ok bool) {
+func (r MembershipRecord) PeerOf(selfName string) (peer Member, ok bool) {
 	for _, member := range r.Members {
-		if member.Name != self {
+		if member.Name != selfName {
 			return member, true
 		}
 	}
 	return Member{}, false
 }
 
-// UpdateAddr stores a member's address if its advertised address has changed. from is the remote
+// UpdateMemberAddr stores a member's address if its advertised address has changed. from is the remote
 // address of the member's current connection.
 //
 // A member that advertises a wildcard host, such as 0.0.0.0, advertises the same address after its
-// IP address has changed. For such a member, UpdateAddr switches to the IP address of from once the
+// IP address has changed. For such a member, UpdateMemberAddr switches to the IP address of from once the
 // member stops answering at the old one.
-func (m *Members) UpdateAddr(name, advertised string, from net.Addr) error {
+func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.Addr) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	i := slices.IndexFunc(m.record.Members, func(member Member) bool { return member.Name == name })
-	if i < 0 || advertised == "" {
+	i := slices.IndexFunc(m.record.Members, func(member Member) bool { return member.Name == memberName })
+	if i < 0 || advertisedAddr == "" {
 		return nil
 	}
-	if old := m.record.Members[i]; old.Told == advertised && !(m.dialFailed && from != nil && hasWildcardHost(advertised) && old.Addr != resolveAdvertised(advertised, from)) {
+	if old := m.record.Members[i]; old.Told == advertisedAddr && !(m.dialFailed && from != nil && hasWildcardHost(advertisedAddr) && old.Addr != resolveAdvertised(advertisedAddr, from)) {
 		return nil
 	}
 	record := m.record
 	record.Members = slices.Clone(record.Members)
 	member := &record.Members[i]
 	known := member.Told != ""
-	member.Told = advertised
+	member.Told = advertisedAddr
 	// If the member advertises a wildcard host and this is its first advertisement, the stored
 	// address stays: it is the one at which this node has reached the member.
-	if addr := advertised; from == nil || !hasWildcardHost(advertised) {
+	if addr := advertisedAddr; from == nil || !hasWildcardHost(advertisedAddr) {
 		member.Addr = addr
 	} else if known {
-		member.Addr = resolveAdvertised(advertised, from)
+		member.Addr = resolveAdvertised(advertisedAddr, from)
 	}
 	return m.save(record)
 }
 
 // CheckMember returns an error if the named node is not currently a member of the cluster.
-func (m *Members) CheckMember(node string) error {
-	record, _ := m.Current()
-	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == node }) {
-		return fmt.Errorf("node %q has left this cluster: %w", node, transport.ErrUntrusted)
+func (m *Members) CheckMember(nodeName string) error {
+	record, _ := m.RecordAndIdentity()
+	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == nodeName }) {
+		return fmt.Errorf("node %q has left this cluster: %w", nodeName, transport.ErrUntrusted)
 	}
 	return nil
 }
@@ -177,8 +177,8 @@ func (m *Members) Dial(ctx context.Context, node, purpose, guest string, opts wi
 	if !ok || to.Name != node {
 		return nil, model.Errorf(model.Unreachable, "this node has no peer")
 	}
-	conn, err := m.Identity().Dial(ctx, transport.Remote{Name: to.Name, Addr: to.Addr}, purpose, guest, opts)
-	var refused *wire.Refused
+	conn, err := m.Identity().Dial(ctx, transport.DialTarget{Name: to.Name, Addr: to.Addr}, purpose, guest, opts)
+	var refused *wire.RefusedError
 	m.mu.Lock()
 	m.dialFailed = err != nil && !errors.As(err, &refused)
 	m.mu.Unlock()
@@ -192,7 +192,7 @@ func (m *Members) CreateCluster(name string) error {
 		return model.Errorf(model.Conflict, "create cluster %s: this node is already in cluster %s", name, m.record.Identity.ClusterName).
 			WithHint("To leave that cluster, use `vmctl cluster leave`.")
 	}
-	if !IsValidName(name) {
+	if !IsValidNodeOrClusterName(name) {
 		return model.Errorf(model.Usage, "cluster name %q: use lower-case letters, digits, '-' and '.', 63 at most", name)
 	}
 	if m.addr == "" {
@@ -203,11 +203,11 @@ func (m *Members) CreateCluster(name string) error {
 	if err != nil {
 		return err
 	}
-	return m.save(Cluster{Identity: id.Credentials, Members: []Member{{Name: m.self, Addr: m.addr, Told: m.addr}}})
+	return m.save(MembershipRecord{Identity: id.Credentials, Members: []Member{{Name: m.self, Addr: m.addr, Told: m.addr}}})
 }
 
 // Witness returns the witness with the given ID and reports whether it exists.
-func (r Cluster) Witness(id ha.NodeID) (witness Witness, ok bool) {
+func (r MembershipRecord) Witness(id ha.NodeID) (witness Witness, ok bool) {
 	for _, w := range r.Witnesses {
 		if w.ID == string(id) {
 			return w, true
@@ -216,10 +216,10 @@ func (r Cluster) Witness(id ha.NodeID) (witness Witness, ok bool) {
 	return Witness{}, false
 }
 
-// ReplaceWitnessIDs replaces the witness IDs in a text from the lease state machine with the
+// ReplaceWitnessIDsWithNames replaces the witness IDs in a text from the lease state machine with the
 // witnesses' names. The IDs are derived from keys and mean nothing to users.
-func (m *Members) ReplaceWitnessIDs(text string) string {
-	record, _ := m.Current()
+func (m *Members) ReplaceWitnessIDsWithNames(text string) string {
+	record, _ := m.RecordAndIdentity()
 	for _, w := range record.Witnesses {
 		if w.Name != "" {
 			text = strings.ReplaceAll(text, w.ID, w.Name)
@@ -253,15 +253,15 @@ func (m *Members) AddWitnesses(witnesses []Witness) error {
 
 // DialVoter connects to the peer or a witness for the lease protocol.
 func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, error) {
-	record, id := m.Current()
+	record, id := m.RecordAndIdentity()
 	if id == nil {
 		return nil, transport.ErrNoCluster
 	}
 	if w, ok := record.Witness(to); ok {
-		return id.Dial(ctx, transport.Remote{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.Purpose, "", lease.WitnessOptions())
+		return id.Dial(ctx, transport.DialTarget{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.Purpose, "", lease.WitnessConnOptions())
 	}
 	if other, ok := record.PeerOf(m.self); ok && other.Name == string(to) {
-		return id.Dial(ctx, transport.Remote{Name: other.Name, Addr: other.Addr}, lease.Purpose, "", lease.Options())
+		return id.Dial(ctx, transport.DialTarget{Name: other.Name, Addr: other.Addr}, lease.Purpose, "", lease.ConnOptions())
 	}
 	return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 }
@@ -269,20 +269,20 @@ func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, erro
 // Leave takes this node out of its cluster, in one durable transaction. It deletes the membership
 // record and the records of the peer's guests, and stores the given single-node configuration for
 // the lease protocol.
-func (m *Members) Leave(standalone ha.Cluster, peerGuests []string) error {
+func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	err := m.db.Update(func(tx *store.Tx) error {
-		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, standalone)
-		err = errors.Join(err, Clusters.Remove(tx, store.SingletonKey))
-		for _, id := range peerGuests {
-			err = errors.Join(err, records.Guests.Remove(tx, id), records.Leases.Remove(tx, id), records.EpochEnds.Remove(tx, id), records.Verifications.Remove(tx, id))
+		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, standaloneConfig)
+		err = errors.Join(err, Clusters.DeleteIfExists(tx, store.SingletonKey))
+		for _, id := range peerGuestIDs {
+			err = errors.Join(err, records.Guests.DeleteIfExists(tx, id), records.Leases.DeleteIfExists(tx, id), records.EpochEnds.DeleteIfExists(tx, id), records.Verifications.DeleteIfExists(tx, id))
 		}
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("forget the cluster: %w", err)
 	}
-	m.record, m.identity = Cluster{}, nil
+	m.record, m.identity = MembershipRecord{}, nil
 	return nil
 }

@@ -33,7 +33,7 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 	}
 	old := closed.Addr().String()
 	closed.Close()
-	record, _ := m.Current()
+	record, _ := m.RecordAndIdentity()
 	record.Members = append(record.Members, Member{Name: "b", Addr: old, Told: ":7440"})
 	if err := m.save(record); err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 	from := &net.TCPAddr{IP: net.IPv4(192, 168, 1, 22), Port: 40000}
 	at := func(when, advertised, want string) {
 		t.Helper()
-		if err := m.UpdateAddr("b", advertised, from); err != nil {
+		if err := m.UpdateMemberAddr("b", advertised, from); err != nil {
 			t.Fatal(err)
 		}
 		if b, _ := m.Peer(); b.Addr != want {
@@ -94,13 +94,13 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		check("before "+peer+" has joined", "")
-		record, _ := m.Current()
+		record, _ := m.RecordAndIdentity()
 		record.Members = append(record.Members, Member{Name: peer, Addr: listener.Addr().String()})
 		if err := m.save(record); err != nil {
 			t.Fatal(err)
 		}
 		check("paired with "+peer, peer)
-		if err := m.Leave(ha.Cluster{}, nil); err != nil {
+		if err := m.Leave(ha.ClusterConfig{}, nil); err != nil {
 			t.Fatal(err)
 		}
 		check("after leaving "+peer, "")

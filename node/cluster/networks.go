@@ -19,13 +19,13 @@ import (
 const PurposeNetwork = "network"
 
 const (
-	kindFrame           wire.Kind = 16
-	networkPollInterval           = time.Second / 2
-	networkTimeout                = 3 * time.Second // silence after which a connection is closed
+	kindFrame           wire.FrameKind = 16
+	networkPollInterval                = time.Second / 2
+	networkTimeout                     = 3 * time.Second // silence after which a connection is closed
 )
 
-// Networks connects the private guest networks of the two nodes.
-type Networks struct {
+// PrivateNetworks connects the private guest networks of the two nodes.
+type PrivateNetworks struct {
 	Specs func() []vm.Spec
 	Peer  func() string // returns the name of the node to connect the networks to
 	Dial  func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
@@ -35,7 +35,7 @@ type Networks struct {
 }
 
 // Run keeps every network that a guest uses connected to the peer, until ctx is done.
-func (n *Networks) Run(ctx context.Context) {
+func (n *PrivateNetworks) Run(ctx context.Context) {
 	joined := map[string]func(){}
 	task.Every(ctx, networkPollInterval, func() {
 		var wanted []string
@@ -50,7 +50,7 @@ func (n *Networks) Run(ctx context.Context) {
 			if !slices.Contains(wanted, name) {
 				leave()
 				delete(joined, name)
-				if err := network.RemovePrivate(name); err != nil {
+				if err := network.RemovePrivateNetwork(name); err != nil {
 					n.Log.Warn("cannot remove an unused network", "network", name, "error", err)
 				}
 			}
@@ -61,7 +61,7 @@ func (n *Networks) Run(ctx context.Context) {
 	}
 }
 
-func (n *Networks) join(ctx context.Context, name string) {
+func (n *PrivateNetworks) join(ctx context.Context, name string) {
 	for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
 		conn, err := n.Dial(ctx, n.Peer(), PurposeNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
 		if err != nil {
@@ -77,9 +77,9 @@ func (n *Networks) join(ctx context.Context, name string) {
 // send forwards the Ethernet frames of one private network to the peer, for as long as the peer
 // answers. Each call opens a new trunk, this node's port on that network, so that no stale frames
 // are queued in it.
-func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error {
+func (n *PrivateNetworks) send(ctx context.Context, name string, conn *wire.Conn) error {
 	defer conn.Close()
-	trunk, err := network.OpenTrunk(name)
+	trunk, err := network.OpenPrivateNetworkTap(name)
 	if err != nil {
 		return err
 	}
@@ -100,8 +100,8 @@ func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error
 	}
 }
 
-// Serve receives a private network's Ethernet frames from the peer, and sends keepalives in return.
-func (n *Networks) Serve(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+// ReceivePeerFrames receives a private network's Ethernet frames from the peer, and sends keepalives in return.
+func (n *PrivateNetworks) ReceivePeerFrames(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, networkTimeout)
 	defer task.Start(ctx, func(ctx context.Context) {
 		defer conn.Close()

@@ -13,9 +13,9 @@ import (
 	"vmctl/store"
 )
 
-// NodeState says whether a node is in maintenance or was shut down. Each node sends it to its peer
+// NodeAdminState says whether a node is in maintenance or was shut down. Each node sends it to its peer
 // with every sync.
-type NodeState struct {
+type NodeAdminState struct {
 	Node        string `msgpack:"node"`
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
 	Maintenance bool   `msgpack:"maintenance"`
@@ -24,7 +24,7 @@ type NodeState struct {
 
 // describe returns why the node accepts no guests and may go offline at any moment, or "" if it is
 // in service.
-func (s NodeState) describe() string {
+func (s NodeAdminState) describe() string {
 	switch {
 	case s.Down && s.Maintenance:
 		return s.Node + " is in maintenance and was shut down"
@@ -37,7 +37,7 @@ func (s NodeState) describe() string {
 }
 
 // remedy returns the instructions for putting the node back in service.
-func (s NodeState) remedy() string {
+func (s NodeAdminState) remedy() string {
 	switch off := "`vmctl node maintenance off` on " + s.Node; {
 	case s.Down && s.Maintenance:
 		return "start its agent, then use " + off
@@ -48,10 +48,10 @@ func (s NodeState) remedy() string {
 	}
 }
 
-// Peer tracks whether the peer is in maintenance, shut down or unreachable, so that its alarms
+// PeerMonitor tracks whether the peer is in maintenance, shut down or unreachable, so that its alarms
 // distinguish a planned absence from a failure. It makes no decisions about guests; the lease
 // protocol does.
-type Peer struct {
+type PeerMonitor struct {
 	db      *store.DB
 	alarms  *events.Alarms
 	journal *events.Journal
@@ -60,38 +60,38 @@ type Peer struct {
 	storeMu sync.Mutex // serializes updates of the stored state
 
 	mu             sync.Mutex
-	state          NodeState
+	state          NodeAdminState
 	lost           bool   // no lease protocol messages arrive from the peer
 	lostText       string // text of the lease state machine's alarm about the unreachable peer
 	plannedAbsence bool   // the peer is unreachable, and had announced maintenance or a shutdown
 	diverged       map[string][]records.DivergedDisks
 }
 
-// NewPeer returns a monitor that knows nothing about the peer yet. Call Load to read the stored
+// NewPeerMonitor returns a monitor that knows nothing about the peer yet. Call Load to read the stored
 // state.
-func NewPeer(db *store.DB, journal *events.Journal, alarms *events.Alarms, log *slog.Logger) *Peer {
-	return &Peer{db: db, alarms: alarms, journal: journal, log: log}
+func NewPeerMonitor(db *store.DB, journal *events.Journal, alarms *events.Alarms, log *slog.Logger) *PeerMonitor {
+	return &PeerMonitor{db: db, alarms: alarms, journal: journal, log: log}
 }
 
 // SetDivergedDisks stores the peer's list of diverged disks: the copies of guests' disks that the
 // peer set aside after failovers.
-func (p *Peer) SetDivergedDisks(diverged map[string][]records.DivergedDisks) {
+func (p *PeerMonitor) SetDivergedDisks(disksByGuest map[string][]records.DivergedDisks) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.diverged = diverged
+	p.diverged = disksByGuest
 }
 
 // DivergedDisks returns the peer's name and the diverged disks that it last reported for a guest.
-func (p *Peer) DivergedDisks(guest string) (node string, list []records.DivergedDisks) {
+func (p *PeerMonitor) DivergedDisks(guest string) (peerName string, list []records.DivergedDisks) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.state.Node, p.diverged[guest]
 }
 
 // Load reads the peer's last advertised state, which a previous agent may have stored.
-func (p *Peer) Load(name string) error {
+func (p *PeerMonitor) Load(peerName string) error {
 	err := p.db.View(func(tx *store.Tx) error {
-		row, err := peerTable.Get(tx, name)
+		row, err := peerTable.Get(tx, peerName)
 		p.state = row.Value
 		return err
 	})
@@ -108,18 +108,18 @@ func (p *Peer) Load(name string) error {
 }
 
 // Forget drops the peer's state. It is called when the peer is replaced or reinstalled.
-func (p *Peer) Forget(name string) error {
+func (p *PeerMonitor) Forget(peerName string) error {
 	p.storeMu.Lock()
 	defer p.storeMu.Unlock()
 	p.mu.Lock()
-	p.state, p.diverged = NodeState{}, nil
+	p.state, p.diverged = NodeAdminState{}, nil
 	p.updateAlarms()
 	p.mu.Unlock()
-	return p.db.Update(func(tx *store.Tx) error { return peerTable.Remove(tx, name) })
+	return p.db.Update(func(tx *store.Tx) error { return peerTable.DeleteIfExists(tx, peerName) })
 }
 
 // SetState stores the peer's advertised state, unless a newer version is already known.
-func (p *Peer) SetState(state NodeState) {
+func (p *PeerMonitor) SetState(state NodeAdminState) {
 	p.storeMu.Lock()
 	defer p.storeMu.Unlock()
 	if state.Version <= p.state.Version && state.Node == p.state.Node {
@@ -141,16 +141,16 @@ func (p *Peer) SetState(state NodeState) {
 	p.updateAlarms()
 }
 
-// SetLost records whether lease protocol messages from the peer have stopped arriving.
-func (p *Peer) SetLost(lost bool, text string) {
+// SetContactLost records whether lease protocol messages from the peer have stopped arriving.
+func (p *PeerMonitor) SetContactLost(lost bool, alarmText string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lost, p.lostText = lost, text
+	p.lost, p.lostText = lost, alarmText
 	p.updateAlarms()
 }
 
 // updateAlarms raises and clears all alarms about the peer. The caller must hold p.mu.
-func (p *Peer) updateAlarms() {
+func (p *PeerMonitor) updateAlarms() {
 	state := p.state.describe()
 	// A returning peer may advertise that it is back in service before its heartbeats arrive. Its
 	// absence still counts as planned until they do.
@@ -169,15 +169,15 @@ func (p *Peer) updateAlarms() {
 
 // updatePlannedAlarms raises and clears the alarms about the peer's maintenance or deliberate
 // shutdown. The caller must hold p.mu.
-func (p *Peer) updatePlannedAlarms() {
+func (p *PeerMonitor) updatePlannedAlarms() {
 	state := p.state.describe()
 	p.alarms.Set("peer-off", "", p.state.Down && !p.state.Maintenance, "protection is reduced: "+state+" on purpose")
 	p.alarms.Set("peer-maintenance", "", p.state.Maintenance, "protection is reduced: "+state)
 }
 
-// DescribeState describes the peer's maintenance or shutdown for display. It returns "" if the peer
+// DescribeMaintenanceOrShutdown describes the peer's maintenance or shutdown for display. It returns "" if the peer
 // is in service.
-func (p *Peer) DescribeState() string {
+func (p *PeerMonitor) DescribeMaintenanceOrShutdown() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.state.describe()
@@ -186,7 +186,7 @@ func (p *Peer) DescribeState() string {
 // CheckAcceptsGuests returns an error if guests may not be migrated to the peer, because it is in
 // maintenance or shut down. This does not affect failover: a running peer still takes over if this
 // node fails, because no other node could.
-func (p *Peer) CheckAcceptsGuests() error {
+func (p *PeerMonitor) CheckAcceptsGuests() error {
 	p.mu.Lock()
 	state := p.state
 	p.mu.Unlock()
@@ -198,7 +198,7 @@ func (p *Peer) CheckAcceptsGuests() error {
 
 // MemberState returns whether the peer is in service, in maintenance or shut down, as it last
 // announced.
-func (p *Peer) MemberState() model.MemberState {
+func (p *PeerMonitor) MemberState() model.MemberState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {

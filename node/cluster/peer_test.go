@@ -16,63 +16,63 @@ func TestPeerAlarms(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := eventstest.NewFixture(t, db)
-	fresh := func() *Peer {
-		return NewPeer(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler))
+	fresh := func() *PeerMonitor {
+		return NewPeerMonitor(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler))
 	}
 	p := fresh()
 	advertise := func(version uint64, maintenance, down bool) {
-		p.SetState(NodeState{Node: "b", Version: version, Maintenance: maintenance, Down: down})
+		p.SetState(NodeAdminState{Node: "b", Version: version, Maintenance: maintenance, Down: down})
 	}
 	advertise(0, false, false)
-	p.SetLost(true, "b was not heard")
-	d.Want(t, "a failure", []string{"peer-lost"}, []string{"peer-loston"})
-	p.SetLost(false, "")
-	d.Want(t, "it is back", nil, []string{"peer-lostoff"})
-	p.SetLost(true, "b was not heard")
-	d.Want(t, "a failure in which the agent dies", []string{"peer-lost"}, []string{"peer-loston"})
+	p.SetContactLost(true, "b was not heard")
+	d.WantAlarmsAndNotifications(t, "a failure", []string{"peer-lost"}, []string{"peer-loston"})
+	p.SetContactLost(false, "")
+	d.WantAlarmsAndNotifications(t, "it is back", nil, []string{"peer-lostoff"})
+	p.SetContactLost(true, "b was not heard")
+	d.WantAlarmsAndNotifications(t, "a failure in which the agent dies", []string{"peer-lost"}, []string{"peer-loston"})
 	p = fresh()
 	if err := p.Load("b"); err != nil {
 		t.Fatal(err)
 	}
-	d.Want(t, "the next agent knows no better", []string{"peer-lost"}, nil)
+	d.WantAlarmsAndNotifications(t, "the next agent knows no better", []string{"peer-lost"}, nil)
 	advertise(0, false, false)
-	d.Want(t, "until it hears of the peer", nil, []string{"peer-lostoff"})
+	d.WantAlarmsAndNotifications(t, "until it hears of the peer", nil, []string{"peer-lostoff"})
 	if p.CheckAcceptsGuests() != nil {
 		t.Error("a peer in service refuses guests")
 	}
 
 	advertise(3, true, false)
-	d.Want(t, "maintenance", []string{"peer-maintenance"}, []string{"peer-maintenanceon"})
+	d.WantAlarmsAndNotifications(t, "maintenance", []string{"peer-maintenance"}, []string{"peer-maintenanceon"})
 	advertise(2, false, false) // stale version
-	d.Want(t, "a late word", []string{"peer-maintenance"}, nil)
+	d.WantAlarmsAndNotifications(t, "a late word", []string{"peer-maintenance"}, nil)
 	if err := p.CheckAcceptsGuests(); err == nil || !strings.Contains(err.Error(), "b is in maintenance (use `vmctl node maintenance off` on b)") {
 		t.Errorf("a peer in maintenance: %v", err)
 	}
-	p.SetLost(true, "b was not heard")
-	d.Want(t, "away", []string{"peer-maintenance"}, []string{"peer-away"})
+	p.SetContactLost(true, "b was not heard")
+	d.WantAlarmsAndNotifications(t, "away", []string{"peer-maintenance"}, []string{"peer-away"})
 
 	p = fresh() // simulate an agent restart
 	if err := p.Load("b"); err != nil {
 		t.Fatal(err)
 	}
-	p.SetLost(true, "b was not heard")
-	d.Want(t, "away, after a restart here", []string{"peer-maintenance"}, []string{"peer-away"})
+	p.SetContactLost(true, "b was not heard")
+	d.WantAlarmsAndNotifications(t, "away, after a restart here", []string{"peer-maintenance"}, []string{"peer-away"})
 	advertise(4, false, false) // the state arrives before the heartbeats
-	d.Want(t, "the end of maintenance", nil, []string{"peer-maintenanceoff"})
-	p.SetLost(false, "")
-	d.Want(t, "heard again", nil, []string{"peer-back"})
-	p.SetLost(true, "b was not heard")
-	d.Want(t, "a failure after that", []string{"peer-lost"}, []string{"peer-loston"})
-	p.SetLost(false, "")
+	d.WantAlarmsAndNotifications(t, "the end of maintenance", nil, []string{"peer-maintenanceoff"})
+	p.SetContactLost(false, "")
+	d.WantAlarmsAndNotifications(t, "heard again", nil, []string{"peer-back"})
+	p.SetContactLost(true, "b was not heard")
+	d.WantAlarmsAndNotifications(t, "a failure after that", []string{"peer-lost"}, []string{"peer-loston"})
+	p.SetContactLost(false, "")
 	d.Notified = nil
 
 	advertise(5, false, true)
-	p.SetLost(true, "b was not heard")
-	d.Want(t, "shut down", []string{"peer-off"}, []string{"peer-offon", "peer-away"})
+	p.SetContactLost(true, "b was not heard")
+	d.WantAlarmsAndNotifications(t, "shut down", []string{"peer-off"}, []string{"peer-offon", "peer-away"})
 	if err := p.CheckAcceptsGuests(); err == nil || !strings.HasSuffix(err.Error(), "b was shut down (start its agent)") {
 		t.Errorf("a peer that was shut down: %v", err)
 	}
-	if got := p.DescribeState(); got != "b was shut down" || p.MemberState() != "down" {
+	if got := p.DescribeMaintenanceOrShutdown(); got != "b was shut down" || p.MemberState() != "down" {
 		t.Errorf("announced %q, %q", got, p.MemberState())
 	}
 	p.SetDivergedDisks(map[string][]records.DivergedDisks{"web": {{Epoch: 7}}})
@@ -83,7 +83,7 @@ func TestPeerAlarms(t *testing.T) {
 		t.Errorf("disks are still kept on node %q: %v", node, diverged)
 	}
 	advertise(0, false, false)
-	if got := fresh(); got.Load("b") != nil || got.DescribeState() != "" {
-		t.Errorf("a new peer of that name: %q", got.DescribeState())
+	if got := fresh(); got.Load("b") != nil || got.DescribeMaintenanceOrShutdown() != "" {
+		t.Errorf("a new peer of that name: %q", got.DescribeMaintenanceOrShutdown())
 	}
 }

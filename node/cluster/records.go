@@ -7,10 +7,10 @@ import (
 	"vmctl/store"
 )
 
-// Cluster is the stored record of the cluster's members and their addresses. The active tiebreaker
+// MembershipRecord is the stored record of the cluster's members and their addresses. The active tiebreaker
 // mode and witness are not part of it; the lease state machine stores those in
 // records.ClusterConfig.
-type Cluster struct {
+type MembershipRecord struct {
 	Identity  transport.Credentials `msgpack:"identity"`
 	Members   []Member              `msgpack:"members"`
 	Witnesses []Witness             `msgpack:"witnesses"` // every witness that may still be contacted, newest last
@@ -52,8 +52,8 @@ type NodeRecord struct {
 }
 
 var (
-	Clusters   = store.NewTable[Cluster]("cluster")
+	Clusters   = store.NewTable[MembershipRecord]("cluster")
 	tokenTable = store.NewTable[joinToken]("tokens")
-	peerTable  = store.NewTable[NodeState]("peers")
+	peerTable  = store.NewTable[NodeAdminState]("peers")
 	nodeTable  = store.NewTable[NodeRecord]("node")
 )

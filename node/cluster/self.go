@@ -12,8 +12,8 @@ import (
 	"vmctl/store"
 )
 
-// Self holds this node's NodeRecord. Changes are durable before they become visible.
-type Self struct {
+// LocalNode holds this node's NodeRecord. Changes are durable before they become visible.
+type LocalNode struct {
 	db *store.DB
 
 	mu     sync.Mutex
@@ -22,11 +22,11 @@ type Self struct {
 
 // ReadNodeName returns the node name stored in a database file, or "" if it cannot be read. The
 // database must not be open.
-func ReadNodeName(path string) (name string) {
-	if _, err := os.Stat(path); err != nil {
+func ReadNodeName(dbPath string) (name string) {
+	if _, err := os.Stat(dbPath); err != nil {
 		return ""
 	}
-	db, err := store.Open(path, store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
+	db, err := store.Open(dbPath, store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return "" // the agent reports the error when it opens the database itself
 	}
@@ -41,20 +41,20 @@ func ReadNodeName(path string) (name string) {
 
 // RecordAgentStart durably increments this node's count of agent starts, by which the lease
 // protocol tells the messages of successive agent processes apart. It also clears NodeRecord.Down.
-func RecordAgentStart(db *store.DB, name string) (*Self, error) {
-	s := &Self{db: db}
+func RecordAgentStart(db *store.DB, nodeName string) (*LocalNode, error) {
+	s := &LocalNode{db: db}
 	err := db.Update(func(tx *store.Tx) error {
 		row, err := nodeTable.Get(tx, store.SingletonKey)
 		switch {
 		case errors.Is(err, store.ErrNotFound):
-			row.Value.Name = name
+			row.Value.Name = nodeName
 		case err != nil:
 			return err
-		case row.Value.Name != name:
-			if err := renameNode(tx, row.Value.Name, name); err != nil {
+		case row.Value.Name != nodeName:
+			if err := renameNode(tx, row.Value.Name, nodeName); err != nil {
 				return err
 			}
-			row.Value.Name = name
+			row.Value.Name = nodeName
 		}
 		s.record = row.Value
 		s.record.Boot++
@@ -68,7 +68,7 @@ func RecordAgentStart(db *store.DB, name string) (*Self, error) {
 	return s, err
 }
 
-func (s *Self) Current() NodeRecord {
+func (s *LocalNode) Record() NodeRecord {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.record
@@ -102,7 +102,7 @@ func renameNode(tx *store.Tx, old, name string) error {
 }
 
 // Update durably changes the state that this node advertises, and increments its version.
-func (s *Self) Update(change func(*NodeRecord)) error {
+func (s *LocalNode) Update(change func(*NodeRecord)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	record := s.record
@@ -112,7 +112,7 @@ func (s *Self) Update(change func(*NodeRecord)) error {
 }
 
 // put stores the record. The caller must hold s.mu.
-func (s *Self) put(record NodeRecord) error {
+func (s *LocalNode) put(record NodeRecord) error {
 	err := s.db.Update(func(tx *store.Tx) error {
 		_, err := nodeTable.Put(tx, store.SingletonKey, record)
 		return err
@@ -126,14 +126,14 @@ func (s *Self) put(record NodeRecord) error {
 // HostRebooted reports whether the host has rebooted since guests were last autostarted. It returns
 // false if no boot is recorded, so that a newly installed agent does not start guests that the user
 // has stopped.
-func (s *Self) HostRebooted(bootID string) bool {
+func (s *LocalNode) HostRebooted(currentBootID string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.record.HostBoot != "" && s.record.HostBoot != bootID
+	return s.record.HostBoot != "" && s.record.HostBoot != currentBootID
 }
 
-// RecordHostBoot stores that guests have been autostarted for this host boot.
-func (s *Self) RecordHostBoot(bootID string) error {
+// RecordAutostartDone stores that guests have been autostarted for this host boot.
+func (s *LocalNode) RecordAutostartDone(bootID string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.record.HostBoot == bootID {
@@ -144,4 +144,4 @@ func (s *Self) RecordHostBoot(bootID string) error {
 	return s.put(record)
 }
 
-func (s *Self) InMaintenance() bool { return s.Current().Maintenance }
+func (s *LocalNode) InMaintenance() bool { return s.Record().Maintenance }

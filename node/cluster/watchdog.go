@@ -35,7 +35,7 @@ const (
 // the feeder, registers the guards with it and polls its state.
 type Watchdog struct {
 	config  WatchdogConfig
-	session guard.SessionLauncher
+	session guard.SetsidLauncher
 
 	mu       sync.Mutex
 	guards   map[string]string // maps the ID of a guard's launch to the guard's configuration file
@@ -62,9 +62,9 @@ func NewWatchdog(config WatchdogConfig) *Watchdog {
 // WatchGuard asks the watchdog process to monitor a guest's guard, the supervisor of its QEMU.
 // Calling unwatch withdraws the request, but a watchdog process that already monitors the guard
 // continues to do so until the guest has exited.
-func (a *Watchdog) WatchGuard(l guard.Launch) (unwatch func()) {
+func (a *Watchdog) WatchGuard(guardLaunch guard.LaunchConfig) (unwatch func()) {
 	a.mu.Lock()
-	a.guards[l.ID] = l.ConfigPath
+	a.guards[guardLaunch.ID] = guardLaunch.ConfigPath
 	a.mu.Unlock()
 	select {
 	case a.kick <- struct{}{}:
@@ -73,14 +73,14 @@ func (a *Watchdog) WatchGuard(l guard.Launch) (unwatch func()) {
 	return func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		delete(a.guards, l.ID)
+		delete(a.guards, guardLaunch.ID)
 	}
 }
 
-// Device returns the watchdog device that may reset this host, or "" if there is none. That is the
+// DevicePath returns the watchdog device that may reset this host, or "" if there is none. That is the
 // configured device. If none is configured, it is the device that the watchdog process of a
 // previous agent still uses.
-func (a *Watchdog) Device(ctx context.Context) string {
+func (a *Watchdog) DevicePath(ctx context.Context) string {
 	if a.config.Device != "" {
 		return a.config.Device
 	}
@@ -89,26 +89,26 @@ func (a *Watchdog) Device(ctx context.Context) string {
 
 // inherited returns the state of the watchdog process that a previous agent left running for its
 // guests, or the zero State if there is none.
-func (a *Watchdog) inherited(ctx context.Context) watchdog.State {
+func (a *Watchdog) inherited(ctx context.Context) watchdog.DaemonState {
 	client, err := watchdog.Dial(ctx, a.config.Socket)
 	if err != nil {
-		return watchdog.State{}
+		return watchdog.DaemonState{}
 	}
 	defer client.Close()
 	if state, err := client.State(ctx); err == nil && (state.Guests > 0 || state.Armed) {
 		return state
 	}
-	return watchdog.State{}
+	return watchdog.DaemonState{}
 }
 
-// ShortestLease returns the shortest lease duration with which the watchdog still resets a hung
+// MinSafeLeaseDuration returns the shortest lease duration with which the watchdog still resets a hung
 // host before the peer starts its guests. It returns 0 without a watchdog. The value may rise when
 // the device is armed for the first time.
-func (a *Watchdog) ShortestLease() time.Duration {
+func (a *Watchdog) MinSafeLeaseDuration() time.Duration {
 	if a.config.Device == "" { // a previous agent's watchdog process would not learn of a shorter lease, and would reset a healthy host
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
 	}
-	declared := watchdog.ShortestLease(watchdog.Inspect(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
+	declared := watchdog.ShortestSafeLease(watchdog.InspectDevice(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return max(a.minLease, declared)
@@ -158,7 +158,7 @@ func (a *Watchdog) connect(ctx context.Context) (*watchdog.Client, error) {
 	if client, err := watchdog.Dial(ctx, a.config.Socket); err == nil {
 		return client, nil
 	}
-	exited, err := a.session.Run(a.config.LogPath, a.config.Program, "watchdog", a.config.Device, a.config.Socket)
+	exited, err := a.session.StartDetached(a.config.LogPath, a.config.Program, "watchdog", a.config.Device, a.config.Socket)
 	if err != nil {
 		return nil, err
 	}
@@ -191,7 +191,7 @@ func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client)
 			if registered[id] {
 				continue
 			}
-			state, err := client.Watch(ctx, config)
+			state, err := client.WatchGuard(ctx, config)
 			if err != nil {
 				return err
 			}
@@ -199,7 +199,7 @@ func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client)
 				refused = state.Refused
 			}
 		}
-		state, err := client.SetLease(ctx, a.config.Lease())
+		state, err := client.SetLeaseDuration(ctx, a.config.Lease())
 		if err != nil {
 			return err
 		}
@@ -211,7 +211,7 @@ func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client)
 		select {
 		case <-a.kick:
 		case <-ticker.C:
-		case <-client.Gone():
+		case <-client.Disconnected():
 			return watchdog.ErrGone
 		case <-ctx.Done():
 			return nil
@@ -220,9 +220,9 @@ func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client)
 	return nil
 }
 
-// LeaseAdvice returns advice for an alarm text: the command that sets the given lease duration, or
+// leaseAdvice returns advice for an alarm text: the command that sets the given lease duration, or
 // to use another watchdog device if no lease can be that long.
-func LeaseAdvice(lease time.Duration) string {
+func leaseAdvice(lease time.Duration) string {
 	if lease > ha.MaxLease {
 		return "No lease lasts that long: use another device"
 	}
@@ -230,7 +230,7 @@ func LeaseAdvice(lease time.Duration) string {
 }
 
 // alarmText describes what is wrong with the watchdog, or returns "" if it works.
-func (a *Watchdog) alarmText(s watchdog.State, refused string) string {
+func (a *Watchdog) alarmText(s watchdog.DaemonState, refused string) string {
 	_, missing := os.Stat(a.config.Device) // only stat the device, because opening it would arm it
 	switch {
 	case missing != nil && !s.Armed:
@@ -241,9 +241,9 @@ func (a *Watchdog) alarmText(s watchdog.State, refused string) string {
 		return fmt.Sprintf("the watchdog %s does not work: %s. Guests run without it", a.config.Device, s.Failure)
 	case refused != "":
 		return fmt.Sprintf("one guest runs without the watchdog: %s", refused)
-	case a.config.Lease() < a.ShortestLease():
+	case a.config.Lease() < a.MinSafeLeaseDuration():
 		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: its shortest timeout needs leases of at least %v, and they last %v. %s",
-			a.config.Device, a.ShortestLease(), a.config.Lease(), LeaseAdvice(a.ShortestLease()))
+			a.config.Device, a.MinSafeLeaseDuration(), a.config.Lease(), leaseAdvice(a.MinSafeLeaseDuration()))
 	case s.LateSeconds > 0: // only the watchdog process of an earlier release reports this
 		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe failover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
 			a.config.Device, s.TimeoutSeconds, s.LateSeconds)

@@ -10,21 +10,21 @@ import (
 // checkCPULevel reports the x86-64 level that this host can give a new guest, and whether vhost-net
 // is available.
 func checkCPULevel() Finding {
-	host, _ := vm.FindHost(vm.AccelTCG) // another check reports the error
-	qemu, _ := host.Capabilities.Current()
+	host, _ := vm.ProbeHost(vm.AccelTCG) // another check reports the error
+	qemu, _ := host.Capabilities.ProbeIfChanged()
 	return cpuLevelFinding(qemu)
 }
 
 func cpuLevelFinding(qemu host.QEMUCapabilities) Finding {
 	const subject = "guest CPU"
 	switch {
-	case !qemu.KVM.Known() && !qemu.TCG.Known():
+	case !qemu.KVM.IsReported() && !qemu.TCG.IsReported():
 		return Finding{Weak, subject, "QEMU does not report its CPU features", "new guests get x86-64-v2, on which RHEL 10 does not boot"}
-	case !qemu.KVM.Known():
-		return Finding{Good, subject, "up to " + qemu.TCG.Level() + ", emulated", ""}
+	case !qemu.KVM.IsReported():
+		return Finding{Good, subject, "up to " + qemu.TCG.HighestPSABILevel() + ", emulated", ""}
 	case !qemu.Vhost:
-		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.Level(), qemu.KVM.Vendor, host.VhostDevice),
+		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor, host.VhostDevice),
 			"guests' NICs are slower without vhost-net; run `modprobe vhost_net`"}
 	}
-	return Finding{Good, subject, fmt.Sprintf("up to %s (%s), with vhost-net", qemu.KVM.Level(), qemu.KVM.Vendor), ""}
+	return Finding{Good, subject, fmt.Sprintf("up to %s (%s), with vhost-net", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor), ""}
 }

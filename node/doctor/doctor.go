@@ -40,13 +40,13 @@ type Finding struct {
 	Advice  string `json:"advice,omitempty"`
 }
 
-// Examine runs all checks and returns their findings.
-func Examine(ctx context.Context) []Finding {
-	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkMACFilter(network.ProbeFilter()), checkBridgeFirewall("/proc/sys/net/bridge", network.BlockedBridges), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
+// ExamineHost runs all checks and returns their findings.
+func ExamineHost(ctx context.Context) []Finding {
+	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
 }
 
 func checkQEMU() Finding {
-	host, err := vm.FindHost(vm.AccelTCG)
+	host, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Bad, "QEMU", oneLine(err), "apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
 	}
@@ -57,12 +57,12 @@ func checkQEMU() Finding {
 // code.
 func checkGuestHardware(ctx context.Context) Finding {
 	const subject = "guest hardware"
-	host, err := vm.FindHost(vm.AccelTCG)
+	host, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
 	advice := "reinstall your distribution's QEMU; docs/reference/distributions.md lists the versions known to work"
-	if _, err := host.Capabilities.Current(); err != nil {
+	if _, err := host.Capabilities.ProbeIfChanged(); err != nil {
 		return Finding{Bad, subject, oneLine(err), advice}
 	}
 	dir, err := os.MkdirTemp("", "vmctl")
@@ -70,12 +70,12 @@ func checkGuestHardware(ctx context.Context) Finding {
 		return Finding{Weak, subject, "not tested: " + oneLine(err), "free up space in " + os.TempDir()}
 	}
 	defer os.RemoveAll(dir)
-	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.Defaults(host)
-	place := vm.CompatEnv{Host: host, Runtime: dir, RAMDir: dir}
-	if err := vm.NewStartChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
+	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.WithDefaults(host)
+	place := vm.CompatCheckEnv{Host: host, Runtime: dir, RAMDir: dir}
+	if err := vm.NewHardwareStartChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
 		return Finding{Bad, subject, spec.Machine + ": " + oneLine(err), advice}
 	}
-	if without := spec.DisabledDevices(); len(without) > 0 {
+	if without := spec.DisabledOptionalDevices(); len(without) > 0 {
 		return Finding{Weak, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")), "new guests will not have these devices; the other host must have the same machine type"}
 	}
 	return Finding{Good, subject, "QEMU starts " + spec.Machine + " with every device", ""}
@@ -84,7 +84,7 @@ func checkGuestHardware(ctx context.Context) Finding {
 // checkSnapshots reports whether QEMU can take snapshots of running guests.
 func checkSnapshots(ctx context.Context) Finding {
 	const subject = "snapshots"
-	hostInfo, err := vm.FindHost(vm.AccelTCG)
+	hostInfo, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
@@ -105,7 +105,7 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 const kvmProbeTimeout = 20 * time.Second
 
 func checkKVM(ctx context.Context) Finding {
-	hostInfo, err := vm.FindHost(vm.AccelTCG)
+	hostInfo, err := vm.ProbeHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, "KVM", "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
@@ -170,7 +170,7 @@ func checkMACFilter(err error) Finding {
 // sysctl files in dir.
 func checkBridgeFirewall(dir string, blockedBridges func() ([]string, error)) Finding {
 	if blocked, err := blockedBridges(); err == nil && len(blocked) > 0 {
-		return Finding{Bad, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "), "guests on the bridge are unreachable; " + network.FirewallAdvice(blocked[0])}
+		return Finding{Bad, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "), "guests on the bridge are unreachable; " + network.FirewallUnblockAdvice(blocked[0])}
 	}
 	for _, setting := range []string{"bridge-nf-call-iptables", "bridge-nf-call-ip6tables"} {
 		if data, err := os.ReadFile(filepath.Join(dir, setting)); err == nil && strings.TrimSpace(string(data)) != "0" {
@@ -207,7 +207,7 @@ func checkSpanningTree(dir string) Finding {
 }
 
 // checkDirtyTracking converts the result of the dirty-page tracker's self-test to a finding.
-func checkDirtyTracking(mode uffd.Mode, err error) Finding {
+func checkDirtyTracking(mode uffd.WriteFaultMode, err error) Finding {
 	const subject = "dirty pages"
 	if scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope"); err == nil && strings.TrimSpace(string(scope)) == "3" {
 		err = errors.New("kernel.yama.ptrace_scope is 3, which keeps the guard from creating a userfaultfd in QEMU")
@@ -232,7 +232,7 @@ func checkWatchdog(device string) Finding {
 		return Finding{Weak, "watchdog", "no device found", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
 			"load the driver of the board, ipmi_watchdog or softdog with a file in /etc/modules-load.d, and set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 	}
-	return watchdogFinding(device, watchdog.Inspect(device))
+	return watchdogFinding(device, watchdog.InspectDevice(device))
 }
 
 func watchdogFinding(device string, info watchdog.DeviceInfo) Finding {
@@ -240,7 +240,7 @@ func watchdogFinding(device string, info watchdog.DeviceInfo) Finding {
 	if info.Identity == "Software Watchdog" {
 		found += " (softdog: cannot reset a kernel that hangs with interrupts off)"
 	}
-	lease := watchdog.ShortestLease(info.MinTimeout, ha.DefaultTiming().Stop)
+	lease := watchdog.ShortestSafeLease(info.MinTimeout, ha.DefaultTiming().Stop)
 	found += fmt.Sprintf(", minimum timeout %v, needs leases of at least %v", info.MinTimeout, lease)
 	switch {
 	case info.NoWayOut:

@@ -38,7 +38,7 @@ func TestExamine(t *testing.T) {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Fatal("needs QEMU:", err)
 	}
-	by := validateFindings(t, Examine(t.Context()))
+	by := validateFindings(t, ExamineHost(t.Context()))
 	if f := by["QEMU"]; f.Grade != Good || !strings.Contains(f.Found, "qemu-system-x86_64") {
 		t.Errorf("%+v", f)
 	}
@@ -108,7 +108,7 @@ func TestSpanningTree(t *testing.T) {
 
 func TestMissingQEMU(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
-	f := validateFindings(t, Examine(t.Context()))["QEMU"]
+	f := validateFindings(t, ExamineHost(t.Context()))["QEMU"]
 	if f.Grade != Bad || !strings.Contains(f.Found, "qemu-img") || !strings.Contains(f.Advice, "apt install") {
 		t.Errorf("%+v", f)
 	}

@@ -17,19 +17,19 @@ import (
 // its target is unreachable, is uploaded when the target returns, and replaces the previous backup
 // as the retention policy demands. It then runs a passing and a failing restore test.
 func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
-	b := newTestbed(t, "--protection", "none", "--append", lab.KernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
+	b := newTestbed(t, "--protection", "none", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	target := filepath.Join(t.TempDir(), "usb")
 	b.must(os.Mkdir(target, 0o700))
-	_, err = b.A.CLI(t.Context(), "backup", "place", "add", "usb", "dir:"+target)
+	_, err = b.A.RunVmctl(t.Context(), "backup", "place", "add", "usb", "dir:"+target)
 	b.must(err)
 	first, _ := b.runBackup(b.A, "--quiesce")
 	if !first.Quiesced {
 		t.Errorf("with an agent in the guest: %+v", first)
 	}
 	at := time.Now().Add(65 * time.Second).Truncate(time.Minute)
-	out, err := b.A.CLI(t.Context(), "backup", "run", "--to", "usb", "--schedule", at.Format("15:04"), "--keep-last", "1")
+	out, err := b.A.RunVmctl(t.Context(), "backup", "run", "--to", "usb", "--schedule", at.Format("15:04"), "--keep-last", "1")
 	b.must(err)
 	t.Logf("%s", out)
 	b.must(os.Rename(target, target+"-away"))
@@ -54,19 +54,19 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 		}
 		return nil
 	}))
-	out, err = b.A.CLI(t.Context(), "backup", "test", lab.GuestName)
+	out, err = b.A.RunVmctl(t.Context(), "backup", "test", lab.GuestName)
 	b.must(err)
 	t.Logf("%s", out)
-	out, err = b.A.CLI(t.Context(), "status")
+	out, err = b.A.RunVmctl(t.Context(), "status")
 	b.must(err)
 	if !strings.Contains(out, " ago, tried") || strings.Contains(out, "backup-test") {
 		t.Errorf("the status: %s", out)
 	}
-	if _, err = b.A.CLI(t.Context(), "backup", "test", lab.GuestName, "--timeout", "1s"); err == nil || !strings.Contains(err.Error(), "does not work") {
+	if _, err = b.A.RunVmctl(t.Context(), "backup", "test", lab.GuestName, "--timeout", "1s"); err == nil || !strings.Contains(err.Error(), "does not work") {
 		t.Errorf("a guest that does not answer in time: %v", err)
 	}
 	b.waitForAlarm(b.A, "backup-does-not-start", true)
-	out, err = b.A.CLI(t.Context(), "backup", "check", "usb", "--read-data")
+	out, err = b.A.RunVmctl(t.Context(), "backup", "check", "usb", "--read-data")
 	b.must(err)
 	t.Logf("%s", out)
 }
@@ -76,11 +76,11 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 func TestScheduledBackupAfterFailover(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
 	target := t.TempDir()
-	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
+	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
 	b.must(err)
 	b.runBackup(b.A)
 	at := time.Now().Add(100 * time.Second).Truncate(time.Minute)
-	_, err = b.A.CLI(t.Context(), "backup", "run", lab.GuestName, "--to", "nas", "--schedule", at.Format("15:04"))
+	_, err = b.A.RunVmctl(t.Context(), "backup", "run", lab.GuestName, "--to", "nas", "--schedule", at.Format("15:04"))
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
 		targets, err := (api.BackupClient{Client: b.B.API()}).Places(t.Context())

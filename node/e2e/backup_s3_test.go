@@ -44,11 +44,11 @@ func writeSparseImage(t *testing.T, size, used int64) string {
 // "cloud".
 func (b *testbed) addS3Target() {
 	b.t.Helper()
-	dir, clients := b.t.TempDir(), b.SwitchNS()
+	dir, clients := b.t.TempDir(), b.SwitchNamespace()
 	server, err := s3test.Start(b.t.Context(), dir, s3test.Network{
 		Address: lab.SwitchAddr, CommandPrefix: []string{"ip", "netns", "exec", clients},
 		Dial: func(ctx context.Context, network, address string) (conn net.Conn, err error) {
-			err = lab.InNamespace(clients, func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
+			err = lab.RunInNetNamespace(clients, func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
 			return conn, err
 		},
 	})
@@ -60,7 +60,7 @@ func (b *testbed) addS3Target() {
 	})
 	credentials := filepath.Join(dir, "credentials")
 	b.must(os.WriteFile(credentials, fmt.Appendf(nil, "AWS_ACCESS_KEY_ID=%s\nAWS_SECRET_ACCESS_KEY=%s\n", s3test.AccessKey, s3test.SecretKey), 0o600))
-	_, err = b.A.CLI(b.t.Context(), "backup", "place", "add", "cloud", "s3:"+server.URL+"/"+s3test.Bucket+"/site", "--credentials", credentials)
+	_, err = b.A.RunVmctl(b.t.Context(), "backup", "place", "add", "cloud", "s3:"+server.URL+"/"+s3test.Bucket+"/site", "--credentials", credentials)
 	b.must(err)
 }
 
@@ -72,24 +72,24 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	b.addS3Target()
 	b.waitForSteps(20)
 	backup, at := b.runBackup(b.A)
-	timeStart := func(args ...string) (lab.Stint, time.Duration) {
+	timeStart := func(args ...string) (lab.RunPeriod, time.Duration) {
 		b.t.Helper()
-		b.recorder.AllowRewind()
+		b.recorder.ExpectSnapshotRestore()
 		began := time.Now()
-		out, err := b.A.CLI(t.Context(), args...)
+		out, err := b.A.RunVmctl(t.Context(), args...)
 		b.must(err)
 		commandTime := time.Since(began)
-		runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
+		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
 		b.must(err)
 		t.Logf("%v to the end of the command, %v to the first word: %s", commandTime.Round(time.Millisecond), runPeriod.First.Sub(began).Round(time.Millisecond), out)
 		return runPeriod, runPeriod.First.Sub(began)
 	}
 	remove := func() {
 		b.t.Helper()
-		_, err := b.A.CLI(t.Context(), "vm", "rm", lab.GuestName, "--force")
+		_, err := b.A.RunVmctl(t.Context(), "vm", "rm", lab.GuestName, "--force")
 		b.must(err)
 	}
-	_, err := b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
+	_, err := b.A.RunVmctl(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
 	_, localBoot := timeStart("vm", "start", lab.GuestName)
 	remove()
@@ -103,11 +103,11 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
 		t.Errorf("it went on with %+v; the backup has counter %d", runPeriod, at)
 	}
-	v, err := b.A.WaitState(t.Context(), 5*time.Minute, func(v api.VM) error {
+	v, err := b.A.WaitForGuestState(t.Context(), 5*time.Minute, func(v api.VM) error {
 		if v.Filling != nil {
 			return errors.New("its disks are not here")
 		}
-		return lab.Synced(v)
+		return lab.ReplicaSynced(v)
 	})
 	b.must(err)
 	t.Logf("protected %v after the command", time.Since(began).Round(time.Second))
@@ -124,7 +124,7 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	if used > backup.Bytes*5/4 {
 		t.Errorf("what was empty takes room: %d bytes of %d", used, backup.Bytes)
 	}
-	found, err := b.A.VerifyRunningDisks(t.Context(), v.UUID)
+	found, err := b.A.VerifyRunningGuestDisks(t.Context(), v.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 }

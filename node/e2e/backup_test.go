@@ -19,7 +19,7 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
 	target, key := t.TempDir(), filepath.Join(t.TempDir(), "key")
 	add := []string{"backup", "place", "add", "nas", "dir:" + target, "--key-file", key}
-	out, err := b.A.CLI(t.Context(), add...)
+	out, err := b.A.RunVmctl(t.Context(), add...)
 	b.must(err)
 	secret, err := os.ReadFile(key)
 	b.must(err)
@@ -43,22 +43,22 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	b.must(b.A.PowerCut(t.Context()))
 	b.must(os.RemoveAll(b.B.StateDir()))
 	b.must(b.B.PowerOn(t.Context()))
-	b.recorder.AllowRewind()
-	if _, err := b.B.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+target); err == nil || !strings.Contains(err.Error(), "no key was given") {
+	b.recorder.ExpectSnapshotRestore()
+	if _, err := b.B.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target); err == nil || !strings.Contains(err.Error(), "no key was given") {
 		t.Errorf("without the key the place is opened, or: %v", err)
 	}
-	_, err = b.B.CLI(t.Context(), add...)
+	_, err = b.B.RunVmctl(t.Context(), add...)
 	b.must(err)
 	began := time.Now()
-	out, err = b.B.CLI(t.Context(), "backup", "restore", lab.GuestName)
+	out, err = b.B.RunVmctl(t.Context(), "backup", "restore", lab.GuestName)
 	b.must(err)
 	t.Logf("restored within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
 		t.Errorf("the guest went on with %+v; the backup has counter %d", runPeriod, at)
 	}
-	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 }
@@ -68,7 +68,7 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 func (b *testbed) runBackup(on *lab.Host, args ...string) (backup api.Backup, counter uint64) {
 	b.t.Helper()
 	began := time.Now()
-	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "backup", "run", lab.GuestName}, args...)...)
+	out, err := on.RunVmctl(b.t.Context(), append([]string{"--output", "json", "backup", "run", lab.GuestName}, args...)...)
 	b.must(err)
 	var list []api.Backup
 	b.must(json.Unmarshal([]byte(out), &list))
@@ -76,5 +76,5 @@ func (b *testbed) runBackup(on *lab.Host, args ...string) (backup api.Backup, co
 		b.t.Fatalf("backed up are %+v", list)
 	}
 	b.t.Logf("backed up within %v: %d KiB, %d KiB of them new", time.Since(began).Round(time.Millisecond), list[0].Bytes>>10, list[0].StoredBytes>>10)
-	return list[0], b.recorder.CounterAt(list[0].Time.Time)
+	return list[0], b.recorder.StepCounterAt(list[0].Time.Time)
 }

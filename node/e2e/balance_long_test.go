@@ -15,11 +15,11 @@ import (
 // to a node.
 func TestBalanceWithOldPeer(t *testing.T) {
 	root, _ := filepath.Abs("../..")
-	old, err := lab.FirstRelease.Binary(t.Context(), root)
+	old, err := lab.FirstRelease.BuildVmctl(t.Context(), root)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--pinned"}, prepare: func(l *lab.Lab) error { l.B.Upgrade(old); return nil }})
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--pinned"}, prepare: func(l *lab.Lab) error { l.B.SetAgentBinary(old); return nil }})
 	b.cli(b.A, "balance --auto on")
 	b.waitForAdvice(b.A, "", "runs an older vmctl")
 	b.cli(b.A, "balance service set web "+serviceAddr+"/24 --bridge br0 --port 80 --to "+lab.GuestAddr)

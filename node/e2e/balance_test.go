@@ -15,7 +15,7 @@ import (
 // cli runs a vmctl command line that must succeed, and returns its output.
 func (b *testbed) cli(on *lab.Host, line string) string {
 	b.t.Helper()
-	out, err := on.CLI(b.t.Context(), strings.Fields(line)...)
+	out, err := on.RunVmctl(b.t.Context(), strings.Fields(line)...)
 	b.must(err)
 	return out
 }
@@ -25,7 +25,7 @@ func (b *testbed) cli(on *lab.Host, line string) string {
 func (b *testbed) waitForAdvice(on *lab.Host, guest string, fragments ...string) (advice api.Balance) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
-		out, err := on.CLI(b.t.Context(), "--output", "json", "balance")
+		out, err := on.RunVmctl(b.t.Context(), "--output", "json", "balance")
 		advice = api.Balance{}
 		if err = errors.Join(err, json.Unmarshal([]byte(out), &advice)); err != nil {
 			return err
@@ -49,11 +49,11 @@ func (b *testbed) waitForAdvice(on *lab.Host, guest string, fragments ...string)
 func TestBalance(t *testing.T) {
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
 		const config = "thresholds: {balance-memory: 20, balance-after: 2s}\n"
-		return errors.Join(l.A.AppendConfig(config), l.B.AppendConfig(config))
+		return errors.Join(l.A.AppendAgentConfig(config), l.B.AppendAgentConfig(config))
 	}})
 	ctx := t.Context()
 	fakeLoad := func(onA, onB float64) {
-		b.must(errors.Join(lab.FakeLoad(ctx, b.A, onA), lab.FakeLoad(ctx, b.B, onB)))
+		b.must(errors.Join(lab.FakeHostLoad(ctx, b.A, onA), lab.FakeHostLoad(ctx, b.B, onB)))
 	}
 	b.cli(b.B, "vm create dns2 --memory 16M")
 	b.cli(b.A, "vm create dns1 --memory 16M --apart-from dns2 --start")
@@ -74,7 +74,7 @@ func TestBalance(t *testing.T) {
 
 	allowed := time.Now()
 	b.cli(b.B, "balance --auto on") // set on host b; host a migrates the guest, so it must receive the setting
-	_, err := b.recorder.WaitForStint(ctx, b.B.Name, allowed, 2*time.Minute)
+	_, err := b.recorder.WaitForRunPeriod(ctx, b.B.Name, allowed, 2*time.Minute)
 	b.must(err)
 	b.expectResumed(b.B, allowed)
 	b.expectEvent(b.A, "balance-moves")

@@ -45,18 +45,18 @@ func TestHeldAmidFaults(t *testing.T) {
 	}
 	clients.stop()
 
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", "ft")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", "ft")
 	b.must(err)
 	b.waitForBuffering()
-	recordsBefore := b.recorder.RecordCount()
+	recordsBefore := b.recorder.StatusRecordCount()
 	clients = b.startTraffic()
 	for n := range *bufferingFaultCount {
 		fault := hostFaults[n%len(hostFaults)]
 		for range bufferingFaultsRandom.IntN(6) { // suspend the agent, often in mid-frame: one client downloads continuously
 			time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(300 * time.Millisecond))))
-			b.must(b.A.Signal(syscall.SIGSTOP))
+			b.must(b.A.SignalAgent(syscall.SIGSTOP))
 			time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(80 * time.Millisecond))))
-			b.must(b.A.Signal(syscall.SIGCONT))
+			b.must(b.A.SignalAgent(syscall.SIGCONT))
 		}
 		last, runPeriod := b.failOverWith(fault)
 		t.Logf("%d, %s: heard until counter %d, goes on at %d", n+1, fault.name, last, runPeriod.From)
@@ -67,7 +67,7 @@ func TestHeldAmidFaults(t *testing.T) {
 			t.Fatalf("after %s: %v", fault.name, err)
 		}
 	}
-	if outOfOrder := b.recorder.OutOfOrder(recordsBefore); len(outOfOrder) > 0 {
+	if outOfOrder := b.recorder.OutOfOrderRecords(recordsBefore); len(outOfOrder) > 0 {
 		t.Errorf("records came twice or out of order: %q", outOfOrder)
 	}
 	t.Logf("%d answers over one connection, %d MB over another", clients.responses.Load(), clients.fetched.Load()>>20)
@@ -81,19 +81,19 @@ type hostFault struct {
 
 var hostFaults = []hostFault{
 	{"power cut", func(b *testbed) error { return b.A.PowerCut(b.t.Context()) }, func(b *testbed) error { return b.A.PowerOn(b.t.Context()) }},
-	{"cable pulled", func(b *testbed) error { return b.A.Unplug(b.t.Context()) }, func(b *testbed) error { return b.A.Plug(b.t.Context()) }},
-	{"agent stopped", func(b *testbed) error { return b.A.Signal(syscall.SIGSTOP) }, func(b *testbed) error { return b.A.Signal(syscall.SIGCONT) }},
+	{"cable pulled", func(b *testbed) error { return b.A.UnplugNetwork(b.t.Context()) }, func(b *testbed) error { return b.A.PlugNetwork(b.t.Context()) }},
+	{"agent stopped", func(b *testbed) error { return b.A.SignalAgent(syscall.SIGSTOP) }, func(b *testbed) error { return b.A.SignalAgent(syscall.SIGCONT) }},
 }
 
 // failOverWith injects a fault, waits for the failover and repairs the fault. last is the last step
 // counter that the guest reported from the old owner.
-func (b *testbed) failOverWith(fault hostFault) (last uint64, runPeriod lab.Stint) {
+func (b *testbed) failOverWith(fault hostFault) (last uint64, runPeriod lab.RunPeriod) {
 	b.t.Helper()
 	time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(time.Second))))
 	injected := time.Now()
 	b.must(fault.inject(b))
 	runPeriod = b.expectResumed(b.B, injected)
-	runPeriods := b.recorder.Stints()
+	runPeriods := b.recorder.RunPeriods()
 	last = runPeriods[len(runPeriods)-2].To
 	b.must(fault.repair(b))
 	b.swap()
@@ -181,7 +181,7 @@ func (c *client) counter() (uint64, error) {
 		return 0, err
 	}
 	defer response.Body.Close()
-	var status work.Status
+	var status work.GuestStatus
 	if err := json.NewDecoder(response.Body).Decode(&status); err != nil {
 		return 0, err
 	}

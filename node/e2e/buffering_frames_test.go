@@ -22,7 +22,7 @@ import (
 func secondBridge(l *lab.Lab) error {
 	for _, h := range []*lab.Host{l.A, l.B} {
 		for _, args := range []string{"link add br1 type bridge", "link set br1 mtu 9000 up", "addr add 10.88.0.1/24 dev br1"} {
-			if out, err := exec.Command("ip", append([]string{"-n", h.Namespace()}, strings.Fields(args)...)...).CombinedOutput(); err != nil {
+			if out, err := exec.Command("ip", append([]string{"-n", h.NetNamespace()}, strings.Fields(args)...)...).CombinedOutput(); err != nil {
 				return fmt.Errorf("ip %s: %w: %s", args, err, out)
 			}
 		}
@@ -45,14 +45,14 @@ func TestBufferedFrames(t *testing.T) {
 				t.Fatal(response)
 			}
 			for want := range work.FrameCount {
-				frame, ok := capture.Next(work.FrameProtocol, 10*time.Second)
-				n, intact := work.FrameNumber(name, frame.Payload)
+				frame, ok := capture.NextFrame(work.FrameProtocol, 10*time.Second)
+				n, intact := work.ParseFrameNumber(name, frame.Payload)
 				if !ok || !intact || n != want || (frame.VLAN == work.FrameVLAN) != (name == "vlan") {
 					t.Fatalf("after %d frames: %t, frame %d, whole: %t, VLAN %d", want, ok, n, intact, frame.VLAN)
 				}
 			}
-			if frame, ok := capture.Next(work.FrameProtocol, 300*time.Millisecond); ok {
-				n, _ := work.FrameNumber(name, frame.Payload)
+			if frame, ok := capture.NextFrame(work.FrameProtocol, 300*time.Millisecond); ok {
+				n, _ := work.ParseFrameNumber(name, frame.Payload)
 				t.Errorf("frame %d comes again", n)
 			}
 		})
@@ -60,7 +60,7 @@ func TestBufferedFrames(t *testing.T) {
 	t.Run("DHCP", func(t *testing.T) {
 		config := filepath.Join(t.TempDir(), "udhcpd.conf")
 		b.must(os.WriteFile(config, []byte("start 10.88.0.20\nend 10.88.0.20\ninterface br1\nlease_file "+config+".leases\npidfile "+config+".pid\n"), 0o600))
-		server := exec.CommandContext(t.Context(), "ip", "netns", "exec", b.A.Namespace(), "busybox", "udhcpd", "-f", config)
+		server := exec.CommandContext(t.Context(), "ip", "netns", "exec", b.A.NetNamespace(), "busybox", "udhcpd", "-f", config)
 		b.must(server.Start())
 		defer func() { _ = server.Process.Kill(); _ = server.Wait() }()
 		if response := b.get("/lease?card=eth1"); !strings.Contains(response, "10.88.0.20 obtained") {
@@ -79,7 +79,7 @@ func TestBufferedFrames(t *testing.T) {
 		}
 		defer capture.Close()
 		for wait := 30 * time.Second; ; wait = 2 * time.Second {
-			if _, ok := capture.Next(unix.ETH_P_RARP, wait); !ok {
+			if _, ok := capture.NextFrame(unix.ETH_P_RARP, wait); !ok {
 				return
 			}
 			announced++

@@ -35,7 +35,7 @@ func TestOutputBufferFull(t *testing.T) {
 	b.waitForAlarm(b.A, "unprotected", true)
 	_, err = io.WriteString(c.conn, "GET /bytes?n=1000000 HTTP/1.1\r\nHost: guest\r\n\r\n")
 	b.must(err)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.must(c.conn.SetDeadline(time.Now().Add(2 * time.Minute)))
 	response, err := http.ReadResponse(c.reader, nil)
 	b.must(err)
@@ -43,7 +43,7 @@ func TestOutputBufferFull(t *testing.T) {
 	if n, err := io.Copy(io.Discard, response.Body); err != nil || n != 1_000_000 {
 		t.Errorf("%d bytes came, %v", n, err)
 	}
-	if outOfOrder := b.recorder.OutOfOrder(0); len(outOfOrder) > 0 {
+	if outOfOrder := b.recorder.OutOfOrderRecords(0); len(outOfOrder) > 0 {
 		t.Errorf("records came twice or out of order: %q", outOfOrder)
 	}
 }

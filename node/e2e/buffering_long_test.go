@@ -19,12 +19,12 @@ func TestBufferingWithoutPeer(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.onReset("vm", "set", lab.GuestName, "--protection", "resume", "--degraded", "run")
 	set := func(args ...string) {
-		_, err := b.A.CLI(t.Context(), append([]string{"vm", "set", lab.GuestName}, args...)...)
+		_, err := b.A.RunVmctl(t.Context(), append([]string{"vm", "set", lab.GuestName}, args...)...)
 		b.must(err)
 		b.waitSynced(b.A)
 	}
 	set("--protection", "ft")
-	last, _, _ := b.recorder.Last()
+	last, _, _ := b.recorder.LastStatus()
 	b.killAgent(b.A)
 	b.must(b.A.StartAgent(t.Context()))
 	b.waitForProgress(last)
@@ -32,22 +32,22 @@ func TestBufferingWithoutPeer(t *testing.T) {
 
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForAlarm(b.A, "unprotected", true)
-	last, _, _ = b.recorder.Last()
+	last, _, _ = b.recorder.LastStatus()
 	b.waitForProgress(last)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
 
 	set("--degraded", "hold")
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForAlarm(b.A, "unprotected", true)
-	before := b.recorder.RecordCount()
+	before := b.recorder.StatusRecordCount()
 	time.Sleep(3 * time.Second) // only waiting can show that nothing arrives
-	if received := b.recorder.RecordCount() - before; received > 0 {
+	if received := b.recorder.StatusRecordCount() - before; received > 0 {
 		t.Errorf("%d records left the host although the peer could not have them", received)
 	}
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
-	last, _, _ = b.recorder.Last()
+	last, _, _ = b.recorder.LastStatus()
 	b.waitForProgress(last)
 }
 
@@ -55,7 +55,7 @@ func TestBufferingWithoutPeer(t *testing.T) {
 // and leaves the guest's protection unchanged.
 func TestBufferingOverheadReport(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	out, err := b.A.CLI(t.Context(), "ft", "measure", lab.GuestName, "--duration", "12s")
+	out, err := b.A.RunVmctl(t.Context(), "ft", "measure", lab.GuestName, "--duration", "12s")
 	b.must(err)
 	t.Log(out)
 	for _, want := range []string{"checkpoints per second", "guest traffic sent", "added latency", "Use "} {
@@ -63,13 +63,13 @@ func TestBufferingOverheadReport(t *testing.T) {
 			t.Errorf("no %q", want)
 		}
 	}
-	_, err = b.A.WaitState(t.Context(), 10*time.Second, func(v api.VM) error {
+	_, err = b.A.WaitForGuestState(t.Context(), 10*time.Second, func(v api.VM) error {
 		if v.Protection.Output != nil {
 			return errors.New("its output is still held")
 		}
-		return lab.Synced(v)
+		return lab.ReplicaSynced(v)
 	})
 	b.must(err)
-	last, _, _ := b.recorder.Last()
+	last, _, _ := b.recorder.LastStatus()
 	b.waitForProgress(last)
 }

@@ -16,19 +16,19 @@ func TestOutputBuffering(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.onReset("vm", "set", lab.GuestName, "--protection", "resume", "--interval", "0.5")
 	for _, level := range []string{"ft", "ft", "resume"} {
-		_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", level, "--interval", "4")
+		_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", level, "--interval", "4")
 		b.must(err)
 		b.waitSynced(b.A)
-		v, err := b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
+		v, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
 			if buffered := v.Protection.Output; (buffered != nil && buffered.MedianMS > 0) != (level == "ft") {
 				return errors.New("its output is held, or not, against its level")
 			}
 			return nil
 		})
 		b.must(err)
-		_, err = b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
-			last, _, _ := b.recorder.Last()
-			if level == "resume" && last.Counter < b.recorder.CounterAt(v.Checkpoint.Time.Time)+lab.StepsPerSecond {
+		_, err = b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
+			last, _, _ := b.recorder.LastStatus()
+			if level == "resume" && last.Counter < b.recorder.StepCounterAt(v.Checkpoint.Time.Time)+lab.StepsPerSecond {
 				return errors.New("it has done little since its last checkpoint")
 			}
 			return nil
@@ -36,7 +36,7 @@ func TestOutputBuffering(t *testing.T) {
 		b.must(err)
 		cut := b.powerCut(b.A)
 		runPeriod := b.expectResumed(b.B, cut)
-		runPeriods := b.recorder.Stints()
+		runPeriods := b.recorder.RunPeriods()
 		last := runPeriods[len(runPeriods)-2].To
 		t.Logf("%s: %+v; heard until counter %d, goes on at %d", level, v.Protection.Output, last, runPeriod.From)
 		if buffered := runPeriod.From > last; buffered != (level == "ft") {

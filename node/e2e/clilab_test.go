@@ -9,7 +9,7 @@ type cliLab struct {
 
 func (s cliLab) vmctl(args ...string) string {
 	s.t.Helper()
-	out, err := s.host.CLI(s.t.Context(), args...)
+	out, err := s.host.RunVmctl(s.t.Context(), args...)
 	s.must(err)
 	return out
 }

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// guestAgentResponds is a WaitState condition: the QEMU guest agent responds.
+// guestAgentResponds is a WaitForGuestState condition: the QEMU guest agent responds.
 func guestAgentResponds(v api.VM) error {
 	if v.GuestAgent == nil || !v.GuestAgent.Answers {
 		return fmt.Errorf("the guest agent does not answer: %+v", v.GuestAgent)
@@ -71,11 +71,11 @@ func (b *testbed) waitForGuestEvent(h *lab.Host, kind string) {
 // TestClock checks that a guest with a guest agent has the correct time after checkpoints, a pause
 // and a failover, and that a paused guest stays paused after a failover.
 func TestClock(t *testing.T) {
-	b := newTestbed(t, "--protection", "resume", "--interval", "0.25", "--append", lab.KernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
+	b := newTestbed(t, "--protection", "resume", "--interval", "0.25", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	from := b.waitSynced(b.A).Checkpoint.Sequence
-	_, err = b.A.WaitState(t.Context(), time.Minute, func(v api.VM) error {
+	_, err = b.A.WaitForGuestState(t.Context(), time.Minute, func(v api.VM) error {
 		if v.Checkpoint == nil || v.Checkpoint.Sequence < from+40 {
 			return errors.New("there are no 40 checkpoints yet")
 		}
@@ -88,10 +88,10 @@ func TestClock(t *testing.T) {
 		t.Error("the pauses were not made up for")
 	}
 
-	_, err = b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
 	late := time.Now().Add(2 * time.Second) // the checkpoint must record how long the guest has been paused
-	_, err = b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
+	_, err = b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.State != "paused" || v.Checkpoint == nil || !v.Checkpoint.Time.After(late) {
 			return fmt.Errorf("it is %s, checkpoint %+v", v.State, v.Checkpoint)
 		}
@@ -105,18 +105,18 @@ func TestClock(t *testing.T) {
 		}
 		return nil
 	}
-	_, err = b.B.WaitState(t.Context(), 30*time.Second, onB)
+	_, err = b.B.WaitForGuestState(t.Context(), 30*time.Second, onB)
 	b.must(err)
 	time.Sleep(3 * time.Second) // clock synchronization must not unpause the guest
 	v, err := b.B.ShowGuest(t.Context())
 	b.must(errors.Join(err, onB(v)))
 	unpaused := time.Now()
-	_, err = b.B.CLI(t.Context(), "vm", "unpause", lab.GuestName)
+	_, err = b.B.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
 	b.expectResumed(b.B, unpaused)
 	b.waitForClockSync(10 * time.Second)
 	b.waitForGuestEvent(b.B, "clock-set")
-	v, err = b.B.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
+	v, err = b.B.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	t.Logf("guest agent: %+v, clock %v s behind", v.GuestAgent, *v.GuestAgent.ClockBehindSeconds)
 

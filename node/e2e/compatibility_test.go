@@ -12,7 +12,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// effectiveProtection returns a WaitState condition that requires the guest's current protection to
+// effectiveProtection returns a WaitForGuestState condition that requires the guest's current protection to
 // be level.
 func effectiveProtection(level string) func(api.VM) error {
 	return func(v api.VM) error {
@@ -29,10 +29,10 @@ func effectiveProtection(level string) func(api.VM) error {
 func TestStateWouldNotLoad(t *testing.T) {
 	const lesser = "args=(); for a in \"$@\"; do [ \"$last\" != -cpu ] || a=qemu64; args+=(\"$a\"); last=$a; done\nexec %s \"${args[@]}\"\n"
 	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error {
-		return l.B.Install("qemu-system-x86_64", fmt.Sprintf(lesser, l.B.DefaultQEMU()))
+		return l.B.InstallScript("qemu-system-x86_64", fmt.Sprintf(lesser, l.B.DefaultQEMUPath()))
 	}, flags: []string{"--protection", "resume"}})
 	b.waitForAlarm(b.A, "state-would-not-load", true)
-	v, err := b.A.WaitState(t.Context(), 20*time.Second, effectiveProtection("restart"))
+	v, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, effectiveProtection("restart"))
 	b.must(err)
 	if v.Replica.Trial.State != api.TrialRefused || !strings.Contains(v.Replica.Trial.Reason, "the CPU lacks features") {
 		t.Errorf("trial: %+v", v.Replica.Trial)
@@ -43,11 +43,11 @@ func TestStateWouldNotLoad(t *testing.T) {
 		t.Errorf("protected: %t, %s", status.Protected, status.Summary)
 	}
 
-	b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.DefaultQEMU())))
-	_, err = b.A.WaitState(t.Context(), time.Minute, effectiveProtection("resume"))
+	b.must(b.B.InstallScript("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.DefaultQEMUPath())))
+	_, err = b.A.WaitForGuestState(t.Context(), time.Minute, effectiveProtection("resume"))
 	b.must(err)
 	b.waitForAlarm(b.A, "state-would-not-load", false)
-	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))

@@ -32,10 +32,10 @@ func TestResourceLimits(t *testing.T) {
 			t.Errorf("%s is not within a tenth of its limit", what)
 		}
 	}
-	rate := func(g *lab.Shell, megabytes float64, command string) float64 {
+	rate := func(g *lab.ShellGuest, megabytes float64, command string) float64 {
 		t.Helper()
 		began := time.Now()
-		s.must(g.Expect(t.Context(), command+" 2>/dev/null; echo $?", "0"))
+		s.must(g.WaitForOutput(t.Context(), command+" 2>/dev/null; echo $?", "0"))
 		return megabytes / time.Since(began).Seconds()
 	}
 	const write = "dd if=/dev/zero of=/dev/vda bs=64k count=128 oflag=direct"
@@ -43,10 +43,10 @@ func TestResourceLimits(t *testing.T) {
 	expectNearLimit("writing, MiB/s", rate(hog, 8, write), 2)
 	expectNearLimit("reading, MiB/s", rate(hog, 16, "dd of=/dev/null if=/dev/vda bs=64k count=256 iflag=direct"), 4)
 	for i, direction := range []string{"sending", "receiving"} {
-		s.must(hog.Expect(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]), ""))
+		s.must(hog.WaitForOutput(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]), ""))
 		var conn net.Conn
 		s.must(lab.Eventually(t.Context(), time.Minute, func() error {
-			return lab.InNamespace(s.lab.SwitchNS(), func() (err error) { conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i)); return err })
+			return lab.RunInNetNamespace(s.lab.SwitchNamespace(), func() (err error) { conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i)); return err })
 		}))
 		began := time.Now()
 		sent, err := conn.Write(make([]byte, i*4<<20))
@@ -55,9 +55,9 @@ func TestResourceLimits(t *testing.T) {
 		s.must(errors.Join(err, conn.Close()))
 		expectNearLimit(direction+", MiB/s", float64(sent+int(got))/(1<<20)/time.Since(began).Seconds(), 1)
 	}
-	s.must(hog.Expect(t.Context(), "(while :; do :; done &)", ""))
+	s.must(hog.WaitForOutput(t.Context(), "(while :; do :; done &)", ""))
 	s.vmctl("vm", "set", "hog", "--cpu-limit", "0.25", "--memory-max", "520M", "--net-rate", "0")
-	expectNearLimit("processors", lab.CPUUsage(s.host.QEMUPID(t.Context(), hog.UUID), 3*time.Second), 0.25)
+	expectNearLimit("processors", lab.MeasureCPUUsage(s.host.QEMUPID(t.Context(), hog.UUID), 3*time.Second), 0.25)
 	if unlimited := rate(victim, 8, write); *quietMachine && unlimited < 8 {
 		t.Errorf("its neighbour writes %.1f MiB/s", unlimited)
 	}
@@ -74,8 +74,8 @@ func TestMemoryLimit(t *testing.T) {
 	s.must(s.host.PowerOn(t.Context()))
 	measureMemory := func(name, address string, flags ...string) float64 {
 		g := s.newShellGuest(s.host, name, address, append(flags, "--disk", "1G")...)
-		s.must(g.Expect(t.Context(), fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8), "0"))
-		used, err := lab.MemoryUsage(s.host.QEMUPID(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
+		s.must(g.WaitForOutput(t.Context(), fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8), "0"))
+		used, err := lab.ResidentAndCachedBytes(s.host.QEMUPID(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
 		s.must(err)
 		t.Logf("%s takes %d MiB", name, used>>20)
 		return float64(used >> 20)
@@ -120,7 +120,7 @@ func TestDiskRelocationPreservesLimits(t *testing.T) {
 	}
 	s.sh("rmdir here")
 	began := time.Now()
-	s.must(g.Expect(t.Context(), "dd if=/dev/zero of=/dev/vda bs=64k count=48 oflag=direct 2>&-; echo $?", "0"))
+	s.must(g.WaitForOutput(t.Context(), "dd if=/dev/zero of=/dev/vda bs=64k count=48 oflag=direct 2>&-; echo $?", "0"))
 	if took := time.Since(began); took < 2500*time.Millisecond {
 		t.Errorf("it writes 3 MiB in %v", took)
 	}
@@ -132,7 +132,7 @@ func TestCompromisedQEMU(t *testing.T) {
 	s := cliLab{bareLab: newPoweredOffLab(t)}
 	h := s.host
 	s.sh("chmod 666 disk.raw; chmod 755 . ..; qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 own; chmod 600 base own")
-	s.must(h.Install("qemu-system-x86_64", fmt.Sprintf(`case "$*" in *guest=taken,*)
+	s.must(h.InstallScript("qemu-system-x86_64", fmt.Sprintf(`case "$*" in *guest=taken,*)
 		try() { ! (eval "$2") >/dev/null 2>&1 || echo -n " $1"; }
 		cd %[1]s/r/g/*; echo -n reaches
 		try its-disk ': <>%[2]s/own'
@@ -147,7 +147,7 @@ func TestCompromisedQEMU(t *testing.T) {
 		try links 'ln -s qmp.sock link'
 		try processes '[ -e /proc/self ]'
 		try the-network ': >/dev/udp/%[5]s/9'
-		echo .; exit 1; esac; exec %[6]s "$@"`, h.Dir(), s.dir, h.StateDir(), h.Socket(), h.Addr, h.DefaultQEMU())))
+		echo .; exit 1; esac; exec %[6]s "$@"`, h.Dir(), s.dir, h.StateDir(), h.APISocket(), h.Addr, h.DefaultQEMUPath())))
 	s.must(h.PowerOn(t.Context()))
 	s.vmctl("vm", "create", "other", "--memory", "32M", "--disk", "format=raw,path="+s.dir+"/disk.raw", "--disk", "1M", "--start")
 	s.expectRefusal("reaches its-disk its-base.", "vm", "create", "taken", "--memory", "32M", "--disk", "format=qcow2,path="+s.dir+"/own", "--start")

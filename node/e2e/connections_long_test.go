@@ -82,7 +82,7 @@ func TestConnectionsAfterSwitchover(t *testing.T) {
 		}
 	}()
 	moved := time.Now()
-	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
+	_, err := b.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(err)
 	b.expectResumed(b.B, moved)
 	select {
@@ -92,6 +92,6 @@ func TestConnectionsAfterSwitchover(t *testing.T) {
 	}
 	b.must(busy.conn.SetDeadline(time.Now()))
 	<-clientErr
-	_, err = b.A.CLI(t.Context(), "node", "maintenance", "off")
+	_, err = b.A.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 }

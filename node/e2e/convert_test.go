@@ -129,13 +129,13 @@ func TestImportV2V(t *testing.T) {
 		for f in stream.vmdk stream.vmdk.ovf; do printf 'SHA256(%s)= %s\r\n' $f $(sha256sum <$f | cut -c1-64); done >stream.mf
 		tar -cf web.ova stream.vmdk.ovf stream.mf stream.vmdk
 		zip -q packed.ova disk.raw.gz.ovf disk.raw.gz`)
-	out, err := s.host.CLI(t.Context(), "import", filepath.Join(s.dir, "web.ova"), "--dry-run")
+	out, err := s.host.RunVmctl(t.Context(), "import", filepath.Join(s.dir, "web.ova"), "--dry-run")
 	s.must(err)
 	if !strings.Contains(out, "stream.vmdk, vmdk") || !strings.Contains(out, "on bridge br0, 00:50:56:9a:12:34") {
 		t.Errorf("what is in it: %s", out)
 	}
 	for _, file := range []string{"web.ova", "packed.ova", "disk.vhdx"} {
-		out, err := s.host.CLI(t.Context(), "--output", "json", "import", filepath.Join(s.dir, file), "--start")
+		out, err := s.host.RunVmctl(t.Context(), "--output", "json", "import", filepath.Join(s.dir, file), "--start")
 		s.must(err)
 		var work api.ExportWork
 		s.must(json.Unmarshal([]byte(out), &work))
@@ -147,7 +147,7 @@ func TestImportV2V(t *testing.T) {
 	}
 	// One corrupt byte in a disk must fail the import and leave nothing behind.
 	s.sh(`printf x | dd of=web.ova bs=1 seek=$(($(stat -c %s web.ova) - 20000)) conv=notrunc status=none`)
-	if out, err := s.host.CLI(t.Context(), "import", filepath.Join(s.dir, "web.ova")); err == nil || !strings.Contains(err.Error(), "exit status 2") {
+	if out, err := s.host.RunVmctl(t.Context(), "import", filepath.Join(s.dir, "web.ova")); err == nil || !strings.Contains(err.Error(), "exit status 2") {
 		t.Errorf("a damaged one: %s, %v", out, err)
 	}
 	leftovers, err := filepath.Glob(filepath.Join(s.host.StateDir(), "guests", "*"))
@@ -161,17 +161,17 @@ func TestImportV2V(t *testing.T) {
 func TestExportV2V(t *testing.T) {
 	s := newSingleHostLab(t)
 	ctx := t.Context()
-	_, err := s.host.CLI(ctx, "import", filepath.Join(s.dir, "disk.raw"), "--name", "web", "--start")
+	_, err := s.host.RunVmctl(ctx, "import", filepath.Join(s.dir, "disk.raw"), "--name", "web", "--start")
 	s.must(err)
 	s.expectBoots("web")
 	for _, format := range []string{"ova", "vmdk", "vhdx", "qcow2"} {
 		file := filepath.Join(s.dir, "web-"+format+"."+format)
-		_, err := s.host.CLI(ctx, "export", "web", file)
+		_, err := s.host.RunVmctl(ctx, "export", "web", file)
 		s.must(err)
-		if out, err := s.host.CLI(ctx, "export", "web", file); err == nil {
+		if out, err := s.host.RunVmctl(ctx, "export", "web", file); err == nil {
 			t.Errorf("written over: %s", out)
 		}
-		_, err = s.host.CLI(ctx, "import", file, "--name", format, "--start")
+		_, err = s.host.RunVmctl(ctx, "import", file, "--name", format, "--start")
 		s.must(err)
 		s.expectBoots(format)
 		s.must(s.host.API().Remove(ctx, format, true))
@@ -189,15 +189,15 @@ func TestExportV2V(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	if _, err := s.host.CLI(ctx, "export", "web", "--to-disk", loop); err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "no terminal to ask for confirmation") {
+	if _, err := s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop); err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "no terminal to ask for confirmation") {
 		t.Errorf("without a question: %v", err)
 	}
 	s.sh("head -c 64K target | cmp - <(yes old | head -c 64K)")
-	_, err = s.host.CLI(ctx, "export", "web", "--to-disk", loop, "--force")
+	_, err = s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop, "--force")
 	s.must(err)
 	s.sh("cmp -n 16777216 target disk.raw")
 	s.sh("mkfs.ext4 -q $(cat loop); mkdir at; mount $(cat loop) at")
-	_, err = s.host.CLI(ctx, "export", "web", "--to-disk", loop, "--force")
+	_, err = s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop, "--force")
 	s.sh("umount at")
 	if err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "it is in use") {
 		t.Errorf("a disk that is mounted: %v", err)
@@ -223,20 +223,20 @@ func TestImportP2V(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	s.must(s.host.Install("ssh", fmt.Sprintf("exec /usr/bin/ssh -F %s/ssh \"$@\"\n", s.dir)))
-	server := exec.CommandContext(t.Context(), "ip", "netns", "exec", s.host.Namespace(), "/usr/sbin/sshd", "-D", "-e", "-f", filepath.Join(s.dir, "sshd"))
+	s.must(s.host.InstallScript("ssh", fmt.Sprintf("exec /usr/bin/ssh -F %s/ssh \"$@\"\n", s.dir)))
+	server := exec.CommandContext(t.Context(), "ip", "netns", "exec", s.host.NetNamespace(), "/usr/sbin/sshd", "-D", "-e", "-f", filepath.Join(s.dir, "sshd"))
 	s.must(server.Start())
 	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
 	const machine = "ssh://root@127.0.0.1:2222"
 	s.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		_, err := s.host.CLI(t.Context(), "import", machine, "--dry-run", "--disk", loop)
+		_, err := s.host.RunVmctl(t.Context(), "import", machine, "--dry-run", "--disk", loop)
 		return err
 	}))
-	out, err := s.host.CLI(t.Context(), "import", machine, "--disk", loop, "--name", "old", "--memory", "64M", "--cpus", "1")
+	out, err := s.host.RunVmctl(t.Context(), "import", machine, "--disk", loop, "--name", "old", "--memory", "64M", "--cpus", "1")
 	s.must(err)
 	t.Log(out)
 	s.must(err)
-	_, err = s.host.CLI(t.Context(), "vm", "start", "old")
+	_, err = s.host.RunVmctl(t.Context(), "vm", "start", "old")
 	s.must(err)
 	s.expectBoots("old")
 	if leftovers, err := os.ReadDir(filepath.Join(s.dir, "tmp")); err != nil || len(leftovers) > 0 {

@@ -22,7 +22,7 @@ func TestCrashResumes(t *testing.T) {
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	b.expectResumed(b.B, killed)
 	b.recovered = time.Now()
-	runPeriods := b.recorder.Stints()
+	runPeriods := b.recorder.RunPeriods()
 	downtime := runPeriods[len(runPeriods)-1].First.Sub(runPeriods[len(runPeriods)-2].Last)
 	t.Logf("silent for %v", downtime.Round(time.Millisecond))
 	// The test does not check the downtime, which depends on the load of the machine. vmctl only
@@ -45,10 +45,10 @@ func TestCrashResumes(t *testing.T) {
 // crash policy is to resume an earlier state.
 func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 	b.t.Helper()
-	last, _, _ := b.recorder.Last()
+	last, _, _ := b.recorder.LastStatus()
 	crashed := time.Now()
 	b.must(b.PanicGuest(b.t.Context()))
-	runPeriod, err := b.recorder.WaitForStint(b.t.Context(), on.Name, crashed, time.Minute)
+	runPeriod, err := b.recorder.WaitForRunPeriod(b.t.Context(), on.Name, crashed, time.Minute)
 	b.must(err)
 	if runPeriod.Token == last.Token {
 		b.t.Errorf("it went on with %+v, and was to boot", runPeriod)
@@ -60,24 +60,24 @@ func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 // the last snapshot taken before the hang, and its final state must be saved as a snapshot. After a
 // second crash the guest must reboot.
 func TestCrashRestoresSnapshot(t *testing.T) {
-	cmdline := lab.KernelCmdline() + " guest.agent=1 panic=0 module_blacklist=pvpanic_pci"
+	cmdline := lab.GuestKernelCmdline() + " guest.agent=1 panic=0 module_blacklist=pvpanic_pci"
 	b := newTestbed(t, "--protection", "none", "--on-crash", "snapshot", "--silence", "10", "--append", cmdline, "--initrd", files.AgentInitrd)
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
+	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	taken, counter := b.takeSnapshot(b.A, "good")
 	b.waitForSteps(60) // the snapshot must clearly predate the hang, which vmctl dates by polls 2 s apart
-	b.recorder.AllowRewind()
+	b.recorder.ExpectSnapshotRestore()
 	hung := time.Now()
 	b.must(b.PanicGuest(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
-		if _, _, lastSeen := b.recorder.Last(); time.Since(lastSeen) < 2*time.Second {
+		if _, _, lastSeen := b.recorder.LastStatus(); time.Since(lastSeen) < 2*time.Second {
 			return errors.New("it works")
 		}
 		return nil
 	}))
-	_, err = b.A.CLI(t.Context(), "snapshot", "create", lab.GuestName, "hung")
+	_, err = b.A.RunVmctl(t.Context(), "snapshot", "create", lab.GuestName, "hung")
 	b.must(err)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
 	b.must(err)
 	t.Logf("back after %v", runPeriod.First.Sub(hung).Round(time.Millisecond))
 	if runPeriod.Token != b.initial.Token || runPeriod.From < counter || runPeriod.From > counter+5 {
@@ -91,7 +91,7 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	}
 	again := time.Now()
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	runPeriod, err = b.recorder.WaitForStint(t.Context(), b.A.Name, again, time.Minute)
+	runPeriod, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, again, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Errorf("it crashed again, and went on with %+v", runPeriod)

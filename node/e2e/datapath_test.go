@@ -18,7 +18,7 @@ func TestMultiqueue(t *testing.T) {
 	s, name := cliLab{bareLab: newClusterLab(t)}, lab.GuestName
 	a, b := s.lab.A, s.lab.B
 	g := s.newShellGuest(a, name, lab.GuestAddr, "--disk", "1M", "--nic", "bridge=br0", "--cpus", "2", "--queues", "2", "--vhost", "--protection", "resume")
-	expect := func(command, want string) { t.Helper(); s.must(g.Expect(t.Context(), command, want)) }
+	expect := func(command, want string) { t.Helper(); s.must(g.WaitForOutput(t.Context(), command, want)) }
 	const queues = "ls -d /sys/block/vd*/mq/* /sys/class/net/eth*/queues/tx-* | wc -l"
 	ping := "; ping -c1 -W2 " + lab.SwitchAddr + " >/dev/null; echo $?"
 	expect(queues+ping+"; grep -c avx2 /proc/cpuinfo", "4 0 2")
@@ -27,21 +27,21 @@ func TestMultiqueue(t *testing.T) {
 	expect("echo kept >/dev/vdb; sync; ip link set eth1 up; "+queues, "8")
 	s.expectRefusal("vhost-net bypasses", "vm", "set", name, "--protection", "ft")
 	s.expectRefusal("only while it is stopped", "vm", "set", name, "--queues", "1")
-	s.waitState(lab.SyncedSince(time.Now()))
+	s.waitState(lab.ReplicaSyncedSince(time.Now()))
 	s.vmctl("snapshot", "create", name, "both")
 	s.vmctl("snapshot", "restore", name, "both", "--discard-current")
 	expect(queues+ping, "8 0")
 	s.vmctl("migrate", name)
 	s.host, g.Host = b, b
-	since := lab.SyncedSince(time.Now())
-	s.waitState(func(v api.VM) error { return errors.Join(since(v), lab.StandbyReady(v)) })
+	since := lab.ReplicaSyncedSince(time.Now())
+	s.waitState(func(v api.VM) error { return errors.Join(since(v), lab.StandbyQEMUReady(v)) })
 	s.must(b.PowerCut(t.Context()))
 	s.host, g.Host = a, a
-	s.waitState(lab.InState("running"))
+	s.waitState(lab.GuestInState("running"))
 	expect("head -n1 /dev/vdb; "+queues+ping, "kept 8 0")
 
 	s.must(b.PowerOn(t.Context()))
-	s.waitState(lab.SyncedSince(time.Now()))
+	s.waitState(lab.ReplicaSyncedSince(time.Now()))
 	s.vmctl("vm", "kill", name)
 	s.vmctl("vm", "set", name, "--protection", "ft")
 	if shown := s.vmctl("vm", "show", name); strings.Contains(shown, "vhost") || !strings.Contains(shown, "x86-64-v3") {
@@ -53,12 +53,12 @@ func TestMultiqueue(t *testing.T) {
 // features the guest has seen. The guest boots from the snapshot's disks instead.
 func TestRestoreOnLesserCPU(t *testing.T) {
 	s := cliLab{bareLab: newPoweredOffLab(t)}
-	s.must(s.host.Install("qemu-system-x86_64", "exec "+s.host.DefaultQEMU()+" \"$@\"\n"))
+	s.must(s.host.InstallScript("qemu-system-x86_64", "exec "+s.host.DefaultQEMUPath()+" \"$@\"\n"))
 	s.must(s.host.PowerOn(t.Context()))
 	s.expectRefusal("supports only x86-64-v3", "vm", "create", "big", "--cpu", "x86-64-v4")
 	s.newShellGuest(s.host, "web", "10.77.0.61", "--cpu", "x86-64-v3")
 	s.vmctl("snapshot", "create", "web", "before")
-	s.must(s.host.Install("qemu-system-x86_64", "exec "+s.host.DefaultQEMU()+" \"${@/+avx2/-avx2}\"\n"))
+	s.must(s.host.InstallScript("qemu-system-x86_64", "exec "+s.host.DefaultQEMUPath()+" \"${@/+avx2/-avx2}\"\n"))
 	output := s.vmctl("snapshot", "restore", "web", "before", "--discard-current") + s.vmctl("events", "--vm", "web")
 	if !strings.Contains(output, "boots from the disks") || !strings.Contains(output, "lacks features that the guest has seen: avx2.") {
 		t.Error(output)

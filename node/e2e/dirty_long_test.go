@@ -21,9 +21,9 @@ import (
 // trackingTestbed returns a testbed that uses the given dirty-tracking method. Its guest is
 // sandboxed and has two vCPUs, a display and huge pages.
 func trackingTestbed(t *testing.T, method string) *testbed {
-	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--cpus", "2", "--display", "vnc", "--append", lab.KernelCmdline() + " guest.screen=1"}, prepare: func(l *lab.Lab) error {
+	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--cpus", "2", "--display", "vnc", "--append", lab.GuestKernelCmdline() + " guest.screen=1"}, prepare: func(l *lab.Lab) error {
 		setting := "dirty-tracking: " + method + "\n"
-		return errors.Join(l.A.MountHugePageRAM(1<<30), l.B.MountHugePageRAM(1<<30), l.A.AppendConfig(setting), l.B.AppendConfig(setting))
+		return errors.Join(l.A.MountHugePageTmpfs(1<<30), l.B.MountHugePageTmpfs(1<<30), l.A.AppendAgentConfig(setting), l.B.AppendAgentConfig(setting))
 	}})
 }
 
@@ -42,19 +42,19 @@ func testTrackerLifecycle(t *testing.T, setting, method string) {
 	// Suspend both agents, so that the lease expires. The guard must freeze the guest even though
 	// no agent handles the guest's write-protection faults.
 	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
-	b.must(errors.Join(b.B.Signal(syscall.SIGSTOP), b.A.Signal(syscall.SIGSTOP)))
+	b.must(errors.Join(b.B.SignalAgent(syscall.SIGSTOP), b.A.SignalAgent(syscall.SIGSTOP)))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if !lab.IsStopped(pid) {
+		if !lab.IsStoppedBySignal(pid) {
 			return errors.New("QEMU is not frozen")
 		}
 		return nil
 	}))
 	thawed := time.Now()
-	b.must(b.A.Signal(syscall.SIGCONT))
-	before, _, _ := b.recorder.Last()
+	b.must(b.A.SignalAgent(syscall.SIGCONT))
+	before, _, _ := b.recorder.LastStatus()
 	b.waitForProgress(before)
-	b.must(b.B.Signal(syscall.SIGCONT))
-	_, err := b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(thawed))
+	b.must(b.B.SignalAgent(syscall.SIGCONT))
+	_, err := b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(thawed))
 	b.must(err)
 	b.expectTracking(b.A, method)
 
@@ -87,11 +87,11 @@ func testExactCheckpoints(t *testing.T, setting string) {
 	var previousScreen []byte
 	unchanged := 0
 	for round := range *exactRounds {
-		_, err := b.WaitForGuest(t.Context(), 10*time.Second)
+		_, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 		b.must(err)
 		b.cli(b.A, "vm pause "+lab.GuestName)
 		paused := time.Now().Add(time.Millisecond)
-		_, err = b.A.WaitState(t.Context(), time.Minute, func(v api.VM) error {
+		_, err = b.A.WaitForGuestState(t.Context(), time.Minute, func(v api.VM) error {
 			if v.Checkpoint == nil || v.Checkpoint.Time.Before(paused) {
 				return errors.New("the paused guest has no checkpoint yet")
 			}
@@ -144,10 +144,10 @@ func (b *testbed) hasMapping(content []byte) bool {
 // holds, faster than the replication link can carry it. The guest must keep running and getting
 // checkpoints, and `vmctl status` must explain why the checkpoints are late.
 func TestGuestOutrunsLink(t *testing.T) {
-	text := lab.KernelCmdline() + " GOGC=25 guest.memory=96M guest.dirty=24M"
+	text := lab.GuestKernelCmdline() + " GOGC=25 guest.memory=96M guest.dirty=24M"
 	b := disposableTestbed(t, &labKind{prepare: prepareNothing, flags: []string{"--protection", "resume", "--memory", "256M", "--append", text}})
 	b.must(b.A.LimitBandwidth(t.Context(), 60_000_000))
-	v, err := b.A.WaitState(t.Context(), 5*time.Minute, func(v api.VM) error {
+	v, err := b.A.WaitForGuestState(t.Context(), 5*time.Minute, func(v api.VM) error {
 		if !strings.Contains(v.Protection.Strain, "the link") {
 			return fmt.Errorf("the strain is %q", v.Protection.Strain)
 		}
@@ -155,14 +155,14 @@ func TestGuestOutrunsLink(t *testing.T) {
 	})
 	b.must(err)
 	t.Log(v.Protection.Strain)
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	b.waitForProgress(before)
-	if output, _ := b.A.CLI(t.Context(), "status"); !strings.Contains(output, "the link") {
+	if output, _ := b.A.RunVmctl(t.Context(), "status"); !strings.Contains(output, "the link") {
 		t.Errorf("status does not name the link:\n%s", output)
 	}
 	// The checkpoint in progress may have started before the link was throttled.
 	for range 2 {
-		v, err = b.A.WaitState(t.Context(), 5*time.Minute, lab.SyncedSince(time.Now()))
+		v, err = b.A.WaitForGuestState(t.Context(), 5*time.Minute, lab.ReplicaSyncedSince(time.Now()))
 		b.must(err)
 		t.Logf("paused for %v ms; %s", v.Checkpoint.PauseMS, v.Protection.Strain)
 	}

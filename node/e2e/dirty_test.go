@@ -34,7 +34,7 @@ func (b *testbed) restartAgent(h *lab.Host) {
 	b.t.Helper()
 	killed := b.killAgent(h)
 	b.must(h.StartAgent(b.t.Context()))
-	_, err := h.WaitState(b.t.Context(), time.Minute, lab.SyncedSince(killed))
+	_, err := h.WaitForGuestState(b.t.Context(), time.Minute, lab.ReplicaSyncedSince(killed))
 	b.must(err)
 }
 

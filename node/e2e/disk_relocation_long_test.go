@@ -21,7 +21,7 @@ import (
 // The guest must keep running with an intact disk in exactly one location, and no other files may
 // remain.
 func TestDiskRelocationFailures(t *testing.T) {
-	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return lab.MountSmallDir(l.A, 8<<10) }, flags: []string{"--protection", "resume"}})
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return lab.MountScratchTmpfs(l.A, 8<<10) }, flags: []string{"--protection", "resume"}})
 	pid, dir, small := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), b.externalDir(b.A), filepath.Join(b.A.Dir(), "small")
 	for _, c := range []struct {
 		message string
@@ -36,7 +36,7 @@ func TestDiskRelocationFailures(t *testing.T) {
 		{"free", 6, []string{"disk0", small}},
 		{"No space", 1, []string{"disk0", small, "--force"}},
 	} {
-		_, err := b.A.CLI(t.Context(), append([]string{"vm", "disk", "move", lab.GuestName}, c.args...)...)
+		_, err := b.A.RunVmctl(t.Context(), append([]string{"vm", "disk", "move", lab.GuestName}, c.args...)...)
 		var exit *exec.ExitError
 		if !errors.As(err, &exit) || exit.ExitCode() != c.exit || !strings.Contains(err.Error(), c.message) {
 			t.Errorf("%v: %v; want %q", c.args, err, c.message)
@@ -48,12 +48,12 @@ func TestDiskRelocationFailures(t *testing.T) {
 	for _, stage := range []string{"at once", "the file is there", "it has data", "one is gone", "a moment later"} {
 		for _, interrupted := range []string{"user", "agent"} {
 			to := map[string]string{"default": dir, dir: "default"}[at]
-			before, _, _ := b.recorder.Last()
+			before, _, _ := b.recorder.LastStatus()
 			filesBefore := listFiles()
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error, 1)
 			go func() {
-				_, err := b.A.CLI(ctx, "vm", "disk", "move", lab.GuestName, "disk0", to)
+				_, err := b.A.RunVmctl(ctx, "vm", "disk", "move", lab.GuestName, "disk0", to)
 				done <- err
 			}()
 			for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline) && !relocationReached(stage, filesBefore, listFiles()); {
@@ -74,31 +74,31 @@ func TestDiskRelocationFailures(t *testing.T) {
 		}
 	}
 	b.verifyReplica(b.A)
-	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
 		t.Errorf("QEMU is process %d, it was %d", now, pid)
 	}
 	// Cut the power during a relocation, then relocate the disk of a stopped guest.
-	_, err = b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", "none")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", "none")
 	b.must(err)
-	go func() { _, _ = b.A.CLI(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir) }()
+	go func() { _, _ = b.A.RunVmctl(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir) }()
 	time.Sleep(100 * time.Millisecond)
 	b.must(b.A.PowerCut(t.Context()))
 	b.must(b.A.PowerOn(t.Context()))
-	_, err = b.WaitForGuest(t.Context(), time.Minute)
+	_, err = b.WaitForGuestResponse(t.Context(), time.Minute)
 	b.must(err)
 	b.waitForDiskFiles(b.A, dir)
-	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
 	b.relocateDisk(b.A, "disk0", dir, "--format", "qcow2")
 	b.waitForDiskFiles(b.A, dir)
-	_, err = b.A.CLI(t.Context(), "vm", "start", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
-	_, err = b.WaitForGuest(t.Context(), time.Minute)
+	_, err = b.WaitForGuestResponse(t.Context(), time.Minute)
 	b.must(err)
-	found, err = b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err = b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks after a power cut and a move while it was off: %s", found)
 }
@@ -132,19 +132,19 @@ func TestRelocatedDiskIsFound(t *testing.T) {
 	for _, after := range []time.Duration{60 * time.Millisecond, 100 * time.Millisecond} {
 		result := make(chan error, 1)
 		go func() {
-			_, err := b.A.CLI(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir)
+			_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir)
 			result <- err
 		}()
 		time.Sleep(after)
 		b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 		err := <-result
-		_, waitErr := b.A.WaitState(t.Context(), 20*time.Second, lab.InState("running"))
+		_, waitErr := b.A.WaitForGuestState(t.Context(), 20*time.Second, lab.GuestInState("running"))
 		b.must(waitErr)
 		t.Logf("killed after %v: the disk is in %s, the command said %v", after, b.waitForDiskFiles(b.A, dir)[0].Path, err)
 	}
-	_, err := b.A.CLI(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir)
+	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir)
 	b.must(err)
-	_, err = b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
 	b.must(err)
 	b.waitForDiskSizes(96 << 20)
 	disk := b.waitForDiskFiles(b.A, dir)[0].Path
@@ -158,14 +158,14 @@ func TestRelocatedDiskIsFound(t *testing.T) {
 		}
 		return nil
 	}))
-	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
 	b.must(b.A.PowerCut(t.Context()))
 	b.must(os.Remove(filepath.Join(b.A.StateDir(), "vmctl.db")))
 	b.must(b.A.PowerOn(t.Context()))
-	_, err = b.A.CLI(t.Context(), "vm", "register", lab.GuestName, "--confirm-peer-off")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "register", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	_, err = b.A.CLI(t.Context(), "vm", "start", lab.GuestName, "--force")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "start", lab.GuestName, "--force")
 	b.must(err)
 	if now := b.waitForDiskFiles(b.A, dir)[0].Path; now != disk {
 		t.Errorf("the disk is in %s, it was in %s", now, disk)

@@ -26,7 +26,7 @@ func (b *testbed) externalDir(h *lab.Host) string {
 // relocateDisk relocates one of the guest's disks and returns the result.
 func (b *testbed) relocateDisk(on *lab.Host, args ...string) (m api.DiskMove) {
 	b.t.Helper()
-	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "vm", "disk", "move", lab.GuestName}, args...)...)
+	out, err := on.RunVmctl(b.t.Context(), append([]string{"--output", "json", "vm", "disk", "move", lab.GuestName}, args...)...)
 	b.must(err)
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	b.must(json.Unmarshal([]byte(lines[len(lines)-1]), &m))
@@ -82,12 +82,12 @@ func (b *testbed) waitForDiskFiles(on *lab.Host, dirs ...string) (disks []api.Di
 func (b *testbed) verifyReplica(on *lab.Host) {
 	b.t.Helper()
 	b.waitSynced(on)
-	out, err := on.CLI(b.t.Context(), "vm", "verify", lab.GuestName)
+	out, err := on.RunVmctl(b.t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") {
 		b.t.Errorf("verified: %s", out)
 	}
-	b.lastSynced, err = on.WaitState(b.t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = on.WaitForGuestState(b.t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
 }
 
@@ -97,7 +97,7 @@ func (b *testbed) verifyReplica(on *lab.Host) {
 func TestDiskRelocation(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume", "--disk", "32M,format=qcow2")
 	pid, dir := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), b.externalDir(b.A)
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	began := time.Now()
 	b.webhook.Reset()
 	m := b.relocateDisk(b.A, "disk0", dir)
@@ -120,10 +120,10 @@ func TestDiskRelocation(t *testing.T) {
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
 		t.Errorf("QEMU is process %d, it was %d", now, pid)
 	}
-	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on a: %s", found)
-	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
 
 	cut := time.Now()
@@ -141,7 +141,7 @@ func TestDiskRelocation(t *testing.T) {
 	b.must(b.B.PowerOn(t.Context()))
 	b.relocateDisk(b.A, "disk0", "default") // this disk was part of a replica before
 	b.verifyReplica(b.A)
-	_, err = b.A.CLI(t.Context(), "vm", "rm", "--force", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "rm", "--force", lab.GuestName)
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		if left, err := os.ReadDir(dir); len(left) > 0 || err != nil {

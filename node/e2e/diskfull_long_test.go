@@ -19,7 +19,7 @@ import (
 // must be raised, and the guest must resume once space is free.
 func TestOwnerDiskFull(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	b.must(b.A.FillDisk())
+	b.must(b.A.FillStateDir())
 	b.waitForAlarm(b.A, "disk-error", true)
 	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
@@ -28,20 +28,20 @@ func TestOwnerDiskFull(t *testing.T) {
 	}
 	before := listLabFiles(t, b.Lab)
 	create := []string{"vm", "create", "other", "--disk", "size=10M,preallocate=true"}
-	_, err = b.A.CLI(t.Context(), create...)
+	_, err = b.A.RunVmctl(t.Context(), create...)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 6 {
 		t.Errorf("a guest is asked for that does not fit: %v", err)
 	}
-	_, err = b.A.CLI(t.Context(), append(create, "--force")...)
+	_, err = b.A.RunVmctl(t.Context(), append(create, "--force")...)
 	if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(err.Error(), "no space") {
 		t.Errorf("a guest made on a full disk: %v", err)
 	}
 	if after := listLabFiles(t, b.Lab); !slices.Equal(before, after) {
 		t.Errorf("it left something: files before %v, after %v", before, after)
 	}
-	stopped, _, _ := b.recorder.Last()
-	b.must(b.A.RemoveBallast())
+	stopped, _, _ := b.recorder.LastStatus()
+	b.must(b.A.RemoveFillerFiles())
 	b.waitForProgress(stopped)
 	b.waitForAlarm(b.A, "disk-error", false)
 	b.expectFailover()
@@ -51,12 +51,12 @@ func TestOwnerDiskFull(t *testing.T) {
 // protected again once space is free.
 func TestStandbyDiskFull(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	b.must(b.B.FillDisk())
+	b.must(b.B.FillStateDir())
 	b.waitForAlarm(b.A, "unprotected", true)
 	b.waitForAlarm(b.B, "disk-low", true)
 	// The failed write marks the replica outdated, but another goroutine reports why the link
 	// closed, so wait for the reason.
-	v, err := b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
+	v, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.State == "synced" || !strings.Contains(v.Replica.Reason, "no space") {
 			return fmt.Errorf("the replica is said to be %+v", v.Replica)
 		}
@@ -66,13 +66,13 @@ func TestStandbyDiskFull(t *testing.T) {
 	if strings.Contains(v.Replica.Reason, "\n") {
 		t.Errorf("the reason has several lines: %q", v.Replica.Reason)
 	}
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	b.waitForProgress(before)
-	if _, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--timeout", "2m"); err == nil || !strings.Contains(err.Error(), "no space") {
+	if _, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--timeout", "2m"); err == nil || !strings.Contains(err.Error(), "no space") {
 		t.Errorf("moved to a full disk: %v", err)
 	}
 	b.waitForProgress(before)
-	b.must(b.B.RemoveBallast())
+	b.must(b.B.RemoveFillerFiles())
 	b.waitSynced(b.A)
 	b.waitForAlarm(b.A, "unprotected", false)
 	b.waitForAlarm(b.B, "disk-low", false)
@@ -92,13 +92,13 @@ func TestLinkPulledInResync(t *testing.T) {
 		}
 		return nil
 	}
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, resync)
+	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, resync)
 	b.must(err)
-	before, _, _ := b.recorder.Last()
-	b.must(b.B.Unplug(t.Context()))
+	before, _, _ := b.recorder.LastStatus()
+	b.must(b.B.UnplugNetwork(t.Context()))
 	b.waitForAlarm(b.A, "unprotected", true)
 	b.waitForProgress(before)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
 	b.expectFailover()
 }

@@ -36,7 +36,7 @@ func (b *testbed) createStopped(on *lab.Host, name string, bytes int) stoppedGue
 	image := filepath.Join(b.t.TempDir(), name)
 	b.must(os.WriteFile(image, data, 0o600))
 	b.must(os.Truncate(image, 1<<30))
-	_, err := on.CLI(b.t.Context(), "vm", "create", name, "--memory", "64M", "--disk", "image="+image+",format=qcow2")
+	_, err := on.RunVmctl(b.t.Context(), "vm", "create", name, "--memory", "64M", "--disk", "image="+image+",format=qcow2")
 	b.must(err)
 	v, err := on.API().VM(b.t.Context(), name)
 	b.must(err)
@@ -174,7 +174,7 @@ func TestOfflineMigrationFailures(t *testing.T) {
 			from, to = to, from
 		}
 	}
-	_, err := from.CLI(t.Context(), "migrate", s.Name)
+	_, err := from.RunVmctl(t.Context(), "migrate", s.Name)
 	b.must(err)
 	if owner := b.waitForSoleOwner(s); owner != to {
 		t.Errorf("%s owns it", owner.Name)
@@ -219,15 +219,15 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 	from, to := b.A, b.B
 	for range 2 { // there and back
 		began := time.Now()
-		out, err := from.CLI(t.Context(), "node", "maintenance", "on")
+		out, err := from.RunVmctl(t.Context(), "node", "maintenance", "on")
 		b.must(err)
 		if !strings.Contains(out, lab.GuestName+"  continues on the peer") || !strings.Contains(out, "db    is stopped and belongs to the peer") {
 			t.Error(out)
 		}
-		if _, err := b.recorder.WaitForStint(t.Context(), to.Name, began, 10*time.Second); err != nil {
+		if _, err := b.recorder.WaitForRunPeriod(t.Context(), to.Name, began, 10*time.Second); err != nil {
 			t.Error(err)
 		}
-		if status, err := b.WaitForGuest(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
+		if status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
 			t.Errorf("first %+v, then %+v, %v", b.initial, status, err)
 		}
 		if owner := b.waitForSoleOwner(s); owner != to {
@@ -244,7 +244,7 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 			}
 			return err
 		}))
-		_, err = from.CLI(t.Context(), "node", "maintenance", "off")
+		_, err = from.RunVmctl(t.Context(), "node", "maintenance", "off")
 		b.must(err)
 		from, to = to, from
 	}
@@ -256,19 +256,19 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
 	began := time.Now()
-	out, err := b.A.CLI(t.Context(), "node", "shutdown")
+	out, err := b.A.RunVmctl(t.Context(), "node", "shutdown")
 	b.must(err)
 	if !strings.Contains(out, "continues on the peer") {
 		t.Error(out)
 	}
 	b.waitForAgentExit(b.A)
-	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, began, 10*time.Second)
+	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 10*time.Second)
 	b.must(err)
-	if status, err := b.WaitForGuest(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
+	if status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
 		t.Errorf("first %+v, then %+v, %v", b.initial, status, err)
 	}
 	b.must(b.A.StartAgent(t.Context()))
-	_, err = b.B.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
+	_, err = b.B.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.Protection.Level != "none" || v.Home != b.A.Name {
 			return fmt.Errorf("protection %s, home %s", v.Protection.Level, v.Home)
 		}
@@ -277,11 +277,11 @@ func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
 	b.must(err)
 
 	b.must(b.B.KillAgent())
-	b.must(b.B.AppendConfig("shutdown-timeout: 16s"))
+	b.must(b.B.AppendAgentConfig("shutdown-timeout: 16s"))
 	b.must(b.B.StartAgent(t.Context()))
 	b.must(b.B.LimitBandwidth(t.Context(), 5_000_000)) // copying its memory would take a minute
 	began = time.Now()
-	out, err = b.B.CLI(t.Context(), "node", "shutdown")
+	out, err = b.B.RunVmctl(t.Context(), "node", "shutdown")
 	b.must(err)
 	if took := time.Since(began); !strings.Contains(out, "was stopped: guest; ") || !strings.Contains(out, "no time to copy it") || took > 16*time.Second {
 		t.Errorf("after %v: %s", took, out)
@@ -290,7 +290,7 @@ func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
 	b.must(b.B.RemoveBandwidthLimit(t.Context()))
 	began = time.Now()
 	b.must(b.B.StartAgent(t.Context()))
-	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, began, time.Minute)
+	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, time.Minute)
 	b.must(err)
 }
 
@@ -300,16 +300,16 @@ func TestCrossingMigrations(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
 	other, err := b.B.CreateIdleGuest(t.Context(), "other", files)
 	b.must(err)
-	b.must(lab.Eventually(t.Context(), time.Minute, func() error { return b.B.CheckBooted(other.UUID) }))
+	b.must(lab.Eventually(t.Context(), time.Minute, func() error { return b.B.CheckGuestBooted(other.UUID) }))
 	began, moved := time.Now(), make(chan error, 2)
-	go func() { _, err := b.A.CLI(t.Context(), "migrate", lab.GuestName); moved <- err }()
-	go func() { _, err := b.B.CLI(t.Context(), "migrate", "other"); moved <- err }()
+	go func() { _, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName); moved <- err }()
+	go func() { _, err := b.B.RunVmctl(t.Context(), "migrate", "other"); moved <- err }()
 	for range 2 {
 		if err := <-moved; err != nil {
 			t.Error(err)
 		}
 	}
-	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, began, 10*time.Second)
+	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 10*time.Second)
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(b.A, b.B, "none") }))
 	if v, err := b.A.API().VM(t.Context(), "other"); err != nil || v.Owner != b.A.Name || v.State != "running" {
@@ -322,16 +322,16 @@ func TestCrossingMigrations(t *testing.T) {
 func TestMaintenanceWithoutFreeSpace(t *testing.T) {
 	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "none"}})
 	s := b.createStopped(b.A, "db", 1<<20)
-	b.must(b.B.FillDisk())
-	out, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
+	b.must(b.B.FillStateDir())
+	out, err := b.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	if err == nil || !strings.Contains(err.Error(), "exit status 4") || !strings.Contains(out, lab.GuestName+"  STAYS: it could not run on node b: its disks need") || !strings.Contains(out, "db    is stopped and stays here: it could not run on node b: its disks need") {
 		t.Errorf("%s: %v", out, err)
 	}
-	b.must(b.B.RemoveBallast())
-	if owner := b.waitForSoleOwner(s); owner != b.A || len(b.recorder.Stints()) != 1 {
-		t.Errorf("%s has what is off; %+v", owner.Name, b.recorder.Stints())
+	b.must(b.B.RemoveFillerFiles())
+	if owner := b.waitForSoleOwner(s); owner != b.A || len(b.recorder.RunPeriods()) != 1 {
+		t.Errorf("%s has what is off; %+v", owner.Name, b.recorder.RunPeriods())
 	}
-	_, err = b.A.CLI(t.Context(), "node", "maintenance", "on") // retry
+	_, err = b.A.RunVmctl(t.Context(), "node", "maintenance", "on") // retry
 	b.must(err)
 	if owner := b.waitForSoleOwner(s); owner != b.B {
 		t.Errorf("%s has what is off", owner.Name)

@@ -17,16 +17,16 @@ func TestDryRunChecksCompatibility(t *testing.T) {
 	b.must(b.B.SetIncompatibleQEMU(true))
 	for _, incompatible := range []bool{true, false} {
 		if !incompatible { // replacing the peer's QEMU must trigger a new compatibility check
-			b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.DefaultQEMU())))
+			b.must(b.B.InstallScript("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.DefaultQEMUPath())))
 		}
 		for _, mode := range []string{"precopy", "postcopy"} {
-			out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--dry-run", "--mode", mode)
+			out, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--dry-run", "--mode", mode)
 			if refused := err != nil && strings.Contains(err.Error(), "the peer cannot load its state"); refused != incompatible || !incompatible && !strings.Contains(out, "can be migrated to node b") {
 				t.Errorf("%s, another QEMU: %t: %s, %v", mode, incompatible, out, err)
 			}
 		}
 	}
-	if events, err := b.A.CLI(t.Context(), "events", "--vm", lab.GuestName); err != nil || !strings.Contains(events, "state-tried") {
+	if events, err := b.A.RunVmctl(t.Context(), "events", "--vm", lab.GuestName); err != nil || !strings.Contains(events, "state-tried") {
 		t.Errorf("nothing was tried: %s, %v", events, err)
 	}
 }

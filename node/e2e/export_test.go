@@ -21,7 +21,7 @@ func TestExport(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "shop.vmctl")
 	for range 2 { // an interrupted export is resumed by the next one
 		result := make(chan error, 1)
-		go func() { _, err := b.A.CLI(t.Context(), "export", lab.GuestName, file); result <- err }()
+		go func() { _, err := b.A.RunVmctl(t.Context(), "export", lab.GuestName, file); result <- err }()
 		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
 			if info, err := os.Stat(file + ".part"); err != nil || info.Size() < 4<<20 {
 				return api.Errorf(api.Failed, "nothing is written: %v", err)
@@ -34,15 +34,15 @@ func TestExport(t *testing.T) {
 		}
 		b.must(b.A.StartAgent(t.Context()))
 	}
-	out, err := b.A.CLI(t.Context(), "--output", "json", "export", lab.GuestName, file)
+	out, err := b.A.RunVmctl(t.Context(), "--output", "json", "export", lab.GuestName, file)
 	b.must(err)
 	var work api.ExportWork
 	b.must(json.Unmarshal([]byte(out), &work))
-	at := b.recorder.CounterAt(work.Guest.Time.Time)
+	at := b.recorder.StepCounterAt(work.Guest.Time.Time)
 	page := filepath.Join(t.TempDir(), "disk.raw") // an error page saved in place of a download
 	b.must(os.WriteFile(page, []byte("<html>404 not found</html>\n"), 0o600))
 	for _, args := range [][]string{{"export", lab.GuestName, file}, {"import", file}, {"import", file + ".part"}, {"import", page}} {
-		if out, err := b.A.CLI(t.Context(), args...); err == nil {
+		if out, err := b.A.RunVmctl(t.Context(), args...); err == nil {
 			t.Errorf("%v: %s", args, out)
 		} else {
 			t.Log(err)
@@ -56,25 +56,25 @@ func TestExport(t *testing.T) {
 	b.must(b.B.PowerCut(t.Context()))
 	b.must(os.RemoveAll(b.B.StateDir()))
 	b.must(b.B.PowerOn(t.Context()))
-	out, err = b.B.CLI(t.Context(), "import", file, "--dry-run")
+	out, err = b.B.RunVmctl(t.Context(), "import", file, "--dry-run")
 	b.must(err)
 	if !strings.Contains(out, lab.GuestName) || !strings.Contains(out, "memory") {
 		t.Errorf("the file is said to have %s", out)
 	}
-	b.recorder.AllowRewind()
+	b.recorder.ExpectSnapshotRestore()
 	began := time.Now()
-	out, err = b.B.CLI(t.Context(), "import", file)
+	out, err = b.B.RunVmctl(t.Context(), "import", file)
 	b.must(err)
 	t.Logf("imported within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
 		t.Errorf("the guest went on with %+v; the file has counter %d", runPeriod, at)
 	}
-	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
-	_, err = b.B.CLI(t.Context(), "import", file, "--name", "other")
+	_, err = b.B.RunVmctl(t.Context(), "import", file, "--name", "other")
 	b.must(err)
 	if v, err := b.B.API().VM(t.Context(), "other"); err != nil || v.UUID == b.vm.UUID || v.State != "stopped" {
 		t.Errorf("another guest of the same file: %+v, %v", v, err)

@@ -28,7 +28,7 @@ func TestAgentKilledDuringFailover(t *testing.T) {
 		b.flushNotifications(owner)
 		claimCtx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		claimed := make(chan error, 1)
-		go func() { claimed <- other.WaitForStandbyClaim(claimCtx, b.vm.UUID) }()
+		go func() { claimed <- other.WaitForStandbyActivation(claimCtx, b.vm.UUID) }()
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
 		b.must(<-claimed)

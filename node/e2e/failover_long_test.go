@@ -28,7 +28,7 @@ func TestPowerCutAtRandomMoments(t *testing.T) {
 		time.Sleep(wait)
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
-		before, _, _ := b.recorder.Last()
+		before, _, _ := b.recorder.LastStatus()
 		runPeriod := b.expectResumed(other, cut)
 		lost := float64(int64(before.Counter)-int64(runPeriod.From)+1) / lab.StepsPerSecond
 		t.Logf("round %d: cut %v after sync, resumed after %.2f s, %.2f s of work lost, checkpoint %d", round, wait.Round(time.Millisecond),
@@ -38,7 +38,7 @@ func TestPowerCutAtRandomMoments(t *testing.T) {
 		owner, other = other, owner
 	}
 	b.waitSynced(owner)
-	_, err := owner.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s")
+	_, err := owner.RunVmctl(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s")
 	b.must(err)
 	b.verifyDisksAtRest(owner)
 	b.verifyDisksAtRest(other)
@@ -49,11 +49,11 @@ func TestPowerCutAtRandomMoments(t *testing.T) {
 // owner, and be reachable after a failover.
 func TestNetworkRestarted(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	b.must(lab.RestartNetwork(t.Context(), b.A))
-	_, err := b.WaitForGuest(t.Context(), 10*time.Second)
+	b.must(lab.RecreateBridge(t.Context(), b.A))
+	_, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
-	b.must(lab.RestartNetwork(t.Context(), b.B))
-	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error { return lab.CheckBridged(t.Context(), b.B) }))
+	b.must(lab.RecreateBridge(t.Context(), b.B))
+	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error { return lab.CheckGuestOnBridge(t.Context(), b.B) }))
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -72,7 +72,7 @@ func TestOwnerAgentDies(t *testing.T) {
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("process %d still runs on a", pid)
 	}
-	leftovers, err := filepath.Glob(filepath.Join(filepath.Dir(b.A.Socket()), "g", b.vm.UUID[:8], "*"))
+	leftovers, err := filepath.Glob(filepath.Join(filepath.Dir(b.A.APISocket()), "g", b.vm.UUID[:8], "*"))
 	b.must(err)
 	if len(leftovers) != 1 || filepath.Base(leftovers[0]) != "guard.sock.lock" {
 		t.Errorf("a keeps %v", leftovers)
@@ -87,7 +87,7 @@ func TestGuardStopped(t *testing.T) {
 	b.must(err)
 	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	cut := time.Now()
-	b.must(b.A.Unplug(t.Context()))
+	b.must(b.A.UnplugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
@@ -95,7 +95,7 @@ func TestGuardStopped(t *testing.T) {
 		return nil
 	}))
 	b.expectResumed(b.B, cut)
-	b.must(b.A.Plug(t.Context()))
+	b.must(b.A.PlugNetwork(t.Context()))
 	b.waitSynced(b.B)
 	if err := lab.SignalProcess(guard, 0); !errors.Is(err, syscall.ESRCH) {
 		t.Errorf("the stopped guard, process %d, is still there: %v", guard, err)
@@ -107,11 +107,11 @@ func TestGuardStopped(t *testing.T) {
 // again.
 func TestIsolationStop(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--isolation", "stop")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--isolation", "stop")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--isolation", "freeze")
 	b.must(b.W.PowerCut(t.Context()))
-	b.must(b.A.Unplug(t.Context()))
+	b.must(b.A.UnplugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
@@ -119,8 +119,8 @@ func TestIsolationStop(t *testing.T) {
 		return nil
 	}))
 	back := time.Now()
-	b.must(b.A.Plug(t.Context()))
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
+	b.must(b.A.PlugNetwork(t.Context()))
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest was not booted anew")
@@ -142,7 +142,7 @@ func TestGuardStoppedAgentKilled(t *testing.T) {
 	b.must(err)
 	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	cut := b.killAgent(b.A)
-	b.must(b.A.Unplug(t.Context()))
+	b.must(b.A.UnplugNetwork(t.Context()))
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
@@ -152,6 +152,6 @@ func TestGuardStoppedAgentKilled(t *testing.T) {
 	}))
 	b.expectEvent(b.A, "guard-stuck")
 	b.expectResumed(b.B, cut)
-	b.must(b.A.Plug(t.Context()))
+	b.must(b.A.PlugNetwork(t.Context()))
 	b.waitSynced(b.B)
 }

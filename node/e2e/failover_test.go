@@ -26,7 +26,7 @@ func TestAgentKilled(t *testing.T) {
 	if v.Checkpoint.Sequence <= before.Checkpoint.Sequence {
 		t.Errorf("checkpoint %d before the kill, %d after", before.Checkpoint.Sequence, v.Checkpoint.Sequence)
 	}
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
@@ -40,7 +40,7 @@ func TestQEMUKilled(t *testing.T) {
 	b.waitUntilStable()
 	killed := time.Now()
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, killed, time.Minute)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, killed, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest was not booted anew")
@@ -69,7 +69,7 @@ func TestWitnessLost(t *testing.T) {
 	b.waitSynced(b.A)
 	b.must(b.W.PowerOn(t.Context()))
 	b.waitForAlarm(b.A, "witness-lost", false)
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 }
@@ -91,11 +91,11 @@ func TestCableCut(t *testing.T) {
 	}
 	b.waitForNotification(b.A, "peer-lost", "on")
 	b.waitForNotification(b.A, "unprotected", "on")
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
 	b.waitForNotification(b.A, "peer-lost", "off")
 	b.waitForNotification(b.A, "unprotected", "off")
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 }
@@ -106,27 +106,27 @@ func TestCableCut(t *testing.T) {
 func TestOwnerSuspended(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	stopped := time.Now()
-	b.must(b.A.Signal(syscall.SIGSTOP))
+	b.must(b.A.SignalAgent(syscall.SIGSTOP))
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.expectResumed(b.B, stopped)
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid == 0 {
 		t.Error("a's QEMU is gone although nobody could have ended it")
 	}
-	b.must(b.A.Signal(syscall.SIGCONT))
+	b.must(b.A.SignalAgent(syscall.SIGCONT))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
 		}
 		return nil
 	}))
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.B)
 }
 
 // verifyDisksAtRest checks the guest's disks on a host where the guest is not running.
 func (b *testbed) verifyDisksAtRest(h *lab.Host) {
 	b.t.Helper()
-	found, err := h.VerifyDisks(b.t.Context(), b.vm.UUID)
+	found, err := h.VerifyStoppedGuestDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)
 	b.t.Logf("the guest's disks at rest on %s: %s", h.Name, found)
 }

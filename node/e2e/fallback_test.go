@@ -27,20 +27,20 @@ func (b *testbed) forceFullResync(h *lab.Host) {
 // partly synchronized ones.
 func TestPromotedDuringResync(t *testing.T) {
 	b := sharedTestbed(t, filledDiskLab)
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--resync-rate", "1G")
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	partitioned := time.Now()
 	b.waitForUnreplicatedWrites(0)
-	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
 	b.forceFullResync(b.A)
-	_, err = b.A.CLI(t.Context(), "vm", "start", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	for _, h := range []*lab.Host{b.A, b.B} {
-		v, err := h.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {
+		v, err := h.WaitForGuestState(t.Context(), 30*time.Second, func(v api.VM) error {
 			r := v.Replica
 			switch {
 			case r == nil || r.Fallback == nil || r.Fallback.To != api.FallbackDisks || r.Fallback.Bytes < 4<<10:
@@ -55,21 +55,21 @@ func TestPromotedDuringResync(t *testing.T) {
 			t.Errorf("%s says of the fallback: %+v, the way was lost at %v", h.Name, f, partitioned)
 		}
 	}
-	out, err := b.A.CLI(t.Context(), "ha", "why", lab.GuestName)
+	out, err := b.A.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "the guest would start from its disks as they were when they were last complete") {
 		t.Errorf("ha why: %s", out)
 	}
 	b.powerCut(b.A)
 	b.expectNoFailover()
-	_, err = b.B.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
+	_, err = b.B.RunVmctl(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	_, err = b.WaitForGuest(t.Context(), time.Minute)
+	_, err = b.WaitForGuestResponse(t.Context(), time.Minute)
 	b.must(err)
-	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on b: %s", found)
-	events, err := b.B.CLI(t.Context(), "events")
+	events, err := b.B.RunVmctl(t.Context(), "events")
 	b.must(err)
 	if !strings.Contains(events, "disks-set-back") {
 		t.Errorf("no event says that the disks were set back: %s", events)
@@ -82,21 +82,21 @@ func TestPromotedDuringResync(t *testing.T) {
 func TestPromotedAfterSwitchover(t *testing.T) {
 	b := sharedTestbed(t, filledDiskLab)
 	b.waitSynced(b.A)
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--resync-rate", "1G")
 	began := time.Now()
-	_, err = b.A.CLI(t.Context(), "vm", "stop", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "stop", lab.GuestName)
 	b.must(err)
-	_, err = b.A.CLI(t.Context(), "migrate", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "migrate", lab.GuestName)
 	b.must(err)
 	switchedOver := time.Now()
 	b.forceFullResync(b.B)
-	_, err = b.B.CLI(t.Context(), "vm", "start", lab.GuestName)
+	_, err = b.B.RunVmctl(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
-	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, switchedOver, time.Minute)
+	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, switchedOver, time.Minute)
 	b.must(err)
-	v, err := b.B.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {
+	v, err := b.B.WaitForGuestState(t.Context(), 30*time.Second, func(v api.VM) error {
 		r := v.Replica
 		if r == nil || r.State != "resync" || r.Fallback == nil || r.Fallback.To != api.FallbackDisks || r.Fallback.Bytes == 0 {
 			return fmt.Errorf("the replica is %+v, %+v", r, r.Fallback)
@@ -112,16 +112,16 @@ func TestPromotedAfterSwitchover(t *testing.T) {
 	b.swap()
 	b.expectNoFailover()
 	b.swap()
-	_, err = b.A.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
+	_, err = b.A.RunVmctl(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	_, err = b.recorder.WaitForStint(t.Context(), b.A.Name, cut, time.Minute)
+	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, cut, time.Minute)
 	b.must(err)
-	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
+	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Boots != b.initial.Boots+1 || status.Broken { // the boot on host b never reached these disks
 		t.Errorf("first %+v, promoted %+v", b.initial, status)
 	}
-	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on a: %s", found)
 	b.expectEvent(b.A, "disks-set-back")

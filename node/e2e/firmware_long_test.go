@@ -41,7 +41,7 @@ func TestInstaller(t *testing.T) {
 	expectBoot("old", installer)
 	s.vmctl("vm", "cdrom", "old", "eject")
 	expectBoot("old", bootMessage)
-	if _, err := s.host.CLI(t.Context(), "vm", "cdrom", "old", filepath.Join(s.dir, "disk.raw")); err == nil || !strings.Contains(err.Error(), "not a CD or DVD image") {
+	if _, err := s.host.RunVmctl(t.Context(), "vm", "cdrom", "old", filepath.Join(s.dir, "disk.raw")); err == nil || !strings.Contains(err.Error(), "not a CD or DVD image") {
 		t.Errorf("a disk as a CD: %v", err)
 	}
 }
@@ -56,9 +56,9 @@ func TestScreenFromThePeer(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return lab.InState("running")(v)
+		return lab.GuestInState("running")(v)
 	}))
-	viewer := exec.CommandContext(t.Context(), binary, "--socket", s.lab.B.Socket(), "vm", "console", "kiosk", "--screen")
+	viewer := exec.CommandContext(t.Context(), binary, "--socket", s.lab.B.APISocket(), "vm", "console", "kiosk", "--screen")
 	in, err := viewer.StdinPipe()
 	s.must(err)
 	out, err := viewer.StdoutPipe()
@@ -84,7 +84,7 @@ func (s cliLab) expectSerial(want string, do func()) {
 	do()
 	s.must(lab.Eventually(s.t.Context(), 3*time.Minute, func() error {
 		if output := lab.ReadFileFrom(log, int64(len(before))); !bytes.Contains(output, []byte(want)) {
-			return fmt.Errorf("on %s the guest does not say %q, but %q\n%s", s.host.Name, want, output, lab.Tail(s.host.LogFile(), 20))
+			return fmt.Errorf("on %s the guest does not say %q, but %q\n%s", s.host.Name, want, output, lab.TailFile(s.host.AgentLogPath(), 20))
 		}
 		return nil
 	}))
@@ -101,7 +101,7 @@ func (s cliLab) expectReply(command, want string) {
 
 func (s cliLab) waitState(condition func(api.VM) error) {
 	s.t.Helper()
-	_, err := s.host.WaitState(s.t.Context(), time.Minute, condition)
+	_, err := s.host.WaitForGuestState(s.t.Context(), time.Minute, condition)
 	s.must(err)
 }
 
@@ -125,15 +125,15 @@ func TestUEFI(t *testing.T) {
 	s.expectSerial(uefiPrompt, func() { s.vmctl("vm", "start", lab.GuestName) })
 	s.vmctl("vm", "set", lab.GuestName, "--protection", "resume")
 	s.expectReply("vol fs0:", "FIRST")
-	s.waitState(lab.StandbyReady)
+	s.waitState(lab.StandbyQEMUReady)
 	s.vmctl("vm", "cdrom", lab.GuestName, filepath.Join(s.dir, "SECOND.iso"))
 	s.sh("rm *.iso")
-	s.waitState(lab.SyncedSince(time.Now().Add(2 * time.Second)))
-	s.waitState(lab.StandbyReady) // the standby QEMU has now loaded the current UEFI flash
+	s.waitState(lab.ReplicaSyncedSince(time.Now().Add(2 * time.Second)))
+	s.waitState(lab.StandbyQEMUReady) // the standby QEMU has now loaded the current UEFI flash
 	s.expectReply(setvarCommand+" -nv -bs =AA01", uefiPrompt)
 	s.vmctl("snapshot", "create", lab.GuestName, "one")
 	s.expectReply(setvarCommand+" -nv -bs =BB02", uefiPrompt)
-	s.waitState(lab.SyncedSince(time.Now()))
+	s.waitState(lab.ReplicaSyncedSince(time.Now()))
 	seeds := s.tpmState()
 
 	s.must(a.PowerCut(t.Context()))
@@ -142,7 +142,7 @@ func TestUEFI(t *testing.T) {
 		if v.Owner != b.Name {
 			return fmt.Errorf("%s has it", v.Owner)
 		}
-		return lab.InState("running")(v)
+		return lab.GuestInState("running")(v)
 	})
 	if events := s.vmctl("events"); !strings.Contains(events, "guest-resumed") {
 		t.Fatalf("it was not resumed:\n%s", events)
@@ -159,7 +159,7 @@ func TestUEFI(t *testing.T) {
 	}
 
 	s.must(a.PowerOn(t.Context()))
-	s.waitState(lab.SyncedSince(time.Now()))
+	s.waitState(lab.ReplicaSyncedSince(time.Now()))
 	s.vmctl("snapshot", "restore", lab.GuestName, "one", "--discard-current")
 	s.vmctl("vm", "cdrom", lab.GuestName, "eject")
 	s.vmctl("migrate", lab.GuestName, "--mode", "postcopy")

@@ -4,9 +4,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-func (s cliLab) newShellGuest(h *lab.Host, name, address string, flags ...string) *lab.Shell {
+func (s cliLab) newShellGuest(h *lab.Host, name, address string, flags ...string) *lab.ShellGuest {
 	s.t.Helper()
-	g, err := lab.NewShell(s.t.Context(), h, name, address, files, flags...)
+	g, err := lab.StartShellGuest(s.t.Context(), h, name, address, files, flags...)
 	s.must(err)
 	return g
 }

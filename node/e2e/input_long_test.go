@@ -35,10 +35,10 @@ func TestBadInput(t *testing.T) {
 		return path
 	}
 	disk := write("disk", strings.Repeat("x", 1<<20))
-	_, err = l.A.CLI(ctx, "vm", "create", "first", "--disk", "path="+disk+",format=raw")
+	_, err = l.A.RunVmctl(ctx, "vm", "create", "first", "--disk", "path="+disk+",format=raw")
 	check(t, err)
 	otherClusterToken := initClusterToken(t, l.B, "bank")
-	_, err = l.B.CLI(ctx, "cluster", "leave")
+	_, err = l.B.RunVmctl(ctx, "cluster", "leave")
 	check(t, err)
 	validToken := initClusterToken(t, l.A, "shop")
 	elsewhere := filepath.Join(dir, "r")
@@ -46,9 +46,11 @@ func TestBadInput(t *testing.T) {
 	check(t, err)
 	defer os.RemoveAll(shm)
 	ram, other := filepath.Join(shm, "m"), filepath.Join(shm, "other")
-	inA := func(args ...string) func() error { return func() error { return l.A.VmctlInNamespace(ctx, args...) } }
+	inA := func(args ...string) func() error {
+		return func() error { return l.A.RunVmctlInNetNamespace(ctx, args...) }
+	}
 	runCLI := func(h *lab.Host, args ...string) func() error {
-		return func() error { _, err := h.CLI(ctx, args...); return err }
+		return func() error { _, err := h.RunVmctl(ctx, args...); return err }
 	}
 	for _, test := range []struct {
 		what    string
@@ -74,7 +76,7 @@ func TestBadInput(t *testing.T) {
 		{"a witness that is none", runCLI(l.A, "witness", "add", l.B.Addr+":7440", "--token", validToken), 2, "witness token"},
 		{"nobody there", runCLI(l.B, "cluster", "join", l.A.Addr+":7999", "--token", validToken), 5, "cannot be reached"},
 		{"a second agent on the state directory", inA("node", "run", "--name", "a", "--state-dir", l.A.StateDir(), "--runtime-dir", elsewhere, "--ram-dir", ram, "--listen", l.A.Addr+":7999"), 4, "in use by another process"},
-		{"a second agent on the runtime directory", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", filepath.Dir(l.A.Socket()), "--ram-dir", other, "--listen", l.A.Addr+":7999"), 4, "--runtime-dir"},
+		{"a second agent on the runtime directory", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", filepath.Dir(l.A.APISocket()), "--ram-dir", other, "--listen", l.A.Addr+":7999"), 4, "--runtime-dir"},
 		{"a second agent on the address", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", elsewhere, "--ram-dir", other, "--listen", l.A.Addr+":7440"), 4, "--listen"},
 		{"guests' memory on a disk", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", elsewhere, "--ram-dir", "/proc/ram"), 2, "not on a tmpfs"},
 		{"a second witness on the state directory", inA("witness", "run", "--state-dir", l.W.StateDir(), "--listen", l.A.Addr+":7998"), 4, "in use by another process"},
@@ -96,7 +98,7 @@ func TestBadInput(t *testing.T) {
 	if _, err := os.Stat(ram); err == nil {
 		t.Errorf("the agent that was refused made %s", ram)
 	}
-	out, err := l.A.CLI(ctx, "vm", "ls")
+	out, err := l.A.RunVmctl(ctx, "vm", "ls")
 	check(t, err)
 	if strings.Count(out, "\n") != 2 || !strings.Contains(out, "first") {
 		t.Errorf("after all that: %s", out)
@@ -108,14 +110,14 @@ func TestBadInput(t *testing.T) {
 // be used only once.
 func testTokenIsSingleUse(t *testing.T, l *lab.Lab, validToken string) {
 	t.Helper()
-	_, err := l.A.CLI(t.Context(), "vm", "rm", "first")
+	_, err := l.A.RunVmctl(t.Context(), "vm", "rm", "first")
 	check(t, err)
 	join := []string{"cluster", "join", l.A.Addr + ":7440", "--token", validToken}
-	_, err = l.B.CLI(t.Context(), join...)
+	_, err = l.B.RunVmctl(t.Context(), join...)
 	check(t, err)
-	_, err = l.B.CLI(t.Context(), "cluster", "leave")
+	_, err = l.B.RunVmctl(t.Context(), "cluster", "leave")
 	check(t, err)
-	_, err = l.B.CLI(t.Context(), join...)
+	_, err = l.B.RunVmctl(t.Context(), join...)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 6 || !strings.Contains(err.Error(), "used already") {
 		t.Errorf("a used token: %v", err)
@@ -125,9 +127,9 @@ func testTokenIsSingleUse(t *testing.T, l *lab.Lab, validToken string) {
 // initClusterToken initializes a cluster on a host and returns a join token.
 func initClusterToken(t *testing.T, h *lab.Host, cluster string) string {
 	t.Helper()
-	_, err := h.CLI(t.Context(), "cluster", "init", cluster)
+	_, err := h.RunVmctl(t.Context(), "cluster", "init", cluster)
 	check(t, err)
-	out, err := h.CLI(t.Context(), "cluster", "token")
+	out, err := h.RunVmctl(t.Context(), "cluster", "token")
 	check(t, err)
 	return strings.TrimSpace(out)
 }

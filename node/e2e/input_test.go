@@ -13,7 +13,7 @@ import (
 // listLabFiles lists the files and directories of the lab's hosts, except the QEMU traces.
 func listLabFiles(t *testing.T, l *lab.Lab) (list []string) {
 	t.Helper()
-	traceDir := func(h *lab.Host) string { return filepath.Dir(filepath.Dir(h.DefaultQEMU())) }
+	traceDir := func(h *lab.Host) string { return filepath.Dir(filepath.Dir(h.DefaultQEMUPath())) }
 	for _, root := range []string{l.Dir, l.A.RAMDir(), l.B.RAMDir()} {
 		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 			if errors.Is(err, fs.ErrNotExist) {

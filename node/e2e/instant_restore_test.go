@@ -52,22 +52,22 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	b := newTestbed(t, "--protection", "resume", "--disk", "image="+image+",format=qcow2")
 	target := filepath.Join(t.TempDir(), "nas")
 	b.must(os.Mkdir(target, 0o700))
-	_, err = b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
+	_, err = b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
 	b.must(err)
 	b.waitForSteps(20)
 	b.runBackup(b.A, "--no-memory")
-	if _, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--instant"); err == nil || !strings.Contains(err.Error(), "the guest still exists") {
+	if _, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant"); err == nil || !strings.Contains(err.Error(), "the guest still exists") {
 		t.Errorf("a guest that is there: %v", err)
 	}
-	_, err = b.A.CLI(t.Context(), "vm", "rm", lab.GuestName, "--force")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "rm", lab.GuestName, "--force")
 	b.must(err)
 
-	b.recorder.AllowRewind()
+	b.recorder.ExpectSnapshotRestore()
 	began := time.Now()
-	out, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--instant")
+	out, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant")
 	b.must(err)
 	t.Logf("%v after the command: %s", time.Since(began).Round(time.Millisecond), out)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
 	t.Logf("first word %v after the command", runPeriod.First.Sub(began).Round(time.Millisecond))
 
@@ -85,38 +85,38 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 		{"snapshot", "create", lab.GuestName}, {"vm", "disk", "resize", lab.GuestName, "disk0", "+1G"},
 		{"vm", "set", lab.GuestName, "--protection", "restart"}, {"migrate", lab.GuestName},
 	} {
-		if _, err := b.A.CLI(t.Context(), c...); err == nil || !strings.Contains(err.Error(), "its disks are still being streamed") {
+		if _, err := b.A.RunVmctl(t.Context(), c...); err == nil || !strings.Contains(err.Error(), "its disks are still being streamed") {
 			t.Errorf("%q: %v", c, err)
 		}
 	}
 	b.waitForAlarm(b.A, "backup-needed", true)
 	if boots {
-		b.recorder.AllowRewind()
+		b.recorder.ExpectSnapshotRestore()
 	}
 	interrupted := time.Now()
 	b.must(cut(b.A))
 	b.must(os.Rename(target+"-away", target))
 	if boots {
-		runPeriod, err = b.recorder.WaitForStint(t.Context(), b.A.Name, interrupted, time.Minute)
+		runPeriod, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, interrupted, time.Minute)
 		b.must(err)
 	}
-	v, err = b.A.WaitState(t.Context(), 3*time.Minute, func(v api.VM) error {
+	v, err = b.A.WaitForGuestState(t.Context(), 3*time.Minute, func(v api.VM) error {
 		if v.Filling != nil {
 			return errors.New("its disks are not here")
 		}
-		return lab.Synced(v)
+		return lab.ReplicaSynced(v)
 	})
 	b.must(err)
 	b.waitForAlarm(b.A, "backup-needed", false)
 	for _, d := range v.Disks {
-		if info, err := (disk.Tool{}).Info(t.Context(), d.Path); err != nil || info.Backing != "" {
+		if info, err := (disk.QEMUImg{}).Info(t.Context(), d.Path); err != nil || info.Backing != "" {
 			t.Errorf("disk %s is based on %q: %v", d.Name, info.Backing, err)
 		}
 	}
-	if last, _, _ := b.recorder.Last(); last.Token != runPeriod.Token || last.Broken {
+	if last, _, _ := b.recorder.LastStatus(); last.Token != runPeriod.Token || last.Broken {
 		t.Errorf("it began as %+v and is %+v", runPeriod, last)
 	}
-	found, err := b.A.VerifyRunningDisks(t.Context(), v.UUID)
+	found, err := b.A.VerifyRunningGuestDisks(t.Context(), v.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 }

@@ -25,31 +25,31 @@ const (
 func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	before := b.processList(b.A)
-	b.must(b.B.Signal(syscall.SIGSTOP))
+	b.must(b.B.SignalAgent(syscall.SIGSTOP))
 	b.isolateAndExpectFreeze(b.A)
 	b.expectRefusedWhileFrozen(b.A, "start", "unpause", "pause", "reset")
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		status, err := b.A.CLI(t.Context(), "status")
+		status, err := b.A.RunVmctl(t.Context(), "status")
 		if err == nil && !strings.Contains(status, "vmctl ha promote "+lab.GuestName+" --confirm-peer-off\n      "+lab.GuestName+" resumes where it was frozen") {
 			err = fmt.Errorf("a does not say how it can go on:\n%s", status)
 		}
 		return err
 	}))
-	at, _, _ := b.recorder.Last()
-	b.must(b.A.Plug(t.Context()))
+	at, _, _ := b.recorder.LastStatus()
+	b.must(b.A.PlugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.Last(); now.Counter <= at.Counter || now.Token != at.Token {
+		if now, _, _ := b.recorder.LastStatus(); now.Counter <= at.Counter || now.Token != at.Token {
 			return fmt.Errorf("the guest stands still at counter %d", now.Counter)
 		}
 		return nil
 	}))
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	if now := b.processList(b.A); now != before {
 		t.Errorf("a's processes were %s, are %s", before, now)
 	}
-	b.must(b.B.Signal(syscall.SIGCONT))
+	b.must(b.B.SignalAgent(syscall.SIGCONT))
 	if v := b.waitSynced(b.A); v.Epoch != b.vm.Epoch {
 		t.Errorf("epoch %d, it was %d", v.Epoch, b.vm.Epoch)
 	}
@@ -62,14 +62,14 @@ func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 // its QEMU and becomes the secondary, without restarting its agent.
 func TestIsolatedOwnerYieldsAfterFailover(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	agent := b.A.Agent().Pid
+	agent := b.A.AgentProcess().Pid
 	cut := time.Now()
 	b.isolateAndExpectFreeze(b.A)
 	b.expectResumed(b.B, cut)
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid == 0 {
 		t.Error("a ended the guest although it cannot know of the takeover")
 	}
-	b.must(b.A.Plug(t.Context()))
+	b.must(b.A.PlugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
@@ -78,10 +78,10 @@ func TestIsolatedOwnerYieldsAfterFailover(t *testing.T) {
 	}))
 	b.waitSynced(b.B)
 	b.expectEvent(b.A, "guest-yielded")
-	if now := b.A.Agent().Pid; now != agent {
+	if now := b.A.AgentProcess().Pid; now != agent {
 		t.Errorf("a's agent was process %d, is %d", agent, now)
 	}
-	history, err := b.A.CLI(t.Context(), "events", "--since", time.Since(b.began).String())
+	history, err := b.A.RunVmctl(t.Context(), "events", "--since", time.Since(b.began).String())
 	b.must(err)
 	resumed, yielded := strings.Index(history, "guest-resumed"), strings.Index(history, "guest-yielded")
 	if resumed < 0 || yielded < resumed || strings.Contains(history, " decision ") {
@@ -94,20 +94,20 @@ func TestIsolatedOwnerYieldsAfterFailover(t *testing.T) {
 func (b *testbed) isolateAndExpectFreeze(h *lab.Host) {
 	b.t.Helper()
 	pid := b.A.ActiveQEMUPID(b.t.Context(), b.vm.UUID)
-	b.must(h.Unplug(b.t.Context()))
+	b.must(h.UnplugNetwork(b.t.Context()))
 	cut := time.Now()
-	for checked := cut; !lab.IsStopped(pid); time.Sleep(5 * time.Millisecond) {
+	for checked := cut; !lab.IsStoppedBySignal(pid); time.Sleep(5 * time.Millisecond) {
 		if checked.Sub(cut) > leaseTime+freezeTolerance {
 			b.t.Fatalf("the guest still runs %v after the last renewal that can have been acknowledged", checked.Sub(cut))
 		}
 		checked = time.Now() // read the clock before polling QEMU, as the test may stall in between
 	}
 	b.t.Logf("frozen %v after the links were cut", time.Since(cut).Round(time.Millisecond))
-	_, err := h.WaitState(b.t.Context(), 5*time.Second, lab.InState("frozen"))
+	_, err := h.WaitForGuestState(b.t.Context(), 5*time.Second, lab.GuestInState("frozen"))
 	b.must(err)
 	// The guard freezes on time, but the agent notices the expired lease only at its next tick.
 	b.must(lab.Eventually(b.t.Context(), leaseTime, func() error {
-		why, err := h.CLI(b.t.Context(), "ha", "why", lab.GuestName)
+		why, err := h.RunVmctl(b.t.Context(), "ha", "why", lab.GuestName)
 		if err == nil && !strings.Contains(why, "acknowledges the lease") {
 			err = fmt.Errorf("%s does not say why: %s", h.Name, why)
 		}
@@ -121,7 +121,7 @@ func (b *testbed) expectRefusedWhileFrozen(h *lab.Host, verbs ...string) {
 	b.t.Helper()
 	for _, verb := range verbs {
 		began := time.Now()
-		_, err := h.CLI(b.t.Context(), "vm", verb, lab.GuestName)
+		_, err := h.RunVmctl(b.t.Context(), "vm", verb, lab.GuestName)
 		if took := time.Since(began); err == nil || took > 5*time.Second {
 			b.t.Errorf("vm %s of a frozen guest: %v after %v", verb, err, took)
 			continue

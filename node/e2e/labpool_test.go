@@ -40,11 +40,11 @@ func prepareNothing(*lab.Lab) error { return nil }
 // QEMU.
 func prepareFaults(l *lab.Lab) error {
 	for _, h := range l.Hosts() {
-		if err := h.MountSmallDisk(512 << 20); err != nil {
+		if err := h.MountStateTmpfs(512 << 20); err != nil {
 			return err
 		}
 	}
-	return errors.Join(l.A.MountHugePageRAM(1<<30), l.B.MountHugePageRAM(1<<30), l.A.InstallSwitchableQEMU(), l.B.InstallSwitchableQEMU())
+	return errors.Join(l.A.MountHugePageTmpfs(1<<30), l.B.MountHugePageTmpfs(1<<30), l.A.InstallIncompatibleQEMUToggle(), l.B.InstallIncompatibleQEMUToggle())
 }
 
 // labPool hands out labs to tests, at most -parallel at a time.

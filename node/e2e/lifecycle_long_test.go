@@ -39,12 +39,12 @@ func (b *testbed) waitForEvent(h *lab.Host, kind string) {
 func TestAgentTerminated(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	before := b.waitSynced(b.A)
-	b.must(b.A.Signal(syscall.SIGTERM))
+	b.must(b.A.SignalAgent(syscall.SIGTERM))
 	b.waitForAgentExit(b.A)
 	b.must(b.A.StartAgent(t.Context()))
 	v := b.waitSynced(b.A)
-	if v.PID != before.PID || v.Epoch != before.Epoch || len(b.recorder.Stints()) != 1 {
-		t.Errorf("the guest was not left alone: process %d, now %d, epoch %d, %+v", before.PID, v.PID, v.Epoch, b.recorder.Stints())
+	if v.PID != before.PID || v.Epoch != before.Epoch || len(b.recorder.RunPeriods()) != 1 {
+		t.Errorf("the guest was not left alone: process %d, now %d, epoch %d, %+v", before.PID, v.PID, v.Epoch, b.recorder.RunPeriods())
 	}
 }
 
@@ -54,13 +54,13 @@ func TestNodeShutdown(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	v := b.waitSynced(b.A)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if len(b.recorder.Stints()) == 0 {
+		if len(b.recorder.RunPeriods()) == 0 {
 			return errors.New("the guest has not said a word yet")
 		}
 		return nil
 	}))
 	began := time.Now()
-	out, err := b.A.CLI(t.Context(), "node", "shutdown")
+	out, err := b.A.RunVmctl(t.Context(), "node", "shutdown")
 	b.must(err)
 	if !strings.Contains(out, "continues on the peer") {
 		t.Error(out)
@@ -70,7 +70,7 @@ func TestNodeShutdown(t *testing.T) {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
 	runPeriod := b.expectResumed(b.B, began)
-	runPeriods := b.recorder.Stints()
+	runPeriods := b.recorder.RunPeriods()
 	if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
 		t.Errorf("work was lost or done twice: counter %d on a, %d on b", before.To, runPeriod.From)
 	}
@@ -82,10 +82,10 @@ func TestNodeShutdown(t *testing.T) {
 		t.Errorf("epoch %d after %d", now.Epoch, v.Epoch)
 	}
 	b.waitForNotification(b.B, "peer-off", "off")
-	if n := b.webhook.Count(b.B, "resync-failing", "on"); n != 0 {
+	if n := b.webhook.CountNotifications(b.B, "resync-failing", "on"); n != 0 {
 		t.Error("a peer that is away is no replica that fails")
 	}
-	if n := b.webhook.Count(b.B, "peer-lost", "on"); n != 0 {
+	if n := b.webhook.CountNotifications(b.B, "peer-lost", "on"); n != 0 {
 		t.Errorf("a planned shutdown was told as a failure, %d times", n)
 	}
 }
@@ -94,7 +94,7 @@ func TestNodeShutdown(t *testing.T) {
 // and starts again with the node.
 func TestNodeShutdownUnprotected(t *testing.T) {
 	b := sharedTestbed(t, restartLab)
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", "none")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", "none")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--protection", "restart")
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
@@ -103,24 +103,24 @@ func TestNodeShutdownUnprotected(t *testing.T) {
 		}
 		return nil
 	}))
-	_, err = b.B.CLI(t.Context(), "node", "maintenance", "on")
+	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	out, err := b.A.CLI(t.Context(), "node", "shutdown")
+	out, err := b.A.RunVmctl(t.Context(), "node", "shutdown")
 	b.must(err)
 	if !strings.Contains(out, "was stopped: guest; the peer does not accept guests") {
 		t.Error(out)
 	}
-	_, err = b.B.CLI(t.Context(), "node", "maintenance", "off")
+	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 	b.waitForAgentExit(b.A)
-	report, err := b.A.VerifyDisks(t.Context(), b.vm.UUID)
+	report, err := b.A.VerifyStoppedGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Log("disk:", report)
 	began := time.Now()
 	b.must(b.A.StartAgent(t.Context()))
-	_, err = b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
+	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
-	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
+	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Boots != b.initial.Boots+1 || status.Broken {
 		t.Errorf("first %+v, after the shutdown %+v", b.initial, status)
@@ -137,7 +137,7 @@ func TestMaintenanceSurvivesReboot(t *testing.T) {
 	b.must(b.B.StartAgent(t.Context()))
 	b.waitSynced(b.A)
 	began := time.Now()
-	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
+	_, err := b.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(err)
 	b.onReset("node", "maintenance", "off") // runs on the owner, which is host a again at the end
 	b.expectResumed(b.B, began)
@@ -149,16 +149,16 @@ func TestMaintenanceSurvivesReboot(t *testing.T) {
 	}
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
-	if n := b.webhook.Count(b.B, "peer-lost", "on"); n != 0 {
+	if n := b.webhook.CountNotifications(b.B, "peer-lost", "on"); n != 0 {
 		t.Errorf("maintenance was told as a failure, %d times", n)
 	}
-	_, err = b.B.CLI(t.Context(), "node", "maintenance", "on") // no host is left to drain to
+	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "on") // no host is left to drain to
 	if err == nil || !strings.Contains(err.Error(), "stay") {
 		t.Errorf("handed over to a node in maintenance: %v", err)
 	}
-	_, err = b.B.CLI(t.Context(), "node", "maintenance", "off")
+	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
-	why, err := b.A.CLI(t.Context(), "ha", "why", lab.GuestName)
+	why, err := b.A.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, "this node is in maintenance") || !strings.Contains(why, "would still fail over to it") {
 		t.Errorf("a does not say what it would do: %s", why)
@@ -179,7 +179,7 @@ func (b *testbed) waitUntilAheadOfCheckpoint() {
 		if err != nil {
 			return err
 		}
-		now, _, _ := b.recorder.Last()
+		now, _, _ := b.recorder.LastStatus()
 		if v.Replica == nil || v.Replica.State != "synced" || v.Checkpoint == nil {
 			return errors.New("not in sync")
 		}
@@ -198,14 +198,14 @@ func (b *testbed) waitUntilAheadOfCheckpoint() {
 // diverged disks must be retained for export and removal, and it must become the secondary.
 func TestRejoin(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--interval", "5")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--interval", "5")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--interval", fmt.Sprint(b.vm.Protection.IntervalSeconds))
 	b.flushNotifications(b.A)
 	b.waitUntilAheadOfCheckpoint()
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	runPeriod := b.expectResumed(b.B, cut)
 	if runPeriod.From > before.Counter {
 		t.Fatalf("nothing diverged: counter %d on a, from %d on b; the test shows nothing", before.Counter, runPeriod.From)
@@ -227,7 +227,7 @@ func TestRejoin(t *testing.T) {
 		t.Errorf("kept: %+v", diverged)
 	}
 	exported := t.TempDir()
-	_, err = b.A.CLI(t.Context(), "vm", "kept", lab.GuestName, "--export", fmt.Sprint(diverged.Epoch), "--to", exported)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "kept", lab.GuestName, "--export", fmt.Sprint(diverged.Epoch), "--to", exported)
 	b.must(err)
 	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, diverged.Epoch)))
 	b.must(err)
@@ -241,7 +241,7 @@ func TestRejoin(t *testing.T) {
 	if counter < runPeriod.From {
 		t.Errorf("kept are records up to counter %d only: what a wrote alone, from %d on, is lost", counter, runPeriod.From)
 	}
-	out, err := b.B.CLI(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
+	out, err := b.B.RunVmctl(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
 	b.must(err)
 	if _, err := os.Stat(diverged.Path); !os.IsNotExist(err) {
 		t.Errorf("%s: %v", out, err)

@@ -12,7 +12,7 @@ import (
 func (b *testbed) waitForNotification(h *lab.Host, kind, state string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 15*time.Second, func() error {
-		if b.webhook.Count(h, kind, state) == 0 {
+		if b.webhook.CountNotifications(h, kind, state) == 0 {
 			return fmt.Errorf("the webhook did not hear that %s of %s is %s", kind, h.Name, state)
 		}
 		return nil

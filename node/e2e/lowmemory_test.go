@@ -12,11 +12,11 @@ import (
 // an agent restart needs no space for a second RAM image on the peer.
 func TestTooLittleMemory(t *testing.T) {
 	b := disposableTestbed(t, resumeLab)
-	b.must(b.A.AppendConfig(fmt.Sprintf("memory-reserve: %dM\n", totalMemoryMiB(t))))
-	b.must(b.B.FillRAMExcept(16 << 20))
+	b.must(b.A.AppendAgentConfig(fmt.Sprintf("memory-reserve: %dM\n", totalMemoryMiB(t))))
+	b.must(b.B.FillRAMDirExcept(16 << 20))
 	b.restartAgent(b.A)
 	b.waitForAlarm(b.A, "unprotected", false)
-	b.must(b.B.RemoveBallast())
+	b.must(b.B.RemoveFillerFiles())
 	b.expectFailover()
 }
 
@@ -27,10 +27,10 @@ func TestFullMemoryDoesNotCostTheCheckpoint(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.waitSynced(b.A)
 	killed := b.killAgent(b.A)
-	b.must(b.B.FillRAM())
+	b.must(b.B.FillRAMDir())
 	b.waitForEvent(b.B, "recovery-starts")
 	time.Sleep(3 * time.Second) // the agent keeps retrying meanwhile
-	b.must(b.B.RemoveBallast())
+	b.must(b.B.RemoveFillerFiles())
 	b.expectResumed(b.B, killed)
 	b.must(b.A.StartAgent(t.Context()))
 	b.waitSynced(b.B)

@@ -45,11 +45,11 @@ func buildAndRun(m *testing.M) (int, error) {
 		return 1, err
 	}
 	defer os.RemoveAll(dir)
-	if binary, files, err = lab.Build(ctx, root, dir); err != nil {
+	if binary, files, err = lab.BuildVmctlAndGuest(ctx, root, dir); err != nil {
 		return 1, err
 	}
 	if *release != "" {
-		if binary, err = lab.Release(*release).Binary(ctx, root); err != nil {
+		if binary, err = lab.ReleaseCommit(*release).BuildVmctl(ctx, root); err != nil {
 			return 1, err
 		}
 	}
@@ -68,10 +68,10 @@ type testbed struct {
 	kind              *labKind
 	disposable        bool   // the lab is destroyed after this test
 	vm                api.VM // the guest at the start of the test
-	recorder          *lab.Recorder
+	recorder          *lab.GuestRecorder
 	initial           lab.GuestStatus
 	lastSynced        api.VM // the guest's API state when its replica was last seen in sync
-	webhook           *lab.Webhook
+	webhook           *lab.WebhookReceiver
 	began             time.Time
 	logOffsets        map[*lab.Host]int // size of each host's log at the start of the test
 	baselineProcesses []string          // process kinds on owner, peer and witness in the new lab
@@ -99,13 +99,13 @@ func (b *testbed) create() {
 	b.must(err)
 	b.A, b.B = b.Lab.A, b.Lab.B
 	b.begin()
-	b.webhook, err = b.StartWebhook()
+	b.webhook, err = b.StartWebhookReceiver()
 	b.must(err)
 	b.must(b.kind.prepare(b.Lab))
 	b.must(b.FormCluster(ctx))
 	files := files
 	if b.kind.extraData > 0 {
-		files.Disk, err = files.CreateFilledDisk(ctx, b.Lab.Dir, b.kind.extraData)
+		files.Disk, err = files.CopyDiskWithRandomData(ctx, b.Lab.Dir, b.kind.extraData)
 		b.must(err)
 	}
 	b.vm, err = b.A.CreateGuest(ctx, files, b.kind.flags...)
@@ -130,7 +130,7 @@ func (b *testbed) create() {
 func (b *testbed) begin() {
 	b.began, b.logOffsets = time.Now(), map[*lab.Host]int{}
 	for _, h := range b.Hosts() {
-		if info, err := os.Stat(h.LogFile()); err == nil {
+		if info, err := os.Stat(h.AgentLogPath()); err == nil {
 			b.logOffsets[h] = int(info.Size())
 		}
 	}
@@ -149,21 +149,21 @@ func (b *testbed) watch() {
 	b.t.Helper()
 	ctx := b.t.Context()
 	var err error
-	b.recorder, err = b.StartRecorder(context.WithoutCancel(ctx), b.vm.UUID)
+	b.recorder, err = b.StartGuestRecorder(context.WithoutCancel(ctx), b.vm.UUID)
 	b.must(err)
 	b.t.Cleanup(func() {
 		for _, violation := range b.recorder.Stop() {
 			b.t.Error("the guest ran twice, or is broken:", violation)
 		}
-		for _, text := range b.recorder.BenignOverlaps() {
+		for _, text := range b.recorder.BenignVCPUOverlaps() {
 			b.t.Log("no second execution: ", text)
 		}
 	})
-	b.initial, err = b.WaitForGuest(ctx, 3*time.Minute) // several emulated guests may be booting at once
+	b.initial, err = b.WaitForGuestResponse(ctx, 3*time.Minute) // several emulated guests may be booting at once
 	b.must(err)
 	b.waitForRecordAfter(b.began) // the first UDP status record may arrive after the first HTTP response
 	if b.vm.Protection.Level != "none" {
-		b.lastSynced, err = b.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
+		b.lastSynced, err = b.A.WaitForGuestState(ctx, time.Minute, lab.ReplicaSyncedSince(time.Now()))
 		b.must(err)
 	}
 }
@@ -181,7 +181,7 @@ func (b *testbed) close() error {
 
 // logOf returns what a host has logged since the test began.
 func (b *testbed) logOf(h *lab.Host) []byte {
-	return lab.ReadFileFrom(h.LogFile(), int64(b.logOffsets[h]))
+	return lab.ReadFileFrom(h.AgentLogPath(), int64(b.logOffsets[h]))
 }
 
 func (b *testbed) must(err error) {
@@ -195,7 +195,7 @@ func (b *testbed) must(err error) {
 // state in lastSynced.
 func (b *testbed) waitSynced(owner *lab.Host) api.VM {
 	b.t.Helper()
-	v, err := owner.WaitState(b.t.Context(), time.Minute, lab.Synced)
+	v, err := owner.WaitForGuestState(b.t.Context(), time.Minute, lab.ReplicaSynced)
 	b.must(err)
 	b.lastSynced = v
 	return v
@@ -204,19 +204,19 @@ func (b *testbed) waitSynced(owner *lab.Host) api.VM {
 // expectResumed checks that the guest resumed on a host after the given time. The guest must not
 // have rebooted, its state must be no older than its last checkpoint, its step counter must
 // advance, and its memory and disks must be intact.
-func (b *testbed) expectResumed(on *lab.Host, after time.Time) lab.Stint {
+func (b *testbed) expectResumed(on *lab.Host, after time.Time) lab.RunPeriod {
 	b.t.Helper()
-	runPeriod, err := b.recorder.WaitForStint(b.t.Context(), on.Name, after, 30*time.Second)
+	runPeriod, err := b.recorder.WaitForRunPeriod(b.t.Context(), on.Name, after, 30*time.Second)
 	b.must(err)
-	status, err := b.WaitForGuest(b.t.Context(), 10*time.Second)
+	status, err := b.WaitForGuestResponse(b.t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken || status.Counter < runPeriod.From {
 		b.t.Fatalf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
 	}
-	if minCounter := b.recorder.CounterAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.From < minCounter {
+	if minCounter := b.recorder.StepCounterAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.From < minCounter {
 		b.t.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.From, b.lastSynced.Checkpoint.Sequence, minCounter)
 	}
-	found, err := on.VerifyRunningDisks(b.t.Context(), b.vm.UUID)
+	found, err := on.VerifyRunningGuestDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)
 	b.t.Logf("the guest's disks on %s: %s", on.Name, found)
 	return runPeriod
@@ -239,7 +239,7 @@ func (b *testbed) expectNoFailover() {
 func (b *testbed) dumpDiagnostics() {
 	for _, h := range b.Hosts() {
 		b.t.Logf("--- log of %s\n%s", h.Name, lab.LastLines(b.logOf(h), 40))
-		if console := h.ConsoleTail(b.vm.UUID); console != "" {
+		if console := h.SerialLogTail(b.vm.UUID); console != "" {
 			b.t.Logf("--- the guest's console on %s\n%s", h.Name, console)
 		}
 	}
@@ -247,6 +247,6 @@ func (b *testbed) dumpDiagnostics() {
 		b.t.Logf("--- told %q", b.webhook.Notifications())
 	}
 	if b.recorder != nil {
-		b.t.Logf("--- stints %+v", b.recorder.Stints())
+		b.t.Logf("--- stints %+v", b.recorder.RunPeriods())
 	}
 }

@@ -51,7 +51,7 @@ scrape_configs:
 		os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600),
 	))
 	p := &prometheus{addr: lab.SwitchAddr + ":9090"}
-	server := exec.Command("ip", "netns", "exec", b.SwitchNS(), program, "--config.file="+filepath.Join(dir, "prometheus.yml"),
+	server := exec.Command("ip", "netns", "exec", b.SwitchNamespace(), program, "--config.file="+filepath.Join(dir, "prometheus.yml"),
 		"--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+p.addr)
 	log, err := os.Create(filepath.Join(dir, "log"))
 	b.must(err)
@@ -67,7 +67,7 @@ scrape_configs:
 		}
 	})
 	p.Client = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-		nsErr := lab.InNamespace(b.SwitchNS(), func() error {
+		nsErr := lab.RunInNetNamespace(b.SwitchNamespace(), func() error {
 			conn, err = (&net.Dialer{}).DialContext(ctx, network, addr)
 			return err
 		})
@@ -115,7 +115,7 @@ func (b *testbed) waitForMetric(p *prometheus, query, want string) {
 // unreachable host fires and resolves.
 func TestPrometheus(t *testing.T) {
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
-		return errors.Join(l.A.Configure("metrics: "+metricsAddr(l.A)+"\n"), l.B.Configure("metrics: "+metricsAddr(l.B)+"\n"))
+		return errors.Join(l.A.WriteAgentConfig("metrics: "+metricsAddr(l.A)+"\n"), l.B.WriteAgentConfig("metrics: "+metricsAddr(l.B)+"\n"))
 	}})
 	p := startPrometheus(b)
 	guest, onA, onB := `{vm="`+lab.GuestName+`"}`, `{instance="`+metricsAddr(b.A)+`"}`, `{instance="`+metricsAddr(b.B)+`"}`

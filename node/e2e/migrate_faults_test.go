@@ -55,9 +55,9 @@ var migrationFaults = []migrationFault{
 	{"the destination's guard is killed", func(b *testbed, _, to *lab.Host) error { return b.killGuard(to) }, nil},
 	{"the source loses power", func(b *testbed, from, _ *lab.Host) error { return from.PowerCut(context.Background()) }, func(_ *testbed, from, _ *lab.Host) error { return from.PowerOn(context.Background()) }},
 	{"the destination loses power", func(b *testbed, _, to *lab.Host) error { return to.PowerCut(context.Background()) }, func(_ *testbed, _, to *lab.Host) error { return to.PowerOn(context.Background()) }},
-	{"the link is cut", func(_ *testbed, _, to *lab.Host) error { return to.Unplug(context.Background()) }, func(_ *testbed, _, to *lab.Host) error { return to.Plug(context.Background()) }},
+	{"the link is cut", func(_ *testbed, _, to *lab.Host) error { return to.UnplugNetwork(context.Background()) }, func(_ *testbed, _, to *lab.Host) error { return to.PlugNetwork(context.Background()) }},
 	{"the witness is gone", func(b *testbed, _, _ *lab.Host) error { return b.W.PowerCut(context.Background()) }, func(b *testbed, _, _ *lab.Host) error { return b.W.PowerOn(context.Background()) }},
-	{"the destination's disk is full", func(_ *testbed, _, to *lab.Host) error { return to.FillDisk() }, func(_ *testbed, _, to *lab.Host) error { return to.RemoveBallast() }},
+	{"the destination's disk is full", func(_ *testbed, _, to *lab.Host) error { return to.FillStateDir() }, func(_ *testbed, _, to *lab.Host) error { return to.RemoveFillerFiles() }},
 	{cancelled, func(*testbed, *lab.Host, *lab.Host) error { return nil }, nil},
 }
 
@@ -91,7 +91,7 @@ func (b *testbed) killGuard(h *lab.Host) error {
 // must run intact on exactly one host, and nothing of it may remain on the other.
 func TestMigrateAmidFaults(t *testing.T) {
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error {
-		return errors.Join(l.A.MountSmallDisk(512<<20), l.B.MountSmallDisk(512<<20))
+		return errors.Join(l.A.MountStateTmpfs(512<<20), l.B.MountStateTmpfs(512<<20))
 	}})
 	phases := []migrate.Phase{migrate.Reservation, migrate.PreCopy, migrate.StopAndCopy, migrate.Commitment, migrate.Activation}
 	type faultCase struct {
@@ -142,7 +142,7 @@ func TestMigrateAmidFaults(t *testing.T) {
 		}
 		var at *lab.Host
 		b.must(lab.Eventually(t.Context(), time.Minute, func() (err error) { at, err = b.soleRunningHost(from, to); return err }))
-		status, waitErr := b.WaitForGuest(t.Context(), time.Minute)
+		status, waitErr := b.WaitForGuestResponse(t.Context(), time.Minute)
 		b.must(waitErr)
 		if status.Broken {
 			t.Fatalf("%s: the guest is broken: %+v", text, status)

@@ -24,7 +24,7 @@ var migrationCount = flag.Int("migrate.moves", 4, "move a guest to and fro so ma
 // writes to its disk, while a client sends requests over one connection. Every request must be
 // answered, and nothing may remain on the source.
 func TestMigrateUnnoticed(t *testing.T) {
-	b := newTestbed(t, "--protection", "none", "--memory", "192M", "--append", lab.KernelCmdline()+" guest.memory=16M guest.dirty=10M")
+	b := newTestbed(t, "--protection", "none", "--memory", "192M", "--append", lab.GuestKernelCmdline()+" guest.memory=16M guest.dirty=10M")
 	busy := b.dialGuest()
 	clientErr := make(chan error, 1)
 	var slowest atomic.Int64
@@ -61,19 +61,19 @@ func TestMigrateUnnoticed(t *testing.T) {
 	slices.Sort(latencies)
 	t.Logf("stood still for %v, at most %v; the slowest answer took %v, at most %v (medians of %d moves)",
 		downtimes[len(downtimes)/2], downtimes[len(downtimes)-1], latencies[len(latencies)/2], latencies[len(latencies)-1], len(downtimes))
-	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
+	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken {
 		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
 	}
-	found, err := from.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := from.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("its disks: %s", found)
 }
 
 // checkNoLeftovers fails if a host that the guest has left still has its QEMU, taps or RAM files.
 func (b *testbed) checkNoLeftovers(h *lab.Host) error {
-	taps, err := h.Taps(b.t.Context())
+	taps, err := h.TapDevices(b.t.Context())
 	if err != nil {
 		return err
 	}
@@ -91,13 +91,13 @@ func (b *testbed) checkNoLeftovers(h *lab.Host) error {
 // times out, loses its destination or loses its agent.
 func TestMigrationFailures(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
-	if out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--timeout", "0.3s"); err == nil {
+	if out, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--timeout", "0.3s"); err == nil {
 		t.Errorf("moved within 0.3 s: %s", out)
 	}
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
 	moved := make(chan error, 1)
 	go func() {
-		_, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--max-bandwidth", "2M")
+		_, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--max-bandwidth", "2M")
 		moved <- err
 	}()
 	time.Sleep(time.Second)
@@ -108,7 +108,7 @@ func TestMigrationFailures(t *testing.T) {
 	b.must(b.B.PowerOn(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
 	go func() {
-		_, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--max-bandwidth", "2M")
+		_, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--max-bandwidth", "2M")
 		moved <- err
 	}()
 	time.Sleep(time.Second)
@@ -116,7 +116,7 @@ func TestMigrationFailures(t *testing.T) {
 	<-moved
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	if _, err := os.Stat(filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks")); err != nil {
@@ -131,7 +131,7 @@ func TestMigratePaused(t *testing.T) {
 	from, to := b.A, b.B
 	for _, want := range []string{"running", "paused"} {
 		pause := sync.OnceFunc(func() {
-			_, err := from.CLI(t.Context(), "vm", "pause", lab.GuestName)
+			_, err := from.RunVmctl(t.Context(), "vm", "pause", lab.GuestName)
 			b.must(err)
 		})
 		_, err := from.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: api.MoveStopped, MaxBandwidth: 8 << 20}, func(m api.Migration) error {
@@ -156,8 +156,8 @@ func TestMigratePaused(t *testing.T) {
 		t.Errorf("a paused guest was moved: %+v", m)
 	}
 	from = to
-	stopped, _, _ := b.recorder.Last()
-	_, err = from.CLI(t.Context(), "vm", "unpause", lab.GuestName)
+	stopped, _, _ := b.recorder.LastStatus()
+	_, err = from.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
 	b.waitForProgress(stopped)
 }
@@ -166,7 +166,7 @@ func TestMigratePaused(t *testing.T) {
 func TestMigrateRemoved(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
 	moved := b.migrateUntil(b.A, lab.GuestName, "pre-copy", 0)
-	_, err := b.A.CLI(t.Context(), "vm", "rm", lab.GuestName, "--force")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "rm", lab.GuestName, "--force")
 	b.must(err)
 	if err := <-moved; err == nil || !strings.Contains(err.Error(), "it was removed") {
 		t.Errorf("a guest was removed in the middle of its move, which says %v", err)
@@ -190,16 +190,16 @@ func TestMigrateRemoved(t *testing.T) {
 func TestMigrateToBrokenQEMU(t *testing.T) {
 	const broken = "case \"$*\" in *guest=shop,*-incoming*) echo no state today >&2; exit 1;; esac\nexec %s \"$@\"\n"
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error {
-		return l.B.Install("qemu-system-x86_64", fmt.Sprintf(broken, l.B.DefaultQEMU()))
+		return l.B.InstallScript("qemu-system-x86_64", fmt.Sprintf(broken, l.B.DefaultQEMUPath()))
 	}})
 	expectFailure := func(want string) {
 		t.Helper()
-		if output, err := b.A.CLI(t.Context(), "migrate", lab.GuestName); err == nil || !strings.Contains(err.Error(), want) {
+		if output, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName); err == nil || !strings.Contains(err.Error(), want) {
 			t.Fatalf("wanted a failure with %q: %s, %v", want, output, err)
 		}
 	}
 	expectFailure("it stays on node a: its QEMU on node b could not start")
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	b.waitForProgress(before)
 	b.cli(b.A, "vm set "+lab.GuestName+" --standby=false")
 	expectFailure("has booted it from its disks")

@@ -54,7 +54,7 @@ func TestMigrateMany(t *testing.T) {
 	booted := func(host *lab.Host, name string) func() error {
 		return func() error {
 			v, err := host.API().VM(t.Context(), name)
-			return errors.Join(err, checkRunningOn(host, name), host.CheckBooted(v.UUID))
+			return errors.Join(err, checkRunningOn(host, name), host.CheckGuestBooted(v.UUID))
 		}
 	}
 	for _, name := range names {
@@ -75,7 +75,7 @@ func TestMigrateMany(t *testing.T) {
 	must(errors.Join(checkRunningOn(l.B, "large"), checkRunningOn(l.A, "other")))
 
 	began := time.Now()
-	_, err = l.A.CLI(t.Context(), "node", "maintenance", "on")
+	_, err = l.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	must(err)
 	t.Logf("%d guests moved in %.1f s", *manyGuests+1, time.Since(began).Seconds())
 	for _, name := range append(names, "other") {

@@ -19,7 +19,7 @@ func TestMigrationsReserveSpace(t *testing.T) {
 	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "none"}})
 	const data, freeSpace = 48 << 20, 72 << 20
 	guests := map[string]stoppedGuest{"one": b.createStopped(b.A, "one", data), "two": b.createStopped(b.A, "two", data)}
-	b.must(b.B.FillDisk())
+	b.must(b.B.FillStateDir())
 	ballast := filepath.Join(b.B.StateDir(), "ballast")
 	info, err := os.Stat(ballast)
 	b.must(err)
@@ -40,7 +40,7 @@ func TestMigrationsReserveSpace(t *testing.T) {
 	if refused.err == nil || !strings.Contains(refused.err.Error(), "reserved its free space") && !strings.Contains(refused.err.Error(), "free") {
 		t.Errorf("%s: %v", refused.name, refused.err)
 	}
-	if _, err := b.B.CLI(t.Context(), "vm", "create", "third", "--memory", "64M", "--disk", "image="+guests["one"].image); err == nil || !strings.Contains(err.Error(), "exit status 6") {
+	if _, err := b.B.RunVmctl(t.Context(), "vm", "create", "third", "--memory", "64M", "--disk", "image="+guests["one"].image); err == nil || !strings.Contains(err.Error(), "exit status 6") {
 		t.Errorf("another guest has got the room: %v", err)
 	}
 	migrated := <-moved
@@ -48,7 +48,7 @@ func TestMigrationsReserveSpace(t *testing.T) {
 	if there, here := b.waitForSoleOwner(guests[migrated.name]), b.waitForSoleOwner(guests[refused.name]); there != b.B || here != b.A {
 		t.Errorf("%s is on %s, %s on %s", migrated.name, there.Name, refused.name, here.Name)
 	}
-	b.must(b.B.RemoveBallast())
-	_, err = b.A.CLI(t.Context(), "migrate", refused.name) // the reservation has been released
+	b.must(b.B.RemoveFillerFiles())
+	_, err = b.A.RunVmctl(t.Context(), "migrate", refused.name) // the reservation has been released
 	b.must(err)
 }

@@ -16,7 +16,7 @@ func TestMigrate(t *testing.T) {
 	b := newTestbed(t, "--protection", "none", "--disk", "size=16M,format=qcow2")
 	owner, other := b.A, b.B
 	for _, level := range []string{"none", "restart", "resume"} {
-		_, err := owner.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", level)
+		_, err := owner.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", level)
 		b.must(err)
 		if level != "none" {
 			b.waitSynced(owner)
@@ -24,9 +24,9 @@ func TestMigrate(t *testing.T) {
 		began := time.Now()
 		m, err := other.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{}, func(api.Migration) error { return nil }) // either node accepts the request
 		b.must(err)
-		runPeriod, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
+		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
-		runPeriods := b.recorder.Stints()
+		runPeriods := b.recorder.RunPeriods()
 		before := runPeriods[len(runPeriods)-2]
 		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
 			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, runPeriod)

@@ -35,7 +35,7 @@ func TestOpenAPI(t *testing.T) {
 		target = strings.NewReplacer("{vm}", vm, "{snapshot}", "first", "{disk}", "disk0", "{name}", "web", "{place}", "nas").Replace(target)
 		request, err := http.NewRequestWithContext(ctx, method, "http://vmctl"+target, strings.NewReader(body))
 		b.must(err)
-		transport := http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", on.Socket()) }}
+		transport := http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", on.APISocket()) }}
 		response, err := transport.RoundTrip(request)
 		b.must(err)
 		t.Cleanup(func() { response.Body.Close() })

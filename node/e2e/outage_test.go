@@ -52,7 +52,7 @@ func TestOutageAtOnce(t *testing.T) {
 	b.expectNoFailover()
 	command := b.waitForPromoteHint(b.B, "up to a second before")
 	typed := time.Now()
-	_, err := b.B.CLI(t.Context(), command...)
+	_, err := b.B.RunVmctl(t.Context(), command...)
 	b.must(err)
 	b.expectBootedOn(b.B, typed)
 }
@@ -62,9 +62,9 @@ func TestOutageAtOnce(t *testing.T) {
 func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 	b.t.Helper()
 	const bootTimeout = 90 * time.Second // an emulated guest boots slowly on a busy machine
-	runPeriod, err := b.recorder.WaitForStint(b.t.Context(), h.Name, after, bootTimeout)
+	runPeriod, err := b.recorder.WaitForRunPeriod(b.t.Context(), h.Name, after, bootTimeout)
 	b.must(err)
-	status, err := b.WaitForGuest(b.t.Context(), 10*time.Second)
+	status, err := b.WaitForGuestResponse(b.t.Context(), 10*time.Second)
 	b.must(err)
 	v, err := h.ShowGuest(b.t.Context())
 	b.must(err)
@@ -80,9 +80,9 @@ func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 func (b *testbed) waitForPromoteHint(h *lab.Host, cost string) (command []string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 10*time.Second, func() error {
-		status, err := h.CLI(b.t.Context(), "status")
+		status, err := h.RunVmctl(b.t.Context(), "status")
 		b.must(err)
-		why, err := h.CLI(b.t.Context(), "ha", "why", lab.GuestName)
+		why, err := h.RunVmctl(b.t.Context(), "ha", "why", lab.GuestName)
 		b.must(err)
 		for line := range strings.Lines(status) {
 			if fields := strings.Fields(line); len(fields) > 0 && fields[0] == "vmctl" {

@@ -37,18 +37,18 @@ func TestPostcopyCut(t *testing.T) {
 		{"destination's agent", func() { b.must(other.KillAgent()) }, func() error { return other.StartAgent(ctx) }},
 		{"source's QEMU", func() { kill(owner.QEMUPID(ctx, b.vm.UUID)) }, func() error { return nil }},
 		{"destination's QEMU", func() { kill(other.QEMUPID(ctx, b.vm.UUID)) }, func() error { return nil }},
-		{"link", func() { b.must(b.Partition(ctx, owner, other)) }, func() error { return b.Heal(ctx) }},
+		{"link", func() { b.must(b.Partition(ctx, owner, other)) }, func() error { return b.HealFaults(ctx) }},
 	}
 	random := seedtest.New()
 	preserved := 0
 	for n := range *postcopyCuts {
 		fault, at := faults[n%len(faults)], time.Duration(random.IntN(2000))*time.Millisecond
-		before, _, _ := b.recorder.Last()
+		before, _, _ := b.recorder.LastStatus()
 		moved := make(chan error, 1)
 		go func() {
 			migrateCtx, cancel := context.WithTimeout(ctx, 100*time.Second)
 			defer cancel()
-			_, err := owner.CLI(migrateCtx, "migrate", lab.GuestName, "--mode", "postcopy")
+			_, err := owner.RunVmctl(migrateCtx, "migrate", lab.GuestName, "--mode", "postcopy")
 			moved <- err
 		}()
 		time.Sleep(at)
@@ -58,7 +58,7 @@ func TestPostcopyCut(t *testing.T) {
 		b.must(fault.repair())
 		migrateErr := <-moved
 		b.must(lab.Eventually(ctx, 150*time.Second, func() error {
-			_, node, lastSeen := b.recorder.Last()
+			_, node, lastSeen := b.recorder.LastStatus()
 			v, err := b.A.ShowGuest(ctx)
 			if err == nil && v.Owner == b.B.Name {
 				v, err = b.B.ShowGuest(ctx)
@@ -68,7 +68,7 @@ func TestPostcopyCut(t *testing.T) {
 			}
 			return err
 		}))
-		after, node, _ := b.recorder.Last()
+		after, node, _ := b.recorder.LastStatus()
 		if after.Token == before.Token {
 			preserved++
 		}

@@ -17,22 +17,22 @@ import (
 // migration, with the same screen content.
 func TestPostcopyPaused(t *testing.T) {
 	b := newTestbed(t, "--protection", "restart", "--display", "vnc")
-	_, err := b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
+	_, err := b.A.RunVmctl(t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
 	before := b.screen(b.A)
 	if before.ColourCount() < 2 {
 		t.Error("the screen is empty")
 	}
-	_, err = b.A.CLI(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy")
+	_, err = b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy")
 	b.must(err)
 	if v, err := b.B.ShowGuest(t.Context()); err != nil || v.State != "paused" || v.Owner != b.B.Name {
 		t.Errorf("%+v, %v", v, err)
 	}
 	b.expectSameScreen(b.B, before)
 	unpaused := time.Now()
-	_, err = b.B.CLI(t.Context(), "vm", "unpause", lab.GuestName)
+	_, err = b.B.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, unpaused, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, unpaused, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token {
 		t.Errorf("not the same guest: %+v", runPeriod)
@@ -48,7 +48,7 @@ func (b *testbed) startSlowPostcopy() (moved chan error) {
 	b.must(b.A.LimitBandwidth(ctx, 16e6))
 	began := time.Now()
 	moved = make(chan error, 1)
-	go func() { _, err := b.A.CLI(ctx, "migrate", lab.GuestName, "--mode", "postcopy"); moved <- err }()
+	go func() { _, err := b.A.RunVmctl(ctx, "migrate", lab.GuestName, "--mode", "postcopy"); moved <- err }()
 	b.must(lab.Eventually(ctx, 40*time.Second, func() error {
 		v, err := b.B.ShowGuest(ctx)
 		if err == nil && (v.Arriving == nil || v.Owner != b.B.Name) {
@@ -59,7 +59,7 @@ func (b *testbed) startSlowPostcopy() (moved chan error) {
 	if len(postcopySourceFiles(b.A)) != 1 {
 		b.t.Errorf("no memory on a: %v", postcopySourceFiles(b.A))
 	}
-	_, err := b.recorder.WaitForStint(ctx, b.B.Name, began, 30*time.Second)
+	_, err := b.recorder.WaitForRunPeriod(ctx, b.B.Name, began, 30*time.Second)
 	b.must(err)
 	return moved
 }
@@ -76,7 +76,7 @@ func (b *testbed) finishPostcopy() {
 		}
 		return err
 	}))
-	from, err := b.WaitForGuest(b.t.Context(), 20*time.Second)
+	from, err := b.WaitForGuestResponse(b.t.Context(), 20*time.Second)
 	b.must(err)
 	b.waitForProgress(from)
 	if from.Token != b.initial.Token || from.Broken {
@@ -99,7 +99,7 @@ func TestPostcopyOverACutLink(t *testing.T) {
 	err := interruptPostcopy(t, func(b *testbed) {
 		b.must(b.Partition(t.Context(), b.A, b.B))
 		time.Sleep(6 * time.Second)
-		b.must(b.Heal(t.Context()))
+		b.must(b.HealFaults(t.Context()))
 	})
 	if err != nil {
 		t.Error(err)
@@ -132,7 +132,7 @@ func losePostcopyMemory(t *testing.T, fault func(*testbed)) *testbed {
 	}
 	b.must(lab.Eventually(t.Context(), 100*time.Second, func() error {
 		v, err := b.B.ShowGuest(t.Context())
-		if status, _, lastSeen := b.recorder.Last(); err == nil && (status.Token == b.initial.Token || !lastSeen.After(since) || v.Arriving != nil) {
+		if status, _, lastSeen := b.recorder.LastStatus(); err == nil && (status.Token == b.initial.Token || !lastSeen.After(since) || v.Arriving != nil) {
 			err = fmt.Errorf("it has not booted: %+v, %s", status, v.State)
 		}
 		return err
@@ -156,12 +156,12 @@ func TestPostcopyLosesItsQEMU(t *testing.T) {
 // no memory for it.
 func TestPostcopyFailsToStart(t *testing.T) {
 	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "restart"}})
-	b.must(b.B.FillRAM())
-	if out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy", "--force"); err == nil {
+	b.must(b.B.FillRAMDir())
+	if out, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy", "--force"); err == nil {
 		t.Errorf("moved to a host without memory: %s", out)
 	}
-	b.must(b.B.RemoveBallast())
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+	b.must(b.B.RemoveFillerFiles())
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	if leftovers := append(postcopySourceFiles(b.A), postcopySourceFiles(b.B)...); len(leftovers) > 0 {

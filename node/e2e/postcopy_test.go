@@ -16,10 +16,10 @@ import (
 func TestPostcopy(t *testing.T) {
 	// Use a tmpfs with huge pages. There, filling one missing page by post-copy must not make the
 	// rest of its huge page read as zeroes.
-	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error { return l.MountHugePageRAM(1 << 30) }})
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error { return l.MountHugePageTmpfsOnNodes(1 << 30) }})
 	owner, other := b.A, b.B
 	for _, level := range []string{"none", "restart", "resume"} {
-		_, err := owner.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", level)
+		_, err := owner.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", level)
 		b.must(err)
 		began := time.Now()
 		m, err := owner.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: api.MovePostcopy}, func(api.Migration) error { return nil })
@@ -27,9 +27,9 @@ func TestPostcopy(t *testing.T) {
 		if m.SentBytes < 4<<20 || m.SentBytes > 200<<20 {
 			t.Errorf("%s: %d bytes of its memory are said to have been sent", level, m.SentBytes)
 		}
-		runPeriod, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
+		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
-		runPeriods := b.recorder.Stints()
+		runPeriods := b.recorder.RunPeriods()
 		before := runPeriods[len(runPeriods)-2]
 		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
 			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, runPeriod)

@@ -18,7 +18,7 @@ import (
 func (b *testbed) addBridge(h *lab.Host, name string) {
 	b.t.Helper()
 	for _, args := range [][]string{{"add", name, "type", "bridge"}, {"set", name, "up"}} {
-		out, err := exec.CommandContext(b.t.Context(), "ip", append([]string{"-n", h.Namespace(), "link"}, args...)...).CombinedOutput()
+		out, err := exec.CommandContext(b.t.Context(), "ip", append([]string{"-n", h.NetNamespace(), "link"}, args...)...).CombinedOutput()
 		if err != nil {
 			b.t.Fatalf("%v: %s", err, out)
 		}

@@ -20,9 +20,9 @@ import (
 // replica must be resynced when the peer is back.
 func TestPeerSilent(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	b.must(b.B.Signal(syscall.SIGSTOP))
-	before, _, _ := b.recorder.Last()
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
+	b.must(b.B.SignalAgent(syscall.SIGSTOP))
+	before, _, _ := b.recorder.LastStatus()
+	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.State == "synced" {
 			return errors.New("the replica still counts")
 		}
@@ -31,12 +31,12 @@ func TestPeerSilent(t *testing.T) {
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+3*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
 	}))
-	b.must(b.B.Signal(syscall.SIGCONT))
+	b.must(b.B.SignalAgent(syscall.SIGCONT))
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -50,15 +50,15 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	b.waitForAlarm(b.A, "unprotected", true)
 	b.powerCut(b.A)
 	b.expectNoFailover()
-	why, err := b.B.CLI(t.Context(), "ha", "why", lab.GuestName)
+	why, err := b.B.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, "lacks acknowledged writes") {
 		t.Errorf("b does not say why: %s", why)
 	}
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	back := time.Now()
 	b.must(b.A.PowerOn(t.Context()))
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest cannot have kept its memory")
@@ -79,7 +79,7 @@ func (b *testbed) expectStaysStopped() {
 func TestPausedStaysPaused(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	pause := func(on *lab.Host, verb string) time.Time {
-		_, err := on.CLI(t.Context(), "vm", verb, lab.GuestName)
+		_, err := on.RunVmctl(t.Context(), "vm", verb, lab.GuestName)
 		b.must(err)
 		return time.Now()
 	}
@@ -99,7 +99,7 @@ func TestPausedStaysPaused(t *testing.T) {
 	b.flushNotifications(b.B)
 	pause(b.B, "pause") // the last checkpoint is of a running guest
 	b.must(b.B.PowerCut(t.Context()))
-	_, err := b.A.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {
+	_, err := b.A.WaitForGuestState(t.Context(), 30*time.Second, func(v api.VM) error {
 		if v.Owner != b.A.Name || v.State != "paused" {
 			return fmt.Errorf("on %s it is %s", v.Owner, v.State)
 		}
@@ -113,7 +113,7 @@ func TestPausedStaysPaused(t *testing.T) {
 // manual promotion requires --confirm-peer-off.
 func TestManualPromotion(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	_, err := b.A.CLI(t.Context(), "witness", "remove")
+	_, err := b.A.RunVmctl(t.Context(), "witness", "remove")
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		status, err := b.A.API().HA(t.Context())
@@ -125,12 +125,12 @@ func TestManualPromotion(t *testing.T) {
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
 	b.expectNoFailover()
-	_, err = b.B.CLI(t.Context(), "ha", "promote", lab.GuestName)
+	_, err = b.B.RunVmctl(t.Context(), "ha", "promote", lab.GuestName)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 6 {
 		t.Errorf("without the operator's word: %v", err)
 	}
-	_, err = b.B.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
+	_, err = b.B.RunVmctl(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
 	b.expectResumed(b.B, cut)
 	b.must(b.A.PowerOn(t.Context()))
@@ -147,12 +147,12 @@ func TestSwitchoverWithStoppedGuard(t *testing.T) {
 	guard, err := lab.ParentPID(v.PID)
 	b.must(err)
 	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
-	out, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
+	out, err := b.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(lab.SignalProcess(guard, syscall.SIGCONT))
 	if err == nil || !strings.Contains(out, "STAYS") || !strings.Contains(out, "pause-begin") {
 		t.Errorf("%s, %v", out, err)
 	}
-	_, err = b.A.CLI(t.Context(), "node", "maintenance", "off")
+	_, err = b.A.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 	if now := b.waitSynced(b.A); now.PID != v.PID || now.Epoch != v.Epoch {
 		t.Errorf("process %d, epoch %d; before %d, %d", now.PID, now.Epoch, v.PID, v.Epoch)
@@ -167,7 +167,7 @@ func TestReplicaOutlivesQEMU(t *testing.T) {
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
 	b.must(err)
 	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
-	_, err = b.A.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s")
 	b.must(err)
 	b.must(lab.SignalProcess(guard, syscall.SIGCONT))
 	b.must(b.A.API().Events(t.Context(), api.EventFilter{VM: lab.GuestName, Since: b.began}, func(e api.Event) error {
@@ -184,17 +184,17 @@ func TestMaintenanceAtRestartLevel(t *testing.T) {
 	b := sharedTestbed(t, restartLab)
 	b.waitSynced(b.A)
 	began := time.Now()
-	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
+	_, err := b.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, time.Minute)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, time.Minute)
 	b.must(err)
-	guestStatus, err := b.WaitForGuest(t.Context(), 10*time.Second)
+	guestStatus, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token || guestStatus.Boots != b.initial.Boots || guestStatus.Broken {
 		t.Errorf("first %+v, on b %+v", b.initial, guestStatus)
 	}
 	b.waitSynced(b.B)
 	b.expectPartialResync(b.A, b.B, began)
-	_, err = b.A.CLI(t.Context(), "node", "maintenance", "off")
+	_, err = b.A.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 }

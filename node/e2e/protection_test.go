@@ -16,14 +16,14 @@ func TestRestartLevel(t *testing.T) {
 	time.Sleep(2 * time.Second)
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	_, err := b.recorder.WaitForStint(t.Context(), b.B.Name, cut, time.Minute)
+	_, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, cut, time.Minute)
 	b.must(err)
-	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
+	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Token == b.initial.Token || status.Boots != b.initial.Boots+1 || status.Broken {
 		t.Errorf("first %+v, on b %+v", b.initial, status)
 	}
-	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Log("the guest's disks on b:", found)
 	b.verifyDisksAtRest(b.A)
@@ -39,13 +39,13 @@ func TestMaintenance(t *testing.T) {
 		from, to := pair[0], pair[1]
 		v := b.waitSynced(from)
 		began := time.Now()
-		out, err := from.CLI(t.Context(), "node", "maintenance", "on")
+		out, err := from.RunVmctl(t.Context(), "node", "maintenance", "on")
 		b.must(err)
 		if !strings.Contains(out, "continues on the peer") {
 			t.Errorf("round %d: %s", round, out)
 		}
 		runPeriod := b.expectResumed(to, began)
-		runPeriods := b.recorder.Stints()
+		runPeriods := b.recorder.RunPeriods()
 		if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
 			t.Errorf("round %d: work was lost or done twice: counter %d here, %d there", round, before.To, runPeriod.From)
 		} else {
@@ -55,10 +55,10 @@ func TestMaintenance(t *testing.T) {
 			t.Errorf("round %d: epoch %d after %d", round, now.Epoch, v.Epoch)
 		}
 		b.expectPartialResync(from, to, began)
-		if _, err := from.CLI(t.Context(), "vm", "create", "other"); err == nil {
+		if _, err := from.RunVmctl(t.Context(), "vm", "create", "other"); err == nil {
 			t.Error("a guest was made on a node in maintenance")
 		}
-		_, err = from.CLI(t.Context(), "node", "maintenance", "off")
+		_, err = from.RunVmctl(t.Context(), "node", "maintenance", "off")
 		b.must(err)
 	}
 }

@@ -17,7 +17,7 @@ import (
 // setQuorumMode runs `vmctl ha mode` and waits until the new mode applies to the guest.
 func (b *testbed) setQuorumMode(leased bool, args ...string) {
 	b.t.Helper()
-	_, err := b.A.CLI(b.t.Context(), append([]string{"ha", "mode"}, args...)...)
+	_, err := b.A.RunVmctl(b.t.Context(), append([]string{"ha", "mode"}, args...)...)
 	b.must(err)
 	b.waitForQuorumMode(leased, args[0])
 }
@@ -53,7 +53,7 @@ func (b *testbed) restartBothAgents() {
 // restoreWitness makes the witness the tiebreaker again.
 func (b *testbed) restoreWitness() {
 	b.t.Helper()
-	if b.W.IsOff() {
+	if b.W.HasAgentExited() {
 		b.must(b.W.PowerOn(b.t.Context()))
 	}
 	b.must(b.AddWitness(b.t.Context()))
@@ -72,7 +72,7 @@ func (b *testbed) enableFencing() {
 
 // fenceLog returns the requests that the fencing device has received.
 func (b *testbed) fenceLog() string {
-	data, err := os.ReadFile(b.FenceLog())
+	data, err := os.ReadFile(b.FenceLogPath())
 	b.must(err)
 	return string(data)
 }
@@ -83,7 +83,7 @@ func TestFence(t *testing.T) {
 	b.enableFencing()
 	b.testFencedPartition()
 	b.waitForAlarm(b.A, "rpo-exceeded", false) // after a power cut, a new agent would need 30 s to clear the alarm
-	b.must(os.Remove(b.FenceLog()))
+	b.must(os.Remove(b.FenceLogPath()))
 	b.testFencedFailover()
 	b.swap() // host b owns the guest now, so it becomes b.A
 	b.must(b.ConfigureWebhook())
@@ -96,14 +96,14 @@ func TestFence(t *testing.T) {
 func (b *testbed) testFencedFailover() {
 	t := b.t
 	for _, h := range []*lab.Host{b.A, b.B} {
-		out, err := h.CLI(t.Context(), "ha", "fence-check")
+		out, err := h.RunVmctl(t.Context(), "ha", "fence-check")
 		b.must(err)
 		if !strings.Contains(out, "is on") {
 			t.Errorf("the device of %s: %s", h.Name, out)
 		}
 	}
 	cut := time.Now()
-	b.must(b.A.Signal(syscall.SIGSTOP)) // the guest keeps running, but the agent is unresponsive
+	b.must(b.A.SignalAgent(syscall.SIGSTOP)) // the guest keeps running, but the agent is unresponsive
 	runPeriod := b.expectResumed(b.B, cut)
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("a still has a QEMU, process %d", pid)
@@ -131,9 +131,9 @@ func (b *testbed) testFencedPartition() {
 		return nil
 	}))
 	<-b.B.AgentExited()
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+3*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
@@ -145,12 +145,12 @@ func (b *testbed) testFencedPartition() {
 	if requests := b.fenceLog(); strings.Contains(requests, "off "+b.A.Name) {
 		t.Errorf("b shot a without having heard it:\n%s", requests)
 	}
-	why, err := b.B.CLI(t.Context(), "ha", "why", lab.GuestName)
+	why, err := b.B.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid || b.B.ActiveQEMUPID(t.Context(), b.vm.UUID) != 0 {
 		t.Errorf("process %d of a's guest became %d; b says: %s", pid, now, why)
 	}
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
 }
 
@@ -166,20 +166,20 @@ func TestBias(t *testing.T) {
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 	began := time.Now()
-	_, err := b.B.CLI(t.Context(), "node", "maintenance", "on")
+	_, err := b.B.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(err)
 	b.expectResumed(b.A, began)
-	_, err = b.B.CLI(t.Context(), "node", "maintenance", "off")
+	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 	b.waitSynced(b.A)
 	b.setQuorumMode(true, "bias", "--bias", b.B.Name)
 	b.powerCut(b.B)
-	_, err = b.A.WaitState(t.Context(), 20*time.Second, lab.InState("frozen"))
+	_, err = b.A.WaitForGuestState(t.Context(), 20*time.Second, lab.GuestInState("frozen"))
 	b.must(err)
 	b.waitForAlarm(b.A, "peer-lost", true)
-	_, err = b.A.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
+	_, err = b.A.RunVmctl(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	_, err = b.A.WaitState(t.Context(), 20*time.Second, lab.InState("running"))
+	_, err = b.A.WaitForGuestState(t.Context(), 20*time.Second, lab.GuestInState("running"))
 	b.must(err)
 	b.must(b.B.PowerOn(t.Context()))
 	b.waitSynced(b.A)

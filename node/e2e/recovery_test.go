@@ -22,7 +22,7 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 	b.must(err)
 	_, err = b.A.CreateIdleGuest(ctx, "db", files, "--protection", "resume")
 	b.must(err)
-	_, err = b.A.CLI(ctx, "vm", "set", lab.GuestName, "--after", "db", "--home", b.A.Name, "--failback", "when-synced", "--settle", "2")
+	_, err = b.A.RunVmctl(ctx, "vm", "set", lab.GuestName, "--after", "db", "--home", b.A.Name, "--failback", "when-synced", "--settle", "2")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--after", "", "--failback", "never", "--settle", "30")
 	for _, name := range []string{"batch", "db", lab.GuestName} {
@@ -31,7 +31,7 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			return lab.Synced(v)
+			return lab.ReplicaSynced(v)
 		}))
 	}
 
@@ -53,14 +53,14 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 
 	back := time.Now()
 	b.must(b.A.PowerOn(ctx))
-	home, err := b.recorder.WaitForStint(ctx, b.A.Name, back, 2*time.Minute)
+	home, err := b.recorder.WaitForRunPeriod(ctx, b.A.Name, back, 2*time.Minute)
 	b.must(err)
-	status, err := b.WaitForGuest(ctx, 10*time.Second)
+	status, err := b.WaitForGuestResponse(ctx, 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken {
 		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
 	}
-	runPeriods := b.recorder.Stints()
+	runPeriods := b.recorder.RunPeriods()
 	away := runPeriods[len(runPeriods)-2]
 	if away.Node != b.B.Name || home.From <= away.To {
 		t.Errorf("work was lost on the way home: away %+v, home %+v", away, home)
@@ -79,7 +79,7 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 	}
 	for _, name := range []string{"db", "batch"} {
 		for _, verb := range []string{"kill", "rm"} {
-			_, err := b.B.CLI(ctx, "vm", verb, name)
+			_, err := b.B.RunVmctl(ctx, "vm", verb, name)
 			b.must(err)
 		}
 	}

@@ -14,7 +14,7 @@ func (b *testbed) runPrerm(h *lab.Host) string {
 	b.t.Helper()
 	bin := b.t.TempDir()
 	for name, script := range map[string]string{
-		"vmctl":     fmt.Sprintf("exec %s --socket %s \"$@\"", binary, h.Socket()),
+		"vmctl":     fmt.Sprintf("exec %s --socket %s \"$@\"", binary, h.APISocket()),
 		"systemctl": ":",
 	} {
 		b.must(os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
@@ -22,7 +22,7 @@ func (b *testbed) runPrerm(h *lab.Host) string {
 	const prerm = "packaging/package/scripts/deb-prerm"
 	script := filepath.Join("../..", prerm)
 	if *release == string(lab.FirstRelease) {
-		text, err := lab.FirstRelease.File(b.t.Context(), "../..", prerm)
+		text, err := lab.FirstRelease.ReadSourceFile(b.t.Context(), "../..", prerm)
 		b.must(err)
 		script = filepath.Join(bin, "prerm")
 		b.must(os.WriteFile(script, text, 0o600))

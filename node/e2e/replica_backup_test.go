@@ -39,7 +39,7 @@ func TestBackupOfTheReplica(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
 	target := filepath.Join(t.TempDir(), "nas")
 	b.must(os.Mkdir(target, 0o700))
-	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
+	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
 	b.must(err)
 	b.waitForTargets(b.B, 1)
 	b.webhook.Reset()
@@ -61,16 +61,16 @@ func TestBackupOfTheReplica(t *testing.T) {
 		}
 	}
 
-	b.recorder.AllowRewind()
-	_, err = b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--id", second.ID, "--discard-current")
+	b.recorder.ExpectSnapshotRestore()
+	_, err = b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--id", second.ID, "--discard-current")
 	b.must(err)
 	if status := b.waitForRecordAfter(time.Now()); status.Token != b.initial.Token || status.Counter < at || status.Counter > at+200 || status.Broken {
 		t.Errorf("the guest is at %+v; the backup has counter %d", status, at)
 	}
-	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
-	_, err = b.A.WaitState(t.Context(), time.Minute, lab.Synced)
+	_, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSynced)
 	b.must(err)
 
 	b.addOwnerOnlyTarget()
@@ -94,7 +94,7 @@ func TestBackupOfTheReplica(t *testing.T) {
 func (b *testbed) addOwnerOnlyTarget() {
 	b.t.Helper()
 	var listener net.Listener
-	b.must(lab.InNamespace(b.A.Namespace(), func() (err error) {
+	b.must(lab.RunInNetNamespace(b.A.NetNamespace(), func() (err error) {
 		listener, err = net.Listen("tcp", "127.0.0.1:0")
 		return err
 	}))
@@ -105,7 +105,7 @@ func (b *testbed) addOwnerOnlyTarget() {
 	b.t.Cleanup(func() { _ = server.Close() })
 	credentials := filepath.Join(b.t.TempDir(), "s3")
 	b.must(os.WriteFile(credentials, []byte("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n"), 0o600))
-	_, err := b.A.CLI(b.t.Context(), "backup", "place", "add", "cloud", "s3:http://"+listener.Addr().String()+"/site/x", "--credentials", credentials)
+	_, err := b.A.RunVmctl(b.t.Context(), "backup", "place", "add", "cloud", "s3:http://"+listener.Addr().String()+"/site/x", "--credentials", credentials)
 	b.must(err)
 	b.waitForTargets(b.B, 2)
 }
@@ -114,12 +114,12 @@ func (b *testbed) addOwnerOnlyTarget() {
 // must fail over as usual, and a new backup must succeed.
 func TestOwnerDiesInABackup(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
+	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
 	b.must(err)
 	b.waitForTargets(b.B, 1)
 	result := make(chan error, 1)
 	go func() {
-		_, err := b.A.CLI(t.Context(), "backup", "run", lab.GuestName)
+		_, err := b.A.RunVmctl(t.Context(), "backup", "run", lab.GuestName)
 		result <- err
 	}()
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
@@ -143,7 +143,7 @@ func TestOwnerDiesInABackup(t *testing.T) {
 // Memory and disks must match the time of each backup.
 func TestReplicaBackupsAtRandom(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
+	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
 	b.must(err)
 	b.waitForTargets(b.B, 1)
 	type backupRecord struct {
@@ -162,21 +162,21 @@ func TestReplicaBackupsAtRandom(t *testing.T) {
 			continue
 		}
 		backup := all[replicaBackupRandom.IntN(len(all))]
-		b.recorder.AllowRewind()
+		b.recorder.ExpectSnapshotRestore()
 		began := time.Now()
-		_, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--id", backup.ID, "--discard-current")
+		_, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--id", backup.ID, "--discard-current")
 		b.must(err)
 		status := b.waitForRecordAfter(time.Now())
 		if maxCounter := backup.counter + uint64(time.Since(began).Seconds()*lab.StepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < backup.counter || status.Counter > maxCounter || status.Broken {
 			t.Errorf("step %d: the guest is at %+v, the backup has counter %d", step, status, backup.counter)
 		}
-		found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+		found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 		b.must(err)
 		t.Logf("step %d: back at %s: %s", step, backup.Time.Format(time.TimeOnly), found)
-		_, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(began))
+		_, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(began))
 		b.must(err)
 	}
-	out, err := b.A.CLI(t.Context(), "backup", "check", "nas", "--read-data")
+	out, err := b.A.RunVmctl(t.Context(), "backup", "check", "nas", "--read-data")
 	b.must(err)
 	t.Logf("%s", out)
 }

@@ -19,14 +19,14 @@ import (
 func TestDisksGrow(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume", "--disk", "32M,format=qcow2")
 	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	rate := func(bytes string) {
-		_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", bytes)
+		_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", bytes)
 		b.must(err)
 	}
 	rate("4M") // the resync takes half a minute, long enough to observe
 	began := time.Now()
-	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
 	b.must(err)
 	t.Logf("resized within %v", time.Since(began).Round(time.Millisecond))
 	v, err := b.A.ShowGuest(t.Context())
@@ -35,12 +35,12 @@ func TestDisksGrow(t *testing.T) {
 		t.Errorf("right after it: %+v", v.Replica)
 	}
 	// The peer forwards the request, even during the resync.
-	_, err = b.B.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk1", "+16M")
+	_, err = b.B.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk1", "+16M")
 	b.must(err)
 	rate("1G")
 	b.waitForDiskSizes(96<<20, 48<<20)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+2*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
@@ -56,14 +56,14 @@ func TestDisksGrow(t *testing.T) {
 	b.expectResizeRefused("a smaller disk", "a disk only grows", "disk0", "64M")
 	b.expectResizeRefused("no such disk", "has no disk", "disk7", "1G")
 	b.expectResizeRefused("no room", "free", "disk0", "900T")
-	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
-	out, err := b.A.CLI(t.Context(), "vm", "verify", lab.GuestName)
+	out, err := b.A.RunVmctl(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") || b.A.ActiveQEMUPID(t.Context(), b.vm.UUID) != pid {
 		t.Errorf("verified: %s; QEMU is %d, it was %d", out, b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), pid)
 	}
-	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
@@ -76,20 +76,20 @@ func TestDisksGrow(t *testing.T) {
 // larger disk and become protected again.
 func TestOwnerDiesWhileDisksGrow(t *testing.T) {
 	b := sharedTestbed(t, restartLab)
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M") // the resync takes a minute and a half
+	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M") // the resync takes a minute and a half
 	b.must(err)
-	_, err = b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+32M")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+32M")
 	b.must(err)
 	b.must(b.A.PowerCut(t.Context()))
 	b.expectNoFailover()
 	b.must(b.A.PowerOn(t.Context()))
-	_, err = b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1G")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1G")
 	b.must(err)
-	_, err = b.WaitForGuest(t.Context(), time.Minute)
+	_, err = b.WaitForGuestResponse(t.Context(), time.Minute)
 	b.must(err)
 	b.waitForDiskSizes(96 << 20)
 	b.waitSynced(b.A)
-	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on a: %s", found)
 }
@@ -114,7 +114,7 @@ func (b *testbed) waitForDiskSizes(sizes ...int64) {
 // expectResizeRefused checks that a resize fails with the given message.
 func (b *testbed) expectResizeRefused(what, message, disk, size string) {
 	b.t.Helper()
-	_, err := b.A.CLI(b.t.Context(), "vm", "disk", "resize", lab.GuestName, disk, size)
+	_, err := b.A.RunVmctl(b.t.Context(), "vm", "disk", "resize", lab.GuestName, disk, size)
 	if err == nil || !strings.Contains(err.Error(), message) {
 		b.t.Errorf("%s: %v", what, err)
 	}
@@ -128,10 +128,10 @@ func TestDisksGrowAmidFaults(t *testing.T) {
 	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForUnreplicatedWrites(0)
-	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M")
+	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M")
 	b.must(err)
 	b.waitForDiskSizes(80 << 20)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.expectConsistentSize("without the peer", 80<<20)
 	image := filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw")
 	size := int64(80 << 20)
@@ -147,7 +147,7 @@ func TestDisksGrowAmidFaults(t *testing.T) {
 		b.flushNotifications(b.A)
 		result := make(chan error, 1)
 		go func() {
-			_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+4M")
+			_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+4M")
 			result <- err
 		}()
 		for deadline := time.Now().Add(20 * time.Second); !shouldKill() && time.Now().Before(deadline); {
@@ -191,7 +191,7 @@ func (b *testbed) expectConsistentSize(what string, size int64) int64 {
 	if sizeText := fmt.Sprintf("%dMiB", size>>20); size != 64<<20 && !strings.Contains(fmt.Sprint(v.Spec), sizeText) {
 		b.t.Errorf("%s: the guest sees %d bytes, the spec is %v", what, size, v.Spec)
 	}
-	out, err := b.A.CLI(b.t.Context(), "vm", "verify", lab.GuestName)
+	out, err := b.A.RunVmctl(b.t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") {
 		b.t.Errorf("%s: %s", what, out)

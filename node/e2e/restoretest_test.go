@@ -17,11 +17,11 @@ import (
 // remove the temporary guest, but not a user's guest with a similar name.
 func TestOnlyRestoreTestGuestsAreRemoved(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
-	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "usb", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
+	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "usb", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
 	b.must(err)
 	b.runBackup(b.A)
 	const userGuest = "backup-test-database"
-	_, err = b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--as", userGuest)
+	_, err = b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--as", userGuest)
 	b.must(err)
 	names := func(ctx context.Context) string {
 		list, err := b.A.API().VMs(ctx)
@@ -34,7 +34,7 @@ func TestOnlyRestoreTestGuestsAreRemoved(t *testing.T) {
 	}
 	done := make(chan error, 1)
 	go func() {
-		_, err := b.A.CLI(t.Context(), "backup", "test", lab.GuestName, "--console", "what it never says")
+		_, err := b.A.RunVmctl(t.Context(), "backup", "test", lab.GuestName, "--console", "what it never says")
 		done <- err
 	}()
 	waitForCount := func(want int) {

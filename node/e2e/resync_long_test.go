@@ -22,7 +22,7 @@ func TestAgentDownBeyondReconnectDelay(t *testing.T) {
 	b.killAgent(b.A)
 	time.Sleep((vm.MirrorReconnectSeconds+vm.ActivityLogReconnectSeconds)*time.Second + 3*time.Second) // the length of the outage is what is tested
 	b.must(b.A.StartAgent(t.Context()))
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	if v := b.expectResync("after QEMU's reconnect delay", api.ResyncPartial); v.PID != pid {
 		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
 	}

@@ -23,7 +23,7 @@ func TestPartialResync(t *testing.T) {
 	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForUnreplicatedWrites(0)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.expectResync("after a cut", api.ResyncPartial)
 
 	b.must(b.Partition(t.Context(), b.A, b.B))
@@ -31,7 +31,7 @@ func TestPartialResync(t *testing.T) {
 	b.killAgent(b.A)
 	b.must(b.A.StartAgent(t.Context()))
 	b.waitForUnreplicatedWrites(dirty)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	if v := b.expectResync("after a kill", api.ResyncPartial); v.PID != pid {
 		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
 	}
@@ -43,7 +43,7 @@ func TestPartialResync(t *testing.T) {
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForUnreplicatedWrites(0)
 	b.powerCut(b.A)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	b.must(b.A.PowerOn(t.Context()))
 	b.expectResync("after a power cut", api.ResyncPartial)
 	b.expectBoundedReplica(b.B)
@@ -79,7 +79,7 @@ func (b *testbed) expectBoundedReplica(h *lab.Host) {
 // guest has worked for two more seconds. It returns the number of dirty bytes.
 func (b *testbed) waitForUnreplicatedWrites(minDirty int64) (dirty int64) {
 	b.t.Helper()
-	v, err := b.A.WaitState(b.t.Context(), 30*time.Second, func(v api.VM) error {
+	v, err := b.A.WaitForGuestState(b.t.Context(), 30*time.Second, func(v api.VM) error {
 		switch {
 		case v.Replica == nil || v.Replica.State == "synced" || v.Replica.Resync == nil:
 			return errors.New("the replica still counts")
@@ -89,10 +89,10 @@ func (b *testbed) waitForUnreplicatedWrites(minDirty int64) (dirty int64) {
 		return nil
 	})
 	b.must(err)
-	before, _, _ := b.recorder.Last()
+	before, _, _ := b.recorder.LastStatus()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+2*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
@@ -114,7 +114,7 @@ func (b *testbed) expectResync(what, kind string) api.VM {
 	if r.Kind != kind || kind == api.ResyncPartial && (r.TotalBytes > limit || r.SentBytes > r.TotalBytes) || r.TotalBytes < r.SentBytes {
 		b.t.Errorf("%s: %+v, want %s", what, r, kind)
 	}
-	out, err := b.A.CLI(b.t.Context(), "vm", "verify", lab.GuestName)
+	out, err := b.A.RunVmctl(b.t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") {
 		b.t.Errorf("%s: %s", what, out)

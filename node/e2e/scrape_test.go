@@ -33,9 +33,9 @@ func BenchmarkScrape(b *testing.B) {
 	must(err)
 	defer l.Close()
 	socket, disk := filepath.Join(l.Dir, "metrics"), filepath.Join(l.Dir, "disk")
-	must(errors.Join(lab.WriteBootDisk(disk, "up", 2<<20), l.A.Configure("metrics: "+socket+"\n"), l.A.PowerOn(ctx)))
+	must(errors.Join(lab.WriteBootDisk(disk, "up", 2<<20), l.A.WriteAgentConfig("metrics: "+socket+"\n"), l.A.PowerOn(ctx)))
 	for i := range guests {
-		_, err := l.A.CLI(ctx, "vm", "create", fmt.Sprint("g", i), "--memory", "16M", "--disk", "image="+disk, "--nic", "bridge=br0", "--start")
+		_, err := l.A.RunVmctl(ctx, "vm", "create", fmt.Sprint("g", i), "--memory", "16M", "--disk", "image="+disk, "--nic", "bridge=br0", "--start")
 		must(err)
 	}
 	client := http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", socket) }}}
@@ -57,7 +57,7 @@ func BenchmarkScrape(b *testing.B) {
 		for _, p := range processes {
 			var t unix.Timespec
 			_ = unix.ClockGettime(int32(^p.PID<<3|2), &t) // the process's CPU clock
-			if all += sign * time.Duration(t.Nano()); p.PID == l.A.Agent().Pid {
+			if all += sign * time.Duration(t.Nano()); p.PID == l.A.AgentProcess().Pid {
 				agent += sign * time.Duration(t.Nano())
 			}
 		}

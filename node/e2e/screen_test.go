@@ -14,7 +14,7 @@ import (
 )
 
 // screen captures the guest's screen on a host over VNC.
-func (b *testbed) screen(on *lab.Host) lab.Screen {
+func (b *testbed) screen(on *lab.Host) lab.Screenshot {
 	b.t.Helper()
 	v, err := on.ShowGuest(b.t.Context())
 	b.must(err)
@@ -25,9 +25,9 @@ func (b *testbed) screen(on *lab.Host) lab.Screen {
 
 // pauseAndCapture pauses the guest, waits until its last two checkpoints are of the paused state,
 // and returns its screen, which must not be blank.
-func (b *testbed) pauseAndCapture(on *lab.Host) lab.Screen {
+func (b *testbed) pauseAndCapture(on *lab.Host) lab.Screenshot {
 	b.t.Helper()
-	_, err := on.CLI(b.t.Context(), "vm", "pause", lab.GuestName)
+	_, err := on.RunVmctl(b.t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
 	b.waitForPausedCheckpoint(on, time.Now().Add(2*time.Second))
 	s := b.screen(on)
@@ -40,9 +40,9 @@ func (b *testbed) pauseAndCapture(on *lab.Host) lab.Screen {
 // expectPausedAndUnpause checks that the guest is paused on a host, that its guest-resumed event
 // contains the text in how, and that its screen equals the screenshot in before. It then unpauses
 // the guest.
-func (b *testbed) expectPausedAndUnpause(on *lab.Host, how string, before lab.Screen) {
+func (b *testbed) expectPausedAndUnpause(on *lab.Host, how string, before lab.Screenshot) {
 	b.t.Helper()
-	_, err := on.WaitState(b.t.Context(), 30*time.Second, func(v api.VM) error {
+	_, err := on.WaitForGuestState(b.t.Context(), 30*time.Second, func(v api.VM) error {
 		if v.Owner != on.Name || v.State != "paused" {
 			return fmt.Errorf("on %s it is %s", v.Owner, v.State)
 		}
@@ -54,13 +54,13 @@ func (b *testbed) expectPausedAndUnpause(on *lab.Host, how string, before lab.Sc
 	}
 	b.expectSameScreen(on, before)
 	unpaused := time.Now()
-	_, err = on.CLI(b.t.Context(), "vm", "unpause", lab.GuestName)
+	_, err = on.RunVmctl(b.t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
 	b.expectResumed(on, unpaused)
 }
 
 // expectSameScreen compares the screen, freshly rendered for a new viewer, with an earlier one.
-func (b *testbed) expectSameScreen(on *lab.Host, before lab.Screen) {
+func (b *testbed) expectSameScreen(on *lab.Host, before lab.Screenshot) {
 	b.t.Helper()
 	now := b.screen(on)
 	if now.Width != before.Width || now.Height != before.Height {
@@ -94,7 +94,7 @@ func TestScreenSurvives(t *testing.T) {
 
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
-	_, err := b.B.CLI(t.Context(), "vm", "set", lab.GuestName, "--standby=false")
+	_, err := b.B.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--standby=false")
 	b.must(err)
 	before = b.pauseAndCapture(b.B)
 	b.must(b.B.PowerCut(t.Context()))
@@ -116,16 +116,16 @@ func (b *testbed) restartWithDisplay() {
 	b.t.Helper()
 	ctx := b.t.Context()
 	stopped := time.Now()
-	cmdline := lab.KernelCmdline() + " console=tty0 console=ttyS0 loglevel=7 vt.global_cursor_default=0"
+	cmdline := lab.GuestKernelCmdline() + " console=tty0 console=ttyS0 loglevel=7 vt.global_cursor_default=0"
 	for _, args := range [][]string{{"stop", "--timeout", "20s"}, {"set", "--memory", "160M", "--display", "vnc", "--append", cmdline}, {"start"}} {
-		_, err := b.A.CLI(ctx, append([]string{"vm", args[0], lab.GuestName}, args[1:]...)...)
+		_, err := b.A.RunVmctl(ctx, append([]string{"vm", args[0], lab.GuestName}, args[1:]...)...)
 		b.must(err)
 	}
-	_, err := b.recorder.WaitForStint(ctx, b.A.Name, stopped.Add(time.Second), time.Minute)
+	_, err := b.recorder.WaitForRunPeriod(ctx, b.A.Name, stopped.Add(time.Second), time.Minute)
 	b.must(err)
-	b.initial, err = b.WaitForGuest(ctx, 10*time.Second)
+	b.initial, err = b.WaitForGuestResponse(ctx, 10*time.Second)
 	b.must(err)
-	b.lastSynced, err = b.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitForGuestState(ctx, time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
 }
 
@@ -133,7 +133,7 @@ func (b *testbed) restartWithDisplay() {
 // checkpoint newer than since.
 func (b *testbed) waitForPausedCheckpoint(on *lab.Host, since time.Time) {
 	b.t.Helper()
-	_, err := on.WaitState(b.t.Context(), 20*time.Second, func(v api.VM) error {
+	_, err := on.WaitForGuestState(b.t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.State != "paused" || v.Replica == nil || v.Replica.State != "synced" || v.Checkpoint == nil || !v.Checkpoint.Time.After(since) {
 			return fmt.Errorf("it is %s, replica %+v, checkpoint %+v", v.State, v.Replica, v.Checkpoint)
 		}

@@ -83,9 +83,9 @@ func (b *testbed) swap() { b.A, b.B = b.B, b.A }
 // reset repairs all faults and waits until the lab is as new: the same kinds of processes run, the
 // guest is protected, no alarm is raised and no diverged disks remain.
 func (b *testbed) reset(ctx context.Context) error {
-	failed := b.Heal(ctx)
+	failed := b.HealFaults(ctx)
 	for _, h := range b.Hosts() {
-		if h.IsOff() {
+		if h.HasAgentExited() {
 			failed = errors.Join(failed, h.PowerOn(ctx))
 		}
 	}
@@ -103,7 +103,7 @@ func (b *testbed) reset(ctx context.Context) error {
 		b.undo = append(b.undo, []string{"vm", "start", lab.GuestName})
 	}
 	for _, args := range b.undo {
-		if _, err := b.A.CLI(ctx, args...); err != nil {
+		if _, err := b.A.RunVmctl(ctx, args...); err != nil {
 			return err
 		}
 	}
@@ -111,7 +111,7 @@ func (b *testbed) reset(ctx context.Context) error {
 		return err
 	}
 	b.reusable = true
-	if runPeriods := b.recorder.Stints(); len(runPeriods) > 1 {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) > 1 {
 		b.recovered = runPeriods[len(runPeriods)-1].First
 	}
 	return nil
@@ -138,7 +138,7 @@ func (b *testbed) waitForAgreement(ctx context.Context) (v api.VM, err error) {
 // removeDivergedDisks removes the diverged disks that former owners have retained.
 func (b *testbed) removeDivergedDisks(ctx context.Context, diverged []api.Kept) (failed error) {
 	for _, k := range diverged {
-		_, err := b.A.CLI(ctx, "vm", "kept", lab.GuestName, "--rm", strconv.FormatUint(k.Epoch, 10))
+		_, err := b.A.RunVmctl(ctx, "vm", "kept", lab.GuestName, "--rm", strconv.FormatUint(k.Epoch, 10))
 		failed = errors.Join(failed, err)
 	}
 	return failed
@@ -148,7 +148,7 @@ func (b *testbed) removeDivergedDisks(ctx context.Context, diverged []api.Kept) 
 // any diverged disks that it finds.
 func (b *testbed) checkClean(ctx context.Context) error {
 	v, err := b.A.ShowGuest(ctx)
-	if err = errors.Join(err, lab.Synced(v)); err != nil {
+	if err = errors.Join(err, lab.ReplicaSynced(v)); err != nil {
 		return err
 	}
 	if len(v.Kept) > 0 {
@@ -158,7 +158,7 @@ func (b *testbed) checkClean(ctx context.Context) error {
 		return fmt.Errorf("%s has it, protected as %s", v.Owner, v.Protection.Now)
 	}
 	if v.Protection.Level == "resume" {
-		if err := lab.StandbyReady(v); err != nil {
+		if err := lab.StandbyQEMUReady(v); err != nil {
 			return err
 		}
 	}
@@ -195,7 +195,7 @@ func (b *testbed) processKinds(h *lab.Host) string {
 	var kinds []string
 	for _, p := range list {
 		for _, kind := range []string{"node", "witness", "guard", "qemu"} {
-			if p.Is(kind) {
+			if p.IsKind(kind) {
 				kinds = append(kinds, kind)
 				break
 			}

@@ -28,7 +28,7 @@ func TestRestoreWithDifferentNICs(t *testing.T) {
 		taps int
 	}{{two, atTwo, 2}, {one, atOne, 1}, {two, atTwo, 2}} {
 		b.restoreAndCheck(b.A, step.to, step.at, "--discard-current")
-		taps, err := b.A.Taps(t.Context())
+		taps, err := b.A.TapDevices(t.Context())
 		if b.must(err); len(taps) != step.taps {
 			t.Errorf("with snapshot %s the taps are %q", step.to.Name, taps)
 		}
@@ -39,60 +39,60 @@ func TestRestoreWithDifferentNICs(t *testing.T) {
 // disk-only snapshot of a running one. Restores and clones must reproduce the captured state.
 func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	b := newTestbed(t, "--protection", "none", "--disk", "16M,format=qcow2")
-	_, err := b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
+	_, err := b.A.RunVmctl(t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
 	paused, at := b.takeSnapshot(b.A, "paused")
 	if paused.State != "paused" || !paused.Memory {
 		t.Errorf("a paused guest was kept as %+v", paused)
 	}
-	_, err = b.A.CLI(t.Context(), "vm", "unpause", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
 	b.waitForSteps(20)
 	disks, _ := b.takeSnapshot(b.A, "disks", "--no-memory", "--expire", "1d")
 	if disks.Memory || disks.Expires == nil {
 		t.Errorf("without memory: %+v", disks)
 	}
-	b.recorder.AllowRewind()
-	_, err = b.A.CLI(t.Context(), "snapshot", "restore", lab.GuestName, "paused", "--discard-current")
+	b.recorder.ExpectSnapshotRestore()
+	_, err = b.A.RunVmctl(t.Context(), "snapshot", "restore", lab.GuestName, "paused", "--discard-current")
 	b.must(err)
-	v, err := b.A.WaitState(t.Context(), 10*time.Second, lab.InState("paused"))
+	v, err := b.A.WaitForGuestState(t.Context(), 10*time.Second, lab.GuestInState("paused"))
 	b.must(err)
 	t.Logf("restored as it was: %s", v.State)
 	began := time.Now()
-	_, err = b.A.CLI(t.Context(), "vm", "unpause", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, 10*time.Second)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, 10*time.Second)
 	b.must(err)
 	if runPeriod.From < at || runPeriod.From > at+5 || runPeriod.Token != b.initial.Token {
 		t.Errorf("it went on with %+v, the snapshot has %d", runPeriod, at)
 	}
 
-	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
 	off, _ := b.takeSnapshot(b.A, "off")
 	if off.State != "stopped" || off.Memory || off.PauseMS != 0 {
 		t.Errorf("a guest that is off was kept as %+v", off)
 	}
-	_, err = b.A.CLI(t.Context(), "snapshot", "restore", lab.GuestName, "disks", "--discard-current")
+	_, err = b.A.RunVmctl(t.Context(), "snapshot", "restore", lab.GuestName, "disks", "--discard-current")
 	b.must(err)
 	v, err = b.A.ShowGuest(t.Context())
 	b.must(err)
-	found, err := b.A.VerifyDisks(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyStoppedGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("off, with the disks of a snapshot: %s", found)
 	if v.State != "stopped" {
 		t.Errorf("a guest that was off is %s", v.State)
 	}
-	_, err = b.A.CLI(t.Context(), "snapshot", "rm", lab.GuestName, "disks")
+	_, err = b.A.RunVmctl(t.Context(), "snapshot", "rm", lab.GuestName, "disks")
 	b.must(err)
 	b.takeSnapshot(b.A, "brief", "--expire", "1s")
 	b.waitForSnapshots(b.A, map[string]string{"paused": "a", "off": "a"})
-	out, err := b.A.CLI(t.Context(), "snapshot", "verify", lab.GuestName)
+	out, err := b.A.RunVmctl(t.Context(), "snapshot", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "paused: intact") || !strings.Contains(out, "off: intact") || strings.Contains(out, "disks") {
 		t.Errorf("verified: %s", out)
 	}
-	_, err = b.A.CLI(t.Context(), "snapshot", "clone", lab.GuestName, "off", "twin")
+	_, err = b.A.RunVmctl(t.Context(), "snapshot", "clone", lab.GuestName, "off", "twin")
 	b.must(err)
 	twin, err := b.A.API().VM(t.Context(), "twin")
 	b.must(err)
@@ -101,17 +101,17 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	if twin.UUID == b.vm.UUID || strings.Contains(string(hardware), macOf(b.vm)) || twin.State != "stopped" {
 		t.Errorf("the clone is %+v", twin)
 	}
-	found, err = b.A.VerifyDisks(t.Context(), twin.UUID)
+	found, err = b.A.VerifyStoppedGuestDisks(t.Context(), twin.UUID)
 	b.must(err)
 	t.Logf("the clone's disks: %s", found)
-	_, err = b.A.CLI(t.Context(), "vm", "rm", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "rm", lab.GuestName)
 	b.must(err)
 	began = time.Now()
-	_, err = b.A.CLI(t.Context(), "vm", "start", "twin")
+	_, err = b.A.RunVmctl(t.Context(), "vm", "start", "twin")
 	b.must(err)
-	_, err = b.recorder.WaitForStint(t.Context(), b.A.Name, began, 30*time.Second)
+	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, 30*time.Second)
 	b.must(err)
-	out, err = b.A.CLI(t.Context(), "snapshot", "ls")
+	out, err = b.A.RunVmctl(t.Context(), "snapshot", "ls")
 	b.must(err)
 	if !strings.Contains(out, "paused") {
 		t.Errorf("a removed guest's snapshots: %s", out)
@@ -129,12 +129,12 @@ func TestSnapshotOfProtected(t *testing.T) {
 	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "replication-lost") || strings.Contains(notifications, "unprotected") {
 		t.Errorf("the guest was not protected all the time: %s", notifications)
 	}
-	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // so that the restore brings back a smaller disk
+	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // so that the restore brings back a smaller disk
 	b.must(err)
 	b.verifyReplica(b.A)
 	work := b.restoreAndCheck(b.A, first, at)
-	now, _, _ := b.recorder.Last()
-	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	now, _, _ := b.recorder.LastStatus()
+	b.lastSynced, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
 	b.waitForSnapshots(b.A, map[string]string{"first": "a b", work.Kept: "a b"})
 	cut := time.Now()
@@ -145,7 +145,7 @@ func TestSnapshotOfProtected(t *testing.T) {
 	}
 	b.waitForSnapshots(b.B, map[string]string{"first": "b", work.Kept: "b"})
 	b.restoreAndCheck(b.B, first, at, "--discard-current")
-	_, err = b.B.CLI(t.Context(), "snapshot", "rm", lab.GuestName, work.Kept)
+	_, err = b.B.RunVmctl(t.Context(), "snapshot", "rm", lab.GuestName, work.Kept)
 	b.must(err)
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitForSnapshots(b.B, map[string]string{"first": "b a"})
@@ -175,8 +175,8 @@ func (b *testbed) waitForSnapshots(asked *lab.Host, want map[string]string) {
 // must never stay frozen (fsfreeze), even if vmctl's agent dies during the snapshot or the snapshot
 // is restored.
 func TestQuiesced(t *testing.T) {
-	b := newTestbed(t, "--protection", "none", "--append", lab.KernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
+	b := newTestbed(t, "--protection", "none", "--append", lab.GuestKernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	crashed, _ := b.takeSnapshot(b.A, "crashed")
 	quiet, at := b.takeSnapshot(b.A, "quiet", "--quiesce")
@@ -187,7 +187,7 @@ func TestQuiesced(t *testing.T) {
 		name  string
 		dirty bool
 	}{{"crashed", true}, {"quiet", false}} {
-		_, err = b.A.CLI(t.Context(), "snapshot", "clone", lab.GuestName, c.name, c.name)
+		_, err = b.A.RunVmctl(t.Context(), "snapshot", "clone", lab.GuestName, c.name, c.name)
 		b.must(err)
 		twin, err := b.A.API().VM(t.Context(), c.name)
 		b.must(err)
@@ -203,7 +203,7 @@ func TestQuiesced(t *testing.T) {
 	for _, after := range []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, 500 * time.Millisecond, 700 * time.Millisecond} {
 		result := make(chan error, 1)
 		go func() {
-			_, err := b.A.CLI(t.Context(), "snapshot", "create", lab.GuestName, "--quiesce")
+			_, err := b.A.RunVmctl(t.Context(), "snapshot", "create", lab.GuestName, "--quiesce")
 			result <- err
 		}()
 		time.Sleep(after)
@@ -232,10 +232,10 @@ func TestRestoreInterrupted(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
 	first, _ := b.takeSnapshot(b.A, "first")
 	for n, after := range []time.Duration{200 * time.Millisecond, 400 * time.Millisecond, 600 * time.Millisecond, 800 * time.Millisecond, 1200 * time.Millisecond, 1500 * time.Millisecond} {
-		b.recorder.AllowRewind()
+		b.recorder.ExpectSnapshotRestore()
 		result := make(chan error, 1)
 		go func() {
-			_, err := b.A.CLI(t.Context(), "snapshot", "restore", lab.GuestName, first.Name, "--discard-current")
+			_, err := b.A.RunVmctl(t.Context(), "snapshot", "restore", lab.GuestName, first.Name, "--discard-current")
 			result <- err
 		}()
 		time.Sleep(after)
@@ -247,9 +247,9 @@ func TestRestoreInterrupted(t *testing.T) {
 			b.must(b.A.PowerOn(t.Context()))
 		}
 		err := <-result
-		status, checkErr := b.WaitForGuest(t.Context(), time.Minute)
+		status, checkErr := b.WaitForGuestResponse(t.Context(), time.Minute)
 		b.must(checkErr)
-		found, checkErr := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+		found, checkErr := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 		b.must(checkErr)
 		t.Logf("cut after %v: the command said %v; the guest is at boot %d, counter %d; %s", after, err, status.Boots, status.Counter, found)
 		if status.Broken {

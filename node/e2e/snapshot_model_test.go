@@ -44,7 +44,7 @@ type snapshotModel struct {
 func TestSnapshotsAgainstAModel(t *testing.T) {
 	seed := cmp.Or(*snapshotSeed, seedtest.Seed())
 	t.Logf("-snapshot.seed %d", seed)
-	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return l.A.MountSmallDisk(2 << 30) }, flags: []string{"--protection", "none", "--disk", "16M"}})
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return l.A.MountStateTmpfs(2 << 30) }, flags: []string{"--protection", "none", "--disk", "16M"}})
 	m := &snapshotModel{testbed: b, random: rand.New(rand.NewPCG(seed, 0)), snapshots: map[string]hashes{}, backups: map[string]hashes{}}
 	m.vmctl("backup", "place", "add", "nas", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
 	m.vmctl("vm", "pause", lab.GuestName)
@@ -60,7 +60,7 @@ func TestSnapshotsAgainstAModel(t *testing.T) {
 		{"power cut", func() {
 			m.createWithFault(func() error { return b.A.PowerCut(t.Context()) }, func() error { return b.A.PowerOn(t.Context()) })
 		}},
-		{"full disk", func() { m.createWithFault(b.A.FillDisk, b.A.RemoveBallast) }},
+		{"full disk", func() { m.createWithFault(b.A.FillStateDir, b.A.RemoveFillerFiles) }},
 	}
 	done := map[string]int{}
 	for step := range *modelSteps {
@@ -78,7 +78,7 @@ func TestSnapshotsAgainstAModel(t *testing.T) {
 
 func (m *snapshotModel) vmctl(args ...string) string {
 	m.t.Helper()
-	out, err := m.A.CLI(m.t.Context(), args...)
+	out, err := m.A.RunVmctl(m.t.Context(), args...)
 	m.must(err)
 	return out
 }
@@ -135,7 +135,7 @@ func (m *snapshotModel) restore() {
 
 func (m *snapshotModel) restoreAndCompare(want hashes, command ...string) {
 	m.t.Helper()
-	m.recorder.AllowRewind()
+	m.recorder.ExpectSnapshotRestore()
 	out := m.vmctl(append(command, "--discard-current")...)
 	if got := m.hashGuest(); got != want {
 		m.t.Fatalf("%v: the guest has %+v, and had %+v: %s", command, got, want, out)
@@ -191,9 +191,9 @@ func (m *snapshotModel) createWithFault(inject, repair func() error) {
 	name, state := m.advanceGuest()
 	injected := make(chan error, 1)
 	time.AfterFunc(time.Duration(m.random.IntN(300))*time.Millisecond, func() { injected <- inject() })
-	_, createErr := m.A.CLI(m.t.Context(), "snapshot", "create", lab.GuestName, name)
+	_, createErr := m.A.RunVmctl(m.t.Context(), "snapshot", "create", lab.GuestName, name)
 	m.must(<-injected)
-	m.recorder.AllowRewind()
+	m.recorder.ExpectSnapshotRestore()
 	m.must(repair())
 	if _, err := m.A.API().Snapshot(m.t.Context(), lab.GuestName, name); err != nil {
 		if createErr == nil {

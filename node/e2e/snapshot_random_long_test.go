@@ -42,7 +42,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	snapshots := map[string]knownSnapshot{}
 	cli := func(args ...string) {
 		t.Helper()
-		_, err := b.A.CLI(t.Context(), args...)
+		_, err := b.A.RunVmctl(t.Context(), args...)
 		b.must(err)
 	}
 	take := func(args ...string) {
@@ -81,7 +81,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 			b.must(b.A.PowerOn(t.Context()))
 		default:
 			what = "restore " + chosen.Name
-			b.recorder.AllowRewind()
+			b.recorder.ExpectSnapshotRestore()
 			cli("snapshot", "restore", lab.GuestName, chosen.Name, "--discard-current")
 			status := b.waitForRecordAfter(time.Now())
 			minCounter, maxCounter := chosen.counter, chosen.counter+uint64(time.Since(began).Seconds()*lab.StepsPerSecond)+5
@@ -92,13 +92,13 @@ func TestSnapshotsAtRandom(t *testing.T) {
 				t.Errorf("%s: the guest has not booted: %+v", what, status)
 			}
 		}
-		_, err := b.WaitForGuest(t.Context(), time.Minute)
+		_, err := b.WaitForGuestResponse(t.Context(), time.Minute)
 		b.must(err)
-		found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+		found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 		b.must(err)
 		t.Logf("%d: %s, %v: %s", step, what, time.Since(began).Round(10*time.Millisecond), found)
 	}
-	out, err := b.A.CLI(t.Context(), "snapshot", "verify", lab.GuestName)
+	out, err := b.A.RunVmctl(t.Context(), "snapshot", "verify", lab.GuestName)
 	b.must(err)
 	if intact := strings.Count(out, ": intact\n"); intact != len(snapshots) {
 		t.Errorf("%d of %d snapshots are whole: %s", intact, len(snapshots), out)

@@ -21,14 +21,14 @@ import (
 // alarm must be raised first, and the guest, whose disks share the file system, must never run out
 // of space.
 func TestSnapshotsLeaveSpaceForGuests(t *testing.T) {
-	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return l.A.MountSmallDisk(256 << 20) }, flags: []string{"--protection", "none"}})
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return l.A.MountStateTmpfs(256 << 20) }, flags: []string{"--protection", "none"}})
 	b.webhook.Reset()
 	b.takeSnapshot(b.A)
 	available := func() int64 {
 		t.Helper()
-		free, total, err := disk.Space(b.A.StateDir())
+		free, total, err := disk.FileSystemSpace(b.A.StateDir())
 		b.must(err)
-		return free - snapshot.ReservedSpace(total)
+		return free - snapshot.ReservedFreeBytes(total)
 	}
 	// Simulate other files that use most of the space.
 	ballast := filepath.Join(b.A.StateDir(), "others")
@@ -38,7 +38,7 @@ func TestSnapshotsLeaveSpaceForGuests(t *testing.T) {
 	warned := false
 	for range 40 {
 		var out string
-		if out, err = b.A.CLI(t.Context(), "snapshot", "create", lab.GuestName); err != nil {
+		if out, err = b.A.RunVmctl(t.Context(), "snapshot", "create", lab.GuestName); err != nil {
 			break
 		}
 		t.Logf("%d MiB are left: %s", available()>>20, strings.ReplaceAll(out, "\n", "; "))
@@ -51,7 +51,7 @@ func TestSnapshotsLeaveSpaceForGuests(t *testing.T) {
 		t.Errorf("warned: %v; at the end: %v", warned, err)
 	}
 	b.waitForSteps(20)
-	v, err := b.A.WaitState(t.Context(), 0, func(api.VM) error { return nil })
+	v, err := b.A.WaitForGuestState(t.Context(), 0, func(api.VM) error { return nil })
 	b.must(err)
 	if notifications := strings.Join(b.webhook.Notifications(), " "); v.State != "running" || strings.Contains(notifications, "disk-error") {
 		t.Errorf("the guest is %s, told was %s", v.State, notifications)

@@ -14,19 +14,19 @@ import (
 // step counter that the guest's workload has in that snapshot.
 func (b *testbed) takeSnapshot(on *lab.Host, args ...string) (s api.Snapshot, counter uint64) {
 	b.t.Helper()
-	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "snapshot", "create", lab.GuestName}, args...)...)
+	out, err := on.RunVmctl(b.t.Context(), append([]string{"--output", "json", "snapshot", "create", lab.GuestName}, args...)...)
 	b.must(err)
 	b.must(json.Unmarshal([]byte(out), &s))
 	b.t.Logf("%s: stood still for %.1f ms, %d KiB, %d KiB of them new", s.Name, s.PauseMS, s.Bytes>>10, s.StoredBytes>>10)
-	return s, b.recorder.CounterAt(s.Time.Time)
+	return s, b.recorder.StepCounterAt(s.Time.Time)
 }
 
 // waitForSteps waits until the guest's workload has done the given number of further steps.
 func (b *testbed) waitForSteps(steps uint64) {
 	b.t.Helper()
-	from, _, _ := b.recorder.Last()
+	from, _, _ := b.recorder.LastStatus()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {
-		if now, _, _ := b.recorder.Last(); now.Counter < from.Counter+steps {
+		if now, _, _ := b.recorder.LastStatus(); now.Counter < from.Counter+steps {
 			return api.Errorf(api.Failed, "the guest is at %d, it was at %d", now.Counter, from.Counter)
 		}
 		return nil
@@ -37,9 +37,9 @@ func (b *testbed) waitForSteps(steps uint64) {
 // memory and disks.
 func (b *testbed) restoreAndCheck(on *lab.Host, to api.Snapshot, counter uint64, args ...string) (work api.SnapshotWork) {
 	b.t.Helper()
-	b.recorder.AllowRewind()
+	b.recorder.ExpectSnapshotRestore()
 	began := time.Now()
-	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "snapshot", "restore", lab.GuestName, to.Name}, args...)...)
+	out, err := on.RunVmctl(b.t.Context(), append([]string{"--output", "json", "snapshot", "restore", lab.GuestName, to.Name}, args...)...)
 	b.must(err)
 	b.must(json.Unmarshal([]byte(out), &work))
 	status := b.waitForRecordAfter(time.Now())
@@ -48,7 +48,7 @@ func (b *testbed) restoreAndCheck(on *lab.Host, to api.Snapshot, counter uint64,
 	if maxCounter := counter + uint64(took.Seconds()*lab.StepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < counter || status.Counter > maxCounter || !work.Resumed {
 		b.t.Errorf("the guest is at %+v; snapshot %s has counter %d: %+v", status, to.Name, counter, work)
 	}
-	found, err := on.VerifyRunningDisks(b.t.Context(), b.vm.UUID)
+	found, err := on.VerifyRunningGuestDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)
 	b.t.Logf("the guest's disks: %s", found)
 	return work
@@ -70,16 +70,16 @@ func TestSnapshots(t *testing.T) {
 	if later.Parent != "first" || later.StoredBytes > first.StoredBytes/2 {
 		t.Errorf("what was kept: %+v", later)
 	}
-	b.restoreAndCheck(b.A, later, b.recorder.CounterAt(later.Time.Time), "--discard-current")
-	out, err := b.A.CLI(t.Context(), "snapshot", "ls", lab.GuestName)
+	b.restoreAndCheck(b.A, later, b.recorder.StepCounterAt(later.Time.Time), "--discard-current")
+	out, err := b.A.RunVmctl(t.Context(), "snapshot", "ls", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, later.Name+" *") || !strings.Contains(out, "as it was") {
 		t.Errorf("the list is\n%s", out)
 	}
-	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
-	b.recorder.AllowRewind()
-	_, err = b.A.CLI(t.Context(), "snapshot", "clone", lab.GuestName, "first", "again", "--memory")
+	b.recorder.ExpectSnapshotRestore()
+	_, err = b.A.RunVmctl(t.Context(), "snapshot", "clone", lab.GuestName, "first", "again", "--memory")
 	b.must(err)
 	if status := b.waitForRecordAfter(time.Now()); status.Token != b.initial.Token || status.Counter < at || status.Counter > at+100 {
 		t.Errorf("a clone with the memory of a snapshot at %d says %+v", at, status)

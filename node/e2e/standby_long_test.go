@@ -40,13 +40,13 @@ func TestStandbyDies(t *testing.T) {
 	first := b.B.QEMUPID(t.Context(), b.vm.UUID)
 	b.must(lab.SignalProcess(first, syscall.SIGKILL))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if now := b.B.QEMUPID(t.Context(), b.vm.UUID); now == first || now == 0 || !b.B.HasStandby(t.Context(), b.vm.UUID) {
+		if now := b.B.QEMUPID(t.Context(), b.vm.UUID); now == first || now == 0 || !b.B.HasStandbyQEMU(t.Context(), b.vm.UUID) {
 			return fmt.Errorf("process %d waited, now %d does", first, now)
 		}
 		return nil
 	}))
 	b.expectEvent(b.B, "standby-failed")
-	b.must(b.B.Signal(syscall.SIGTERM))
+	b.must(b.B.SignalAgent(syscall.SIGTERM))
 	<-b.B.AgentExited()
 	if pid := b.B.QEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("the agent has ended, its standby, process %d, has not", pid)
@@ -65,7 +65,7 @@ func TestStandbyDies(t *testing.T) {
 	if text := b.lastEventMessage(b.B, "process-ended"); text != "" {
 		t.Errorf("a standby was taken for a guest: %s", text)
 	}
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
@@ -75,10 +75,10 @@ func TestStandbyDies(t *testing.T) {
 // disableStandby disables the guest's standby until the lab is reset.
 func (b *testbed) disableStandby() {
 	b.t.Helper()
-	_, err := b.A.CLI(b.t.Context(), "vm", "set", lab.GuestName, "--standby=false")
+	_, err := b.A.RunVmctl(b.t.Context(), "vm", "set", lab.GuestName, "--standby=false")
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--standby")
-	_, err = b.A.WaitState(b.t.Context(), 20*time.Second, func(v api.VM) error {
+	_, err = b.A.WaitForGuestState(b.t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.Standby != api.StandbyOff || b.B.QEMUPID(b.t.Context(), b.vm.UUID) != 0 {
 			return fmt.Errorf("a standby although there is to be none: %+v", v.Replica)
 		}
@@ -95,7 +95,7 @@ func (b *testbed) makeStandbyIncompatible() {
 	b.must(b.B.SetIncompatibleQEMU(true))
 	b.must(lab.SignalProcess(first, syscall.SIGKILL))
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
-		if now := b.B.QEMUPID(b.t.Context(), b.vm.UUID); now == 0 || now == first || !b.B.HasStandby(b.t.Context(), b.vm.UUID) {
+		if now := b.B.QEMUPID(b.t.Context(), b.vm.UUID); now == 0 || now == first || !b.B.HasStandbyQEMU(b.t.Context(), b.vm.UUID) {
 			return fmt.Errorf("process %d waited, now %d does", first, now)
 		}
 		return nil
@@ -150,7 +150,7 @@ func (b *testbed) expectStandbyFallback(reason string) {
 	if !strings.Contains(failed, reason) || !strings.Contains(resumed, "started for it") || !strings.Contains(resumed, reason) {
 		b.t.Errorf("b says: %s; %s", failed, resumed)
 	}
-	why, err := b.B.CLI(b.t.Context(), "ha", "why", lab.GuestName)
+	why, err := b.B.RunVmctl(b.t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, reason) {
 		b.t.Errorf("the reason %q is not in: %s", reason, why)
@@ -164,15 +164,15 @@ func TestStateRefused(t *testing.T) {
 	b.makeStandbyIncompatible()
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, cut, time.Minute)
+	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, cut, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest cannot have kept its memory")
 	}
-	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on b: %s", found)
-	why, err := b.B.CLI(t.Context(), "ha", "why", lab.GuestName)
+	why, err := b.B.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	for _, kind := range []string{"standby-failed", "checkpoint-failed", "resume-failed"} {
 		if text := b.lastEventMessage(b.B, kind); !strings.Contains(text, "load the device state") || !strings.Contains(why, kind) {
@@ -180,7 +180,7 @@ func TestStateRefused(t *testing.T) {
 		}
 	}
 	b.must(b.B.SetIncompatibleQEMU(false))
-	_, err = b.B.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s") // the incompatible QEMU must not outlive the test
+	_, err = b.B.RunVmctl(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s") // the incompatible QEMU must not outlive the test
 	b.must(err)
 }
 
@@ -189,7 +189,7 @@ func TestStateRefused(t *testing.T) {
 func TestPreviousCheckpoint(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume", "--disk", "size=16M,format=qcow2")
 	b.waitForStandby(b.A, b.B)
-	_, err := b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now().Add(2*time.Second)))
+	_, err := b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now().Add(2*time.Second)))
 	b.must(err)
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
@@ -203,7 +203,7 @@ func TestPreviousCheckpoint(t *testing.T) {
 		!strings.Contains(text, why) || !strings.Contains(failed, why) {
 		t.Errorf("b says: %s; %s", text, failed)
 	}
-	why, err := b.B.CLI(t.Context(), "ha", "why", lab.GuestName)
+	why, err := b.B.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, "checkpoint-failed") {
 		t.Errorf("it is not in: %s", why)

@@ -15,7 +15,7 @@ import (
 // half of maxFailover and maxFailover seconds.
 func (b *testbed) setLeaseTime(on *lab.Host, length string, maxFailover float64) {
 	b.t.Helper()
-	_, err := on.CLI(b.t.Context(), "ha", "timing", length)
+	_, err := on.RunVmctl(b.t.Context(), "ha", "timing", length)
 	b.must(err)
 	for _, h := range []*lab.Host{b.A, b.B} {
 		b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
@@ -45,15 +45,15 @@ func TestTiming(t *testing.T) {
 
 	b.setLeaseTime(b.B, "30s", 35)
 	epoch := b.waitSynced(b.B).Epoch
-	before := len(b.recorder.Stints())
+	before := len(b.recorder.RunPeriods())
 	b.must(errors.Join(b.Partition(t.Context(), b.A, b.B), b.Partition(t.Context(), b.B, b.W)))
 	time.Sleep(8 * time.Second)
-	b.must(b.Heal(t.Context()))
+	b.must(b.HealFaults(t.Context()))
 	v := b.waitSynced(b.B)
 	if v.Epoch != epoch {
 		t.Errorf("epoch %d became %d", epoch, v.Epoch)
 	}
-	if runPeriods := b.recorder.Stints(); len(runPeriods) != before {
+	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != before {
 		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 

@@ -30,11 +30,11 @@ func TestRollingUpgrade(t *testing.T) {
 	b.waitSynced(b.A)
 
 	b.Binary = currentBinary
-	wrapper, err := os.ReadFile(b.B.DefaultQEMU())
+	wrapper, err := os.ReadFile(b.B.DefaultQEMUPath())
 	b.must(err)
 	b.B.NoJail = true
-	b.must(b.B.Install("qemu-system-x86_64", regexp.MustCompile(`exec \S+`).ReplaceAllLiteralString(string(wrapper), "exec "+newer)))
-	b.must(b.B.Signal(syscall.SIGTERM))
+	b.must(b.B.InstallScript("qemu-system-x86_64", regexp.MustCompile(`exec \S+`).ReplaceAllLiteralString(string(wrapper), "exec "+newer)))
+	b.must(b.B.SignalAgent(syscall.SIGTERM))
 	b.waitForAgentExit(b.B)
 	b.must(b.B.StartAgent(t.Context()))
 	for _, h := range []*lab.Host{b.A, b.B} {
@@ -47,9 +47,9 @@ func TestRollingUpgrade(t *testing.T) {
 
 	for _, hosts := range [][2]*lab.Host{{b.A, b.B}, {b.B, b.A}} {
 		owner, other := hosts[0], hosts[1]
-		_, err := owner.WaitState(t.Context(), time.Minute, effectiveProtection("resume"))
+		_, err := owner.WaitForGuestState(t.Context(), time.Minute, effectiveProtection("resume"))
 		b.must(err)
-		b.lastSynced, err = owner.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+		b.lastSynced, err = owner.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 		b.must(err)
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))

@@ -11,20 +11,20 @@ import (
 func (b *testbed) upgrade(h *lab.Host) {
 	b.t.Helper()
 	b.killAgent(h)
-	h.Upgrade(binary)
+	h.SetAgentBinary(binary)
 	b.must(h.StartAgent(b.t.Context()))
 }
 
 // releasedTestbed returns a lab whose hosts and witness run a release, with a protected guest.
-func releasedTestbed(t *testing.T, release lab.Release) *testbed {
+func releasedTestbed(t *testing.T, release lab.ReleaseCommit) *testbed {
 	t.Helper()
-	old, err := release.Binary(t.Context(), "../..")
+	old, err := release.BuildVmctl(t.Context(), "../..")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--disk", "size=16M,format=qcow2"}, prepare: func(l *lab.Lab) error {
 		for _, h := range []*lab.Host{l.A, l.B, l.W} {
-			h.Upgrade(old)
+			h.SetAgentBinary(old)
 		}
 		return prepareNothing(l)
 	}})
@@ -51,12 +51,12 @@ func TestRepositoriesOfTheRelease(t *testing.T) {
 
 	expectResumes := func(command string) {
 		t.Helper()
-		b.recorder.AllowRewind()
+		b.recorder.ExpectSnapshotRestore()
 		b.cli(b.A, command)
 		if status := b.waitForRecordAfter(time.Now()); status.Token != b.initial.Token || status.Broken {
 			t.Fatalf("after %q the guest is %+v; it started as %+v", command, status, b.initial)
 		}
-		_, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+		_, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 		b.must(err)
 	}
 	b.restoreAndCheck(b.A, snapshot, counter, "--discard-current")
@@ -93,7 +93,7 @@ func upgradeHostByHost(b *testbed) {
 		t.Errorf("process %d had the guest, %d has it after the upgrade", before, now)
 	}
 	b.must(b.W.KillAgent())
-	b.W.Upgrade(binary)
+	b.W.SetAgentBinary(binary)
 	b.must(b.W.StartAgent(ctx))
 	b.waitSynced(b.A)
 	b.waitForStandby(b.A, b.B)

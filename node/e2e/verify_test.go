@@ -18,7 +18,7 @@ import (
 // repair the replica while the guest runs, and the guest must then fail over.
 func TestVerify(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	out, err := b.A.CLI(t.Context(), "vm", "verify", lab.GuestName)
+	out, err := b.A.RunVmctl(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") {
 		t.Errorf("an equal replica: %s", out)
@@ -31,7 +31,7 @@ func TestVerify(t *testing.T) {
 	corrupted, at := corruptByte(t, disks[0])
 	began := time.Now()
 	// The peer forwards the request to the owner.
-	out, err = b.B.CLI(t.Context(), "--output", "json", "vm", "verify", lab.GuestName)
+	out, err = b.B.RunVmctl(t.Context(), "--output", "json", "vm", "verify", lab.GuestName)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 1 {
 		t.Fatalf("a replica that differs: %v\n%s", err, out)
@@ -46,7 +46,7 @@ func TestVerify(t *testing.T) {
 	if now := readByte(t, disks[0], at); now == corrupted {
 		t.Error("the byte is as it was spoilt")
 	}
-	events, err := b.A.CLI(t.Context(), "events", "--since", time.Since(b.began).String())
+	events, err := b.A.RunVmctl(t.Context(), "events", "--since", time.Since(b.began).String())
 	b.must(err)
 	for _, kind := range []string{"replica-differed ", "replica-repaired", "replica-differed-over"} {
 		if !strings.Contains(events, kind) {
@@ -57,9 +57,9 @@ func TestVerify(t *testing.T) {
 	if shown.Verified == nil || shown.Verified.State != api.VerifyRepaired {
 		t.Errorf("vm show has %+v", shown.Verified)
 	}
-	_, err = b.A.CLI(t.Context(), "vm", "verify", lab.GuestName)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
-	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)

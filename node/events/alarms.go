@@ -46,7 +46,7 @@ func (a *Alarms) Load() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.journal.db.View(func(tx *store.Tx) error {
-		for row, err := range alarmTable.Prefix(tx, "") {
+		for row, err := range alarmTable.ScanPrefix(tx, "") {
 			if err != nil {
 				return fmt.Errorf("load the alarms: %w", err)
 			}
@@ -67,15 +67,15 @@ const inheritedAlarmTimeout = 30 * time.Second
 // previous agent left active is resolved.
 const inheritedPollInterval = 250 * time.Millisecond
 
-// ExpireInherited clears the alarms that a previous agent left active and that this agent does not
+// ExpireFromPreviousAgent clears the alarms that a previous agent left active and that this agent does not
 // raise again, since their cause has disappeared. An alarm is cleared as soon as the lease state
 // shows that it is resolved, and otherwise after inheritedAlarmTimeout.
-func (a *Alarms) ExpireInherited(ctx context.Context, leaseStatus func(context.Context) (ha.Status, error), name func(ha.GuestID) string) {
+func (a *Alarms) ExpireFromPreviousAgent(ctx context.Context, leaseStatus func(context.Context) (ha.CoreStatus, error), guestName func(ha.GuestID) string) {
 	ticker := time.NewTicker(inheritedPollInterval)
 	defer ticker.Stop()
 	for end := time.Now().Add(inheritedAlarmTimeout); time.Now().Before(end) && a.hasInherited(); {
 		if status, err := leaseStatus(ctx); err == nil {
-			a.clearResolved(status, name)
+			a.clearResolved(status, guestName)
 		}
 		select {
 		case <-ticker.C:
@@ -99,7 +99,7 @@ func (a *Alarms) hasInherited() bool {
 // clearResolved clears the alarms of a previous agent that the lease state shows to be resolved.
 // The lease state machine does not do that, because it clears only the alarms that it has raised
 // itself.
-func (a *Alarms) clearResolved(status ha.Status, name func(ha.GuestID) string) {
+func (a *Alarms) clearResolved(status ha.CoreStatus, name func(ha.GuestID) string) {
 	var resolved [][2]string
 	add := func(kind ha.AlarmKind, guest string, isResolved bool) {
 		if isResolved {
@@ -127,22 +127,22 @@ func (a *Alarms) clearResolved(status ha.Status, name func(ha.GuestID) string) {
 // Set raises or clears an alarm. guest is a guest name, or empty for a node alarm. Raising an
 // active alarm updates its text. advice appears only in the event that raises the alarm, because it
 // would be misleading in the event that clears it.
-func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string) {
+func (a *Alarms) Set(kind, guest string, raise bool, text string, advice ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if on { // skip this costly cleanup when clearing, which pollers do for every guest each second
+	if raise { // skip this costly cleanup when clearing, which pollers do for every guest each second
 		text = redact.Text(replaceUUIDs(guest, text))
 	}
 	key := [2]string{kind, guest}
 	active, raised := a.raised[key]
 	switch {
-	case raised && !on:
+	case raised && !raise:
 		a.clearLocked(key)
 	case raised:
 		active.Text = text
 		a.raised[key] = active
 		delete(a.inherited, key) // no new event, because the event that first raised the alarm reaches the targets
-	case on:
+	case raise:
 		alarm := model.Alarm{Kind: kind, VM: guest, Text: text, Since: model.Time{Time: time.Now()}}
 		a.raised[key] = alarm
 		a.journal.add(entry{
@@ -167,8 +167,8 @@ func (a *Alarms) clearLocked(key [2]string) {
 	})
 }
 
-// ClearGuest clears all alarms of a guest that was removed.
-func (a *Alarms) ClearGuest(guest string) {
+// ClearGuestAlarms clears all alarms of a guest that was removed.
+func (a *Alarms) ClearGuestAlarms(guest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for key := range a.raised {
@@ -179,7 +179,7 @@ func (a *Alarms) ClearGuest(guest string) {
 }
 
 // leaseAlarmKinds lists the alarms that the lease state machine raises and clears, except for the
-// peer alarm, which cluster.Peer handles.
+// peer alarm, which cluster.PeerMonitor handles.
 var leaseAlarmKinds = []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmModePending, ha.AlarmUnprotected, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired,
 	ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromiseStuck, ha.AlarmFenceFailed, ha.AlarmNotTakenOver}
 
@@ -219,18 +219,18 @@ const (
 
 // MigrationBlockers returns the texts of the active alarms that prevent automatic migration: one
 // for the node, or "" if there is none, and one for each affected guest.
-func (a *Alarms) MigrationBlockers() (node string, guests map[string]string) {
-	guests = map[string]string{}
+func (a *Alarms) MigrationBlockers() (nodeAlarmText string, alarmTextByGuest map[string]string) {
+	alarmTextByGuest = map[string]string{}
 	for _, alarm := range a.List() {
 		switch {
 		case strings.HasPrefix(alarm.Kind, backupAlarmPrefix), alarm.Kind == guestMemoryAlarm:
 		case alarm.VM != "":
-			guests[alarm.VM] = alarm.Text
+			alarmTextByGuest[alarm.VM] = alarm.Text
 		case slices.Contains(migrationBlockingKinds, ha.AlarmKind(alarm.Kind)):
-			node = alarm.Text
+			nodeAlarmText = alarm.Text
 		}
 	}
-	return node, guests
+	return nodeAlarmText, alarmTextByGuest
 }
 
 // store persists the raising or clearing of an alarm, in the same transaction as its event.
@@ -239,5 +239,5 @@ func (r alarmRecord) store(tx *store.Tx, state AlarmState) error {
 		_, err := alarmTable.Put(tx, r.key(), r)
 		return err
 	}
-	return alarmTable.Remove(tx, r.key())
+	return alarmTable.DeleteIfExists(tx, r.key())
 }

@@ -25,16 +25,16 @@ func TestAlarms(t *testing.T) {
 	d.Alarms.Set("late", "web", true, "older")
 	d.Alarms.Set("late", "db", true, "old")
 	d.Alarms.Set("clock", "", true, "went back")
-	d.Want(t, "begin", []string{"clock", "db/late", "web/late"}, []string{"web/lateon", "db/lateon", "clockon"})
+	d.WantAlarmsAndNotifications(t, "begin", []string{"clock", "db/late", "web/late"}, []string{"web/lateon", "db/lateon", "clockon"})
 	if text := d.Alarms.List()[2].Text; text != "older" {
 		t.Errorf("the alarm's text is %q", text)
 	}
 	d.Alarms.Set("clock", "", false, "")
-	d.Want(t, "end", []string{"db/late", "web/late"}, []string{"clockoff"})
+	d.WantAlarmsAndNotifications(t, "end", []string{"db/late", "web/late"}, []string{"clockoff"})
 	d.Alarms.Set("odd", "db", true, "x")
-	d.Alarms.ClearGuest("db")
+	d.Alarms.ClearGuestAlarms("db")
 	slices.Sort(d.Notified)
-	d.Want(t, "a removed guest", []string{"web/late"}, []string{"db/lateoff", "db/oddoff", "db/oddon"})
+	d.WantAlarmsAndNotifications(t, "a removed guest", []string{"web/late"}, []string{"db/lateoff", "db/oddoff", "db/oddon"})
 	d.Alarms.Set("ended", "", true, "x")
 	since := d.Alarms.List()[1].Since.UTC()
 	d.Journal.Flush()
@@ -45,25 +45,25 @@ func TestAlarms(t *testing.T) {
 	db = eventstest.OpenDB(t, path)
 	defer db.Close()
 	next := eventstest.NewFixture(t, db)
-	next.Want(t, "the next agent", []string{"ended", "web/late"}, nil)
+	next.WantAlarmsAndNotifications(t, "the next agent", []string{"ended", "web/late"}, nil)
 	if got := next.Alarms.List()[1].Since.UTC(); !got.Equal(since) {
 		t.Errorf("since %v, it was %v", got, since)
 	}
 	next.Alarms.Set("late", "web", true, "still")
-	next.Want(t, "it lasts", []string{"ended", "web/late"}, nil)
+	next.WantAlarmsAndNotifications(t, "it lasts", []string{"ended", "web/late"}, nil)
 	synctest.Test(t, func(t *testing.T) {
-		emptyStatus := func(context.Context) (ha.Status, error) { return ha.Status{}, nil }
-		go next.Alarms.ExpireInherited(t.Context(), emptyStatus, func(id ha.GuestID) string { return string(id) })
+		emptyStatus := func(context.Context) (ha.CoreStatus, error) { return ha.CoreStatus{}, nil }
+		go next.Alarms.ExpireFromPreviousAgent(t.Context(), emptyStatus, func(id ha.GuestID) string { return string(id) })
 		time.Sleep(29 * time.Second)
 		synctest.Wait()
-		next.Want(t, "too soon", []string{"ended", "web/late"}, nil)
+		next.WantAlarmsAndNotifications(t, "too soon", []string{"ended", "web/late"}, nil)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		next.Want(t, "whose end nobody saw", []string{"web/late"}, []string{"endedoff"})
+		next.WantAlarmsAndNotifications(t, "whose end nobody saw", []string{"web/late"}, []string{"endedoff"})
 	})
 	next.Journal.Flush()
-	if last := eventstest.NewFixture(t, db); !slices.Equal(last.Kinds(), []string{"web/late"}) {
-		t.Errorf("stored are %q", last.Kinds())
+	if last := eventstest.NewFixture(t, db); !slices.Equal(last.ActiveAlarmKinds(), []string{"web/late"}) {
+		t.Errorf("stored are %q", last.ActiveAlarmKinds())
 	}
 }
 
@@ -81,20 +81,20 @@ func TestResolvedAlarmsClearImmediately(t *testing.T) {
 	before.Journal.Flush()
 	next := eventstest.NewFixture(t, db)
 	synctest.Test(t, func(t *testing.T) {
-		var core atomic.Pointer[ha.Status]
-		core.Store(&ha.Status{Self: "a", Now: 5})
-		go next.Alarms.ExpireInherited(t.Context(), func(context.Context) (ha.Status, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
+		var core atomic.Pointer[ha.CoreStatus]
+		core.Store(&ha.CoreStatus{Self: "a", Now: 5})
+		go next.Alarms.ExpireFromPreviousAgent(t.Context(), func(context.Context) (ha.CoreStatus, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
 		synctest.Wait()
 		if n := len(next.Alarms.List()); n != 7 {
 			t.Errorf("nothing is known yet, and %d of 7 alarms stand", n)
 		}
-		core.Store(&ha.Status{Self: "a", Now: 5, WitnessLastSeen: 4, Guests: []ha.GuestStatus{
-			{Record: ha.Record{Guest: "web", Owner: "a"}, Deadline: 9},
-			{Record: ha.Record{Guest: "db", Owner: "a", Outdated: true}, Deadline: 3},
+		core.Store(&ha.CoreStatus{Self: "a", Now: 5, WitnessLastSeen: 4, Guests: []ha.GuestStatus{
+			{GuestRecord: ha.GuestRecord{Guest: "web", Owner: "a"}, Deadline: 9},
+			{GuestRecord: ha.GuestRecord{Guest: "db", Owner: "a", Outdated: true}, Deadline: 3},
 		}})
 		time.Sleep(time.Second)
 		synctest.Wait()
-		next.Want(t, "the core knows", []string{"db/lease-expired", "db/unprotected"},
+		next.WantAlarmsAndNotifications(t, "the core knows", []string{"db/lease-expired", "db/unprotected"},
 			[]string{"witness-lostoff", "web/not-taken-overoff", "web/unprotectedoff", "web/lease-expiredoff", "db/not-taken-overoff"})
 	})
 }

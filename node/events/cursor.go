@@ -20,7 +20,7 @@ var cursorTable = store.NewTable[cursorRecord]("heard")
 
 // cursorRecord is the stored form of the notification targets' cursors.
 type cursorRecord struct {
-	Targets []Cursor `msgpack:"targets"`
+	Targets []DeliveryCursor `msgpack:"targets"`
 }
 
 // notification converts a stored event to the Event that the notifier delivers.
@@ -35,9 +35,9 @@ func (r eventRecord) notification(node string) Event {
 	}
 }
 
-// Resume makes notifier deliver the events that a previous agent left undelivered. From then on,
+// ResumeNotifications makes notifier deliver the events that a previous agent left undelivered. From then on,
 // the journal persists how far each of the notifier's targets has received the log.
-func (j *Journal) Resume(notifier *Notifier, alarms *Alarms) error {
+func (j *Journal) ResumeNotifications(notifier *Notifier, alarms *Alarms) error {
 	var stored cursorRecord
 	err := j.db.View(func(tx *store.Tx) error {
 		row, err := cursorTable.Get(tx, store.SingletonKey)
@@ -61,8 +61,8 @@ func (j *Journal) Resume(notifier *Notifier, alarms *Alarms) error {
 	for i := range j.storedCursors {
 		j.storedCursors[i].Ended = -1 // no real delivery count equals -1, so changedCursors sees a change and the cursors get stored
 	}
-	removed := notifier.Resume(stored.Targets, last, alarms.notifications(), j.eventsSince)
-	j.cursors = notifier.Cursors
+	removed := notifier.ReplayUndelivered(stored.Targets, last, alarms.notifications(), j.eventsSince)
+	j.cursors = notifier.DeliveryCursors
 	for _, g := range removed {
 		j.Record(Warning, "notifications-dropped", "", fmt.Sprintf(
 			"%s was removed from the notification targets; %d events were perhaps never sent to it", g.Name, g.Count))
@@ -110,7 +110,7 @@ func (j *Journal) eventsSince(position uint64) (list []Event) {
 // changedCursors returns each notification target's current delivery position if the positions need
 // to be stored, and nil otherwise. If a target has received nothing, its stored position may lag by
 // up to maxCursorLag events.
-func (j *Journal) changedCursors() []Cursor {
+func (j *Journal) changedCursors() []DeliveryCursor {
 	if j.cursors == nil {
 		return nil
 	}
@@ -118,7 +118,7 @@ func (j *Journal) changedCursors() []Cursor {
 	if len(cursors) == 0 && len(j.storedCursors) == 0 {
 		return nil
 	}
-	same := slices.EqualFunc(cursors, j.storedCursors, func(a, b Cursor) bool {
+	same := slices.EqualFunc(cursors, j.storedCursors, func(a, b DeliveryCursor) bool {
 		return a.Key == b.Key && a.New == b.New && a.Ended == b.Ended && a.Position < b.Position+maxCursorLag
 	})
 	if same {

@@ -53,13 +53,13 @@ func newSilentRun(t *testing.T, db *store.DB) *agentRun {
 // that was raised and cleared while the webhook was down.
 func TestNotificationsOutliveTheAgent(t *testing.T) {
 	var mu sync.Mutex
-	var got []Delivery
+	var got []DeliveryPayload
 	seen, again := map[string]bool{}, []string{} // again lists the kinds of duplicate deliveries
 	down, arrived := true, make(chan struct{}, 100)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
-		var d Delivery
+		var d DeliveryPayload
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil || down {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
@@ -82,7 +82,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		}
 		n.journal = NewJournal(n.db, "a", log, n.notifier.Notify)
 		n.alarms = NewAlarms(n.journal)
-		if err := errors.Join(n.alarms.Load(), n.journal.Resume(n.notifier, n.alarms)); err != nil {
+		if err := errors.Join(n.alarms.Load(), n.journal.ResumeNotifications(n.notifier, n.alarms)); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -141,7 +141,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	mu.Unlock()
 	position := 0
 	err := n.db.View(func(tx *store.Tx) error {
-		entries, err := eventLog.Since(tx, 1, 0)
+		entries, err := eventLog.EntriesAfter(tx, 1, 0)
 		for _, e := range entries {
 			if d := received[position]; d.ID != e.Value.ID || d.Message != e.Value.Message || e.Value.Position != uint64(position+1) {
 				t.Errorf("told %+v of %+v", d, e.Value)
@@ -153,12 +153,12 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	if err != nil || position != len(kinds) {
 		t.Errorf("%d events, %v", position, err)
 	}
-	for end := time.Now().Add(30 * time.Second); n.notifier.Cursors()[0].Position < uint64(position); runtime.Gosched() {
+	for end := time.Now().Add(30 * time.Second); n.notifier.DeliveryCursors()[0].Position < uint64(position); runtime.Gosched() {
 		if time.Now().After(end) {
 			t.Fatal("the answer to the last delivery does not arrive")
 		}
 	}
-	n.journal.FlushCursors()
+	n.journal.FlushWithDeliveryCursors()
 	kill()
 	_, kill = startAgent() // this run has nothing left to deliver
 	kill()
@@ -181,7 +181,9 @@ func TestRemovedTargetIsReported(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := newSilentRun(t, db)
-	d.journal.cursors = func() []Cursor { return []Cursor{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}} }
+	d.journal.cursors = func() []DeliveryCursor {
+		return []DeliveryCursor{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}}
+	}
 	d.journal.Record(Info, "one", "", "x")
 	d.journal.Record(Info, "two", "", "x")
 	d.journal.Flush()
@@ -199,7 +201,7 @@ func TestRemovedTargetIsReported(t *testing.T) {
 		if n.notifier, err = NewNotifier(nil, d.journal.log); err != nil {
 			t.Fatal(err)
 		}
-		if err := n.journal.Resume(n.notifier, n.alarms); err != nil {
+		if err := n.journal.ResumeNotifications(n.notifier, n.alarms); err != nil {
 			t.Fatal(err)
 		}
 		n.journal.Flush()
@@ -234,10 +236,10 @@ func TestCursorWritesAreRateLimited(t *testing.T) {
 		j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})
 		var mu sync.Mutex
 		ended := 0
-		j.cursors = func() []Cursor {
+		j.cursors = func() []DeliveryCursor {
 			mu.Lock()
 			defer mu.Unlock()
-			return []Cursor{{Key: "k", Ended: ended, Position: uint64(ended)}}
+			return []DeliveryCursor{{Key: "k", Ended: ended, Position: uint64(ended)}}
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -39,7 +39,7 @@ func markExpendable(tx *store.Tx, seq uint64) error {
 	if err != nil || count <= maxExpendableEvents {
 		return err
 	}
-	oldest, _ := expendableLog.Since(tx, 0, 1) // a damaged entry must not stop the journal
+	oldest, _ := expendableLog.EntriesAfter(tx, 0, 1) // a damaged entry must not stop the journal
 	for _, e := range oldest {
 		err = errors.Join(eventLog.Remove(tx, e.Value), expendableLog.Remove(tx, e.Seq))
 	}

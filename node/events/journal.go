@@ -63,11 +63,11 @@ type Journal struct {
 	node    string
 	log     *slog.Logger
 	notify  func(Event)
-	runID   string          // makes event IDs unique across agent runs
-	cursors func() []Cursor // returns each notification target's delivery position; nil if there are no targets
+	runID   string                  // makes event IDs unique across agent runs
+	cursors func() []DeliveryCursor // returns each notification target's delivery position; nil if there are no targets
 
-	flushing      sync.Mutex // held while a batch is stored, to keep batches in order
-	storedCursors []Cursor   // cursors as last stored
+	flushing      sync.Mutex       // held while a batch is stored, to keep batches in order
+	storedCursors []DeliveryCursor // cursors as last stored
 
 	scanning chan struct{} // semaphore that lets one reader at a time traverse the whole log; see scan
 
@@ -79,21 +79,21 @@ type Journal struct {
 	stored    chan struct{}            // closed and replaced after each write
 }
 
-func NewJournal(db *store.DB, node string, log *slog.Logger, notify func(Event)) *Journal {
+func NewJournal(db *store.DB, nodeName string, log *slog.Logger, notify func(Event)) *Journal {
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
-	return &Journal{db: db, node: node, log: log, notify: notify, runID: hex.EncodeToString(id[:]),
+	return &Journal{db: db, node: nodeName, log: log, notify: notify, runID: hex.EncodeToString(id[:]),
 		throttled: map[string]throttleState{}, scanning: make(chan struct{}, 1), wake: make(chan struct{}, 1), stored: make(chan struct{})}
 }
 
 // Record adds an event to the log. The trailing arguments are details, as alternating keys and
 // values.
-func (j *Journal) Record(severity, kind, guest, message string, detail ...string) {
-	j.add(entry{Event: newRecord(severity, kind, guest, message, detail)})
+func (j *Journal) Record(severity, kind, guest, message string, keyValuePairs ...string) {
+	j.add(entry{Event: newRecord(severity, kind, guest, message, keyValuePairs)})
 }
 
 func (j *Journal) add(e entry) {
-	e.Event.Message = parse.Shorten(redact.Text(e.Event.Message), maxMessage)
+	e.Event.Message = parse.ElideMiddle(redact.Text(e.Event.Message), maxMessage)
 	event := e.Event
 	level := map[string]slog.Level{Info: slog.LevelInfo, Warning: slog.LevelWarn, Alarm: slog.LevelError}[event.Severity]
 	j.log.Log(context.Background(), level, event.Message, "event", event.Kind, "vm", event.Guest)
@@ -170,7 +170,7 @@ func (j *Journal) Run(ctx context.Context) {
 		select {
 		case <-j.wake:
 		case <-ticker.C:
-			j.FlushCursors()
+			j.FlushWithDeliveryCursors()
 		case <-ctx.Done():
 			done = true
 		}
@@ -182,9 +182,9 @@ func (j *Journal) Run(ctx context.Context) {
 // position. It writes nothing if no event is pending.
 func (j *Journal) Flush() { j.storePending(false) }
 
-// FlushCursors is like Flush, but stores the notification targets' changed delivery positions even
+// FlushWithDeliveryCursors is like Flush, but stores the notification targets' changed delivery positions even
 // if no event is pending.
-func (j *Journal) FlushCursors() { j.storePending(true) }
+func (j *Journal) FlushWithDeliveryCursors() { j.storePending(true) }
 
 func (j *Journal) storePending(cursorsAlone bool) {
 	j.flushing.Lock()
@@ -278,10 +278,10 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 // pageSize is the maximum number of events read in one transaction.
 const pageSize = 500
 
-func (j *Journal) EventsAfter(last uint64) ([]model.Event, error) {
+func (j *Journal) EventsAfter(afterSequence uint64) ([]model.Event, error) {
 	var page []model.Event
 	err := j.db.View(func(tx *store.Tx) error {
-		entries, err := eventLog.Since(tx, last, pageSize)
+		entries, err := eventLog.EntriesAfter(tx, afterSequence, pageSize)
 		for _, e := range entries {
 			page = append(page, model.Event{
 				Sequence: e.Seq, Time: model.Time{Time: e.Value.Time}, Node: j.node, Kind: e.Value.Kind, VM: e.Value.Guest,

@@ -52,9 +52,9 @@ type Event struct {
 	Position uint64
 }
 
-// Delivery is the JSON payload that a notification target receives: an event, with counts of the
+// DeliveryPayload is the JSON payload that a notification target receives: an event, with counts of the
 // events that were suppressed or dropped before it.
-type Delivery struct {
+type DeliveryPayload struct {
 	Version  int        `json:"version"` // always 1; fields may be added, never renamed
 	ID       string     `json:"id"`
 	Kind     string     `json:"kind"`
@@ -77,8 +77,8 @@ const (
 	maxDeliveryMessage = 4096 // bytes; small enough for one syslog datagram
 )
 
-func newDelivery(id string, e Event, repeated int) Delivery {
-	return Delivery{
+func newDelivery(id string, e Event, repeated int) DeliveryPayload {
+	return DeliveryPayload{
 		Version: 1, ID: id, Kind: e.Kind, Severity: e.Severity, VM: e.VM, Node: e.Node, Message: e.Message,
 		Time: e.Time.UTC().Format(timeLayout), State: e.State, Repeated: repeated, position: e.Position,
 	}

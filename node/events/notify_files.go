@@ -17,7 +17,7 @@ import (
 func newTLSConfig(path string) (*tls.Config, error) {
 	settings := &tls.Config{MinVersion: tls.VersionTLS12}
 	if path != "" {
-		pem, err := parse.ReadFile(path)
+		pem, err := parse.ReadTextFile(path)
 		if err != nil {
 			return nil, fmt.Errorf("read ca_file: %w", err)
 		}

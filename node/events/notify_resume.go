@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Cursor records how far a notification target has received the event log, so that the next agent
+// DeliveryCursor records how far a notification target has received the event log, so that the next agent
 // can continue from there.
-type Cursor struct {
+type DeliveryCursor struct {
 	// Key, Kind and Name identify the target. None of them contains a secret.
 	Key  string `msgpack:"key"`
 	Kind string `msgpack:"kind"`
@@ -24,9 +24,9 @@ type Cursor struct {
 	Ended int `msgpack:"-"`
 }
 
-// RemovedTarget describes a notification target that was removed from the configuration before it
+// RemovedNotifyTarget describes a notification target that was removed from the configuration before it
 // had received all events.
-type RemovedTarget struct {
+type RemovedNotifyTarget struct {
 	Name  string
 	Count int // events that the target never received, including those below its minimum severity
 }
@@ -56,15 +56,15 @@ func (c NotifyConfig) identity(i int) (kind, key string) {
 	return kind, fmt.Sprintf("%s-%s-%d", kind, hex.EncodeToString(sum[:12]), duplicates)
 }
 
-// Cursors returns how far each target has received the event log, in configuration order. Every
+// DeliveryCursors returns how far each target has received the event log, in configuration order. Every
 // event up to a returned Position was passed to Notify before this call.
-func (n *Notifier) Cursors() []Cursor {
+func (n *Notifier) DeliveryCursors() []DeliveryCursor {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	oldestSuppressed := n.repeats.oldestSuppressed()
-	list := make([]Cursor, 0, len(n.targets))
+	list := make([]DeliveryCursor, 0, len(n.targets))
 	for _, t := range n.targets {
-		h := Cursor{Key: t.key, Kind: t.kind, Name: t.name(), Position: t.queue.completedPosition(n.lastPosition), Ended: t.completed}
+		h := DeliveryCursor{Key: t.key, Kind: t.kind, Name: t.name(), Position: t.queue.completedPosition(n.lastPosition), Ended: t.completed}
 		if oldestSuppressed > t.startPosition {
 			h.Position = min(h.Position, oldestSuppressed-1)
 		}
@@ -75,18 +75,18 @@ func (n *Notifier) Cursors() []Cursor {
 	return list
 }
 
-// Resume queues the events that the previous agent left undelivered, and returns the targets that
+// ReplayUndelivered queues the events that the previous agent left undelivered, and returns the targets that
 // missed events but are no longer configured. It must be called once, before the first Notify.
 //
 // cursors holds the delivery positions that the previous agent stored, and newestPosition is the
 // position of the journal's newest event. eventsAfter returns the events after a position, oldest
 // first.
-func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, since func(position uint64) []Event) []RemovedTarget {
+func (n *Notifier) ReplayUndelivered(cursors []DeliveryCursor, newestPosition uint64, activeAlarms []Event, eventsAfter func(position uint64) []Event) []RemovedNotifyTarget {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.lastPosition = last
+	n.lastPosition = newestPosition
 	needsAlarms, unclaimed := n.assignCursors(cursors)
-	lowest := last
+	lowest := newestPosition
 	for _, t := range n.targets {
 		lowest = min(lowest, t.startPosition)
 	}
@@ -94,8 +94,8 @@ func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, s
 		lowest = min(lowest, h.Position)
 	}
 	var events []Event
-	if lowest < last {
-		events = since(lowest)
+	if lowest < newestPosition {
+		events = eventsAfter(lowest)
 	}
 	for _, t := range n.targets {
 		n.initTarget(t, needsAlarms[t], activeAlarms, afterPosition(events, t.startPosition))
@@ -111,10 +111,10 @@ func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, s
 			n.enqueue(e, repeated)
 		}
 	}
-	var removed []RemovedTarget
+	var removed []RemovedNotifyTarget
 	for _, h := range unclaimed {
 		if count := len(afterPosition(events, h.Position)); count > 0 {
-			removed = append(removed, RemovedTarget{Name: h.Name, Count: count})
+			removed = append(removed, RemovedNotifyTarget{Name: h.Name, Count: count})
 		}
 	}
 	return removed
@@ -124,12 +124,12 @@ func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, s
 // cursor of its own takes that of a removed target that it replaces. assignCursors returns the
 // targets that must still be sent the active alarms, and the cursors that are left over. The caller
 // must hold n.mu.
-func (n *Notifier) assignCursors(cursors []Cursor) (needsAlarms map[*target]bool, unclaimed []Cursor) {
-	byKey, needsAlarms := map[string]Cursor{}, map[*target]bool{}
+func (n *Notifier) assignCursors(cursors []DeliveryCursor) (needsAlarms map[*target]bool, unclaimed []DeliveryCursor) {
+	byKey, needsAlarms := map[string]DeliveryCursor{}, map[*target]bool{}
 	for _, h := range cursors {
 		byKey[h.Key] = h
 	}
-	take := func(t *target, h Cursor) {
+	take := func(t *target, h DeliveryCursor) {
 		delete(byKey, h.Key)
 		t.startPosition, needsAlarms[t] = min(h.Position, n.lastPosition), h.New
 	}

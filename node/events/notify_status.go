@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TargetStatus holds the delivery statistics of a notification target.
-type TargetStatus struct {
+// NotifyTargetStatus holds the delivery statistics of a notification target.
+type NotifyTargetStatus struct {
 	Target    string // target name, without secrets
 	Delivered int
 	Waiting   int
@@ -16,13 +16,13 @@ type TargetStatus struct {
 	Reason    error     // error of the last failed delivery
 }
 
-// Status returns the status of each target, in configuration order.
-func (n *Notifier) Status() []TargetStatus {
+// TargetStatuses returns the status of each target, in configuration order.
+func (n *Notifier) TargetStatuses() []NotifyTargetStatus {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	list := make([]TargetStatus, 0, len(n.targets))
+	list := make([]NotifyTargetStatus, 0, len(n.targets))
 	for _, t := range n.targets {
-		list = append(list, TargetStatus{
+		list = append(list, NotifyTargetStatus{
 			Target: t.name(), Delivered: t.delivered, Waiting: len(t.queue.items), Lost: t.queue.lost, Failing: t.failingSince, Reason: t.lastErr,
 		})
 	}
@@ -72,7 +72,7 @@ func (n *Notifier) Test(ctx context.Context, e Event) []TestResult {
 // tester is implemented by a sender whose send method hides some failures to prevent a retry. Its
 // test method reports those failures too.
 type tester interface {
-	test(ctx context.Context, d Delivery) error
+	test(ctx context.Context, d DeliveryPayload) error
 }
 
 // Drain queues the repeats that are being suppressed, and waits until every target's queue is empty

@@ -14,7 +14,7 @@ import (
 func TestStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := true
-		f := &fakeSender{answer: func(_ int, d Delivery) error {
+		f := &fakeSender{answer: func(_ int, d DeliveryPayload) error {
 			switch {
 			case down:
 				return errors.New("away")
@@ -28,17 +28,17 @@ func TestStatus(t *testing.T) {
 		n.Notify(Event{Kind: "bad"})
 		synctest.Wait()
 		began := time.Now()
-		if s := n.Status()[0]; s.Target != "fake" || s.Waiting != 2 || s.Delivered != 0 || s.Failing != began || s.Reason == nil {
+		if s := n.TargetStatuses()[0]; s.Target != "fake" || s.Waiting != 2 || s.Delivered != 0 || s.Failing != began || s.Reason == nil {
 			t.Errorf("while it is away: %+v", s)
 		}
 		f.mu.Lock()
 		down = false
 		f.mu.Unlock()
 		time.Sleep(time.Hour)
-		if s := n.Status()[0]; s.Waiting != 0 || s.Delivered != 1 || s.Lost != 1 || !s.Failing.IsZero() {
+		if s := n.TargetStatuses()[0]; s.Waiting != 0 || s.Delivered != 1 || s.Lost != 1 || !s.Failing.IsZero() {
 			t.Errorf("after it was back: %+v", s)
 		}
-		if s := n.Status()[1]; s.Waiting != 2 || s.Delivered != 0 {
+		if s := n.TargetStatuses()[1]; s.Waiting != 2 || s.Delivered != 0 {
 			t.Errorf("one that hangs: %+v", s)
 		}
 	})
@@ -64,7 +64,7 @@ func TestMinimumSeverity(t *testing.T) {
 // its context.
 func TestDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, dead := &fakeSender{}, &fakeSender{answer: func(int, Delivery) error { return errors.New("away") }}
+		f, dead := &fakeSender{}, &fakeSender{answer: func(int, DeliveryPayload) error { return errors.New("away") }}
 		n := startNotifier(t, f, dead)
 		for range 3 {
 			n.Notify(Event{Kind: "a"})

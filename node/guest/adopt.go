@@ -45,8 +45,8 @@ func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
 	if err != nil {
 		return nil, g.killUnadoptable(client, err)
 	}
-	if st.Local().Resuming != "" && st.Local().Epoch == status.Epoch {
-		return g.adoptInterruptedResume(ctx, client, status, st.Local().Resuming)
+	if st.LocalState().Resuming != "" && st.LocalState().Epoch == status.Epoch {
+		return g.adoptInterruptedResume(ctx, client, status, st.LocalState().Resuming)
 	}
 	m, err := g.adoptRunning(ctx, client, status)
 	if err != nil {
@@ -81,7 +81,7 @@ func (g *Guest) adoptInterruptedResume(ctx context.Context, client *guard.Client
 		m.Close()
 		return nil, fmt.Errorf("finish the interrupted failover of the guest: %w", err)
 	}
-	g.Secondary.FinishResume()
+	g.Secondary.CloseResumedReplica()
 	m.ResumedConnections = []byte{} // the list of open TCP connections was lost with the previous agent
 	return m, nil
 }
@@ -110,7 +110,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	}
 	memoryComplete, err := g.resumePostCopy(ctx, m)
 	if err == nil {
-		err = g.Primary.ListenForMirrors(m)
+		err = g.Primary.ServeAdoptedMirrors(m)
 	}
 	if err == nil {
 		err = m.Adopt(ctx)
@@ -132,7 +132,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	if err := g.abortInterruptedSwitchover(ctx, m); err != nil {
 		g.Log.Warn("cannot determine whether the guest is still paused for an interrupted switchover", "error", err)
 	}
-	if err := m.DropStaleFiles(ctx); err != nil {
+	if err := m.CloseStaleStateFDs(ctx); err != nil {
 		g.Log.Warn("QEMU still uses files of an earlier agent", "error", err)
 	}
 	g.host.Journal.Record(events.Info, "guest-adopted", g.Name(), fmt.Sprintf("%s kept running; this agent manages it now", g.Name()))
@@ -143,10 +143,10 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 // did not happen. The guard does not continue a guest that was paused for that purpose.
 func (g *Guest) abortInterruptedSwitchover(ctx context.Context, m *state.Machine) error {
 	st := g.State()
-	if st.Local().Giving == 0 {
+	if st.LocalState().Giving == 0 {
 		return nil
 	}
-	if paused := st.Record().Paused; st.Local().Giving == m.Epoch && (paused == nil || !*paused) {
+	if paused := st.Record().Paused; st.LocalState().Giving == m.Epoch && (paused == nil || !*paused) {
 		if err := restoreRunState(ctx, m, string(vm.StateRunning)); err != nil {
 			return err
 		}
@@ -160,7 +160,7 @@ func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) er
 	for {
 		st, changed := g.Watch()
 		if st.HasLease() {
-			if err := client.Renew(ctx, epoch, st.Deadline()); err == nil {
+			if err := client.Renew(ctx, epoch, st.LeaseDeadline()); err == nil {
 				return nil
 			} else if errors.Is(err, guard.ErrGone) {
 				return err
@@ -183,14 +183,14 @@ func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) er
 func (g *Guest) attachGuard(ctx context.Context) (*guard.Client, error) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
-	client, err := guard.Attach(timeoutCtx, g.Layout.GuardConfig())
+	client, err := guard.Attach(timeoutCtx, g.Layout.GuardConfigPath())
 	if err == nil || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
 		return client, err
 	}
 	g.host.Journal.Record(events.Alarm, "guard-stuck", g.Name(), fmt.Sprintf("the guard of %s does not answer, so it cannot enforce the lease: killing the guard and the guest", g.Name()))
 	timeoutCtx, cancel = context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
-	if err := guard.KillUnresponsive(timeoutCtx, g.Layout.GuardConfig()); err != nil {
+	if err := guard.KillUnresponsive(timeoutCtx, g.Layout.GuardConfigPath()); err != nil {
 		return nil, err
 	}
 	return nil, guard.ErrGone

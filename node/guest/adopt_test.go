@@ -18,7 +18,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 	t.Run("yielded while it was adopted", func(t *testing.T) {
 		t.Parallel()
 		g, client, monitor := newLeftoverGuest(t)
-		monitor.Return("query-status", map[string]any{"status": vm.StateRunning, "running": true})
+		monitor.SetReply("query-status", map[string]any{"status": vm.StateRunning, "running": true})
 		m := mustAdopt(t, g, client)
 		if g.State().Protector() == nil {
 			t.Fatal("its mirrors are not served")
@@ -34,7 +34,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 	t.Run("does not go on after a takeover", func(t *testing.T) {
 		t.Parallel()
 		g, client, monitor := newLeftoverGuest(t)
-		monitor.Return("query-status", map[string]any{"status": vm.StatePaused, "running": false})
+		monitor.SetReply("query-status", map[string]any{"status": vm.StatePaused, "running": false})
 		monitor.Handle("cont", func(*qmptest.Call) (any, error) { return nil, errors.New("no") })
 		status, err := client.Status(t.Context())
 		if err != nil {

@@ -9,34 +9,34 @@ import (
 	"vmctl/vm/host"
 )
 
-// ReplicaImages returns the sizes of the memory images that this host holds for the peer's guests.
+// ReplicaMemoryImages returns the sizes of the memory images that this host holds for the peer's guests.
 // To free an image, this host refuses the guest's next checkpoint, so that the guest's owner always
 // knows of the loss.
-func (a *Manager) ReplicaImages() (list []host.RAMCopy) {
+func (a *Manager) ReplicaMemoryImages() (images []host.RAMCopy) {
 	for _, g := range a.List() {
-		list = append(list, host.RAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})
+		images = append(images, host.RAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})
 	}
-	return list
+	return images
 }
 
 // replicaImageSize returns the bytes that the guest's replica memory image occupies on this host.
 func replicaImageSize(st state.State) int64 {
 	if !st.IsOwner() && st.Replica() != nil {
-		return st.ImageSize()
+		return st.ReplicaMemoryBytes()
 	}
 	return 0
 }
 
-// SpareMemory returns how many bytes this host can spare for a copy of the guest's memory.
-func SpareMemory(budget *host.MemoryBudget, g *state.Guest) int64 {
-	return budget.Allowance(g.ID, replicaImageSize(g.State()) > 0, time.Now())
+// SpareMemoryForCopy returns how many bytes this host can spare for a copy of the guest's memory.
+func SpareMemoryForCopy(budget *host.RAMCopyBudget, g *state.Guest) int64 {
+	return budget.BytesAllowed(g.ID, replicaImageSize(g.State()) > 0, time.Now())
 }
 
-// SpareMemoryForImage returns how many bytes this host can spare for a replica's memory image,
+// SpareMemoryForReplica returns how many bytes this host can spare for a replica's memory image,
 // which is a file in the RAM directory. Space for pages that other guests have not touched yet
 // stays reserved for those guests, because a guest dies if one of its pages cannot be allocated.
-func (a *Manager) SpareMemoryForImage(budget *host.MemoryBudget, g *state.Guest) int64 {
-	spare := SpareMemory(budget, g)
+func (a *Manager) SpareMemoryForReplica(budget *host.RAMCopyBudget, g *state.Guest) int64 {
+	spare := SpareMemoryForCopy(budget, g)
 	if free, err := disk.FreeSpace(a.host.RAMDir); err == nil {
 		spare = min(spare, max(0, free-a.reservedMemory(g.ID)))
 	}
@@ -50,11 +50,11 @@ func (a *Manager) reservedMemory(exceptID string) (reserved int64) {
 			continue
 		}
 		st := g.State()
-		size, allocated := int64(st.Record().Spec.MemoryFileSize()), st.ImageSize()
-		replica := st.Replica() != nil && !st.IsOwner() && !st.IsDormant() && st.Record().Spec.Protection.Resumes()
+		size, allocated := int64(st.Record().Spec.MemoryFileSize()), st.ReplicaMemoryBytes()
+		replica := st.Replica() != nil && !st.IsOwner() && !st.IsStoppedAndIdle() && st.Record().Spec.Protection.ResumesOnFailover()
 		if st.IsRunning() {
 			var err error
-			if allocated, err = memory.Allocated(g.Layout.RAM()); err != nil {
+			if allocated, err = memory.AllocatedBytes(g.Layout.RAMPath()); err != nil {
 				continue // the guest has just exited
 			}
 		}

@@ -22,22 +22,22 @@ import (
 // the owner must be reachable.
 func TestIsInSync(t *testing.T) {
 	own := newTestGuest(t, "a")
-	for _, phase := range []state.Phase{state.Unreplicated, state.Resync, state.Outdated, state.Synced} {
-		statetest.Set(own, func(s *statetest.Fields) { s.Phase = phase })
-		if inSync := own.IsInSync(t.Context()); inSync != (phase == state.Synced) {
+	for _, phase := range []state.ReplicationPhase{state.Unreplicated, state.Resync, state.Outdated, state.Synced} {
+		statetest.SetState(own, func(s *statetest.StateFields) { s.Phase = phase })
+		if inSync := own.IsReplicaInSync(t.Context()); inSync != (phase == state.Synced) {
 			t.Errorf("%s: %t", phase, inSync)
 		}
 	}
 	g := newTestGuest(t, "b")
-	cluster := ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"}
-	record := ha.Record{Guest: ha.GuestID(g.ID), Epoch: 4, Rev: 1, Owner: "b", Standby: "a", Run: true, Level: ha.LevelResume, Outdated: true}
+	cluster := ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"}
+	record := ha.GuestRecord{Guest: ha.GuestID(g.ID), Epoch: 4, Rev: 1, Owner: "b", Standby: "a", Run: true, Level: ha.LevelResume, Outdated: true}
 	seq := uint64(0)
 	submit := func(ready bool, events ...ha.Event) { // submits the events and waits until the lease core has processed them
 		for _, e := range events {
 			g.host.Core.Submit(e)
 		}
 		for known := false; !known; {
-			if err := g.host.Core.Inspect(t.Context(), func(c *ha.Core) {
+			if err := g.host.Core.WithCore(t.Context(), func(c *ha.LeaseCore) {
 				known = slices.ContainsFunc(c.Status().Guests, func(k ha.GuestStatus) bool { return k.Ready == ready && k.Outdated == record.Outdated })
 			}); err != nil {
 				t.Fatal(err)
@@ -46,11 +46,11 @@ func TestIsInSync(t *testing.T) {
 	}
 	beat := func() ha.Event {
 		seq++
-		return ha.Received{Message: ha.Heartbeat{From: "b", Boot: 1, Seq: seq, Cluster: cluster, Renewals: []ha.Record{record}}}
+		return ha.Received{Message: ha.Heartbeat{From: "b", Boot: 1, Seq: seq, Cluster: cluster, Renewals: []ha.GuestRecord{record}}}
 	}
 	want := func(step string, inSync bool) {
 		t.Helper()
-		if got := g.IsInSync(t.Context()); got != inSync {
+		if got := g.IsReplicaInSync(t.Context()); got != inSync {
 			t.Errorf("%s: whole %t", step, got)
 		}
 	}
@@ -70,34 +70,34 @@ func TestIsInSync(t *testing.T) {
 // running guests and other replicas may still allocate.
 func TestImageLeavesSpaceForGuests(t *testing.T) {
 	dir := t.TempDir()
-	hostInfo := &Host{RAMDir: dir, Planner: &fakePlanner{}, State: state.Host{
+	hostInfo := &NodeDeps{RAMDir: dir, Planner: &fakePlanner{}, State: state.NodeDeps{
 		Name: "a", Layout: func(id string) vm.Layout { return vm.NewLayout("/s", "/r", dir, id) }, Log: slog.New(slog.DiscardHandler),
 	}}
-	all, budget := NewManager(hostInfo), host.NewMemoryBudget(0)
-	add := func(id string, size vm.Size, level string, change func(*statetest.Fields)) *Guest {
+	all, budget := NewManager(hostInfo), host.NewRAMCopyBudget(0)
+	add := func(id string, size vm.Size, level string, change func(*statetest.StateFields)) *Guest {
 		g := New(hostInfo, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.LocalState{})
 		g.Guest.SetOwner("b", 1)
-		statetest.Set(g, change)
+		statetest.SetState(g, change)
 		all.Add(g)
 		return g
 	}
-	replica := func(s *statetest.Fields) { s.Replica = &checkpoint.Replica{} }
+	replica := func(s *statetest.StateFields) { s.Replica = &checkpoint.Replica{} }
 	asked := add("asked", 100*vm.MiB, vm.ProtectResume, replica)
-	runs := add("runs", 50*vm.MiB, vm.ProtectNone, func(s *statetest.Fields) { s.Owner, s.Machine = "a", &state.Machine{} })
-	if err := os.MkdirAll(filepath.Dir(runs.Layout.RAM()), 0o700); err != nil {
+	runs := add("runs", 50*vm.MiB, vm.ProtectNone, func(s *statetest.StateFields) { s.Owner, s.Machine = "a", &state.Machine{} })
+	if err := os.MkdirAll(filepath.Dir(runs.Layout.RAMPath()), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(runs.Layout.RAM(), make([]byte, 10*vm.MiB), 0o600); err != nil {
+	if err := os.WriteFile(runs.Layout.RAMPath(), make([]byte, 10*vm.MiB), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	add("other", 30*vm.MiB, vm.ProtectResume, func(s *statetest.Fields) { s.Replica, s.ImageSize = &checkpoint.Replica{}, int64(25*vm.MiB) })
+	add("other", 30*vm.MiB, vm.ProtectResume, func(s *statetest.StateFields) { s.Replica, s.ImageSize = &checkpoint.Replica{}, int64(25*vm.MiB) })
 	add("disks", 1000*vm.MiB, vm.ProtectRestart, replica)
-	add("stopped", 1000*vm.MiB, vm.ProtectNone, func(s *statetest.Fields) { s.Owner = "a" })
+	add("stopped", 1000*vm.MiB, vm.ProtectNone, func(s *statetest.StateFields) { s.Owner = "a" })
 	if got, want := all.reservedMemory(asked.ID), int64((40+5)*vm.MiB); got != want {
 		t.Errorf("%d bytes are promised, want %d", got, want)
 	}
-	budget.Update(time.Now(), 7, nil)
-	if got := all.SpareMemoryForImage(budget, asked.Guest); got != 7 {
+	budget.UpdateAndPickVictim(time.Now(), 7, nil)
+	if got := all.SpareMemoryForReplica(budget, asked.Guest); got != 7 {
 		t.Errorf("room %d of the host's 7", got)
 	}
 }

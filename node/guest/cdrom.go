@@ -8,15 +8,15 @@ import (
 	"vmctl/vm"
 )
 
-// LoadCDs inserts the CD images of a spec that is about to be stored. The images are copied to the
+// InsertCDs inserts the CD images of a spec that is about to be stored. The images are copied to the
 // peer first, so that it has them in a failover. The caller must hold OpLock.
-func (g *Guest) LoadCDs(ctx context.Context, spec vm.Spec) error {
+func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
 	st := g.State()
 	for i, d := range spec.CDROMs {
 		if old := st.Record().Spec.CDROMs; i < len(old) && old[i] == d {
 			continue
 		}
-		if err := d.CopyTo(ctx, g.Layout.Boot()); err != nil {
+		if err := d.CopyISOTo(ctx, g.Layout.BootFilesDir()); err != nil {
 			return err
 		}
 		m, err := g.WaitForStart(ctx)
@@ -24,15 +24,15 @@ func (g *Guest) LoadCDs(ctx context.Context, spec vm.Spec) error {
 			return err
 		}
 		if st.Protector() != nil {
-			if err := g.Primary.SendBootFiles(ctx, spec); err != nil && g.State().Phase() == state.Synced { // a peer that is not in sync gets the images when replication reconnects
+			if err := g.Primary.SendBootFiles(ctx, spec); err != nil && g.State().ReplicationPhase() == state.Synced { // a peer that is not in sync gets the images when replication reconnects
 				return fmt.Errorf("copy the CD to the other node: %w", err)
 			}
 		}
 		if m != nil {
-			if err := (vm.Board{Machine: m.Machine}).ChangeCD(ctx, i, d); err != nil {
+			if err := (vm.Peripherals{Machine: m.Machine}).ChangeCD(ctx, i, d); err != nil {
 				return err
 			}
 		}
 	}
-	return vm.RemoveUnusedISOs(g.Layout.Boot(), spec.CDROMs)
+	return vm.RemoveUnusedISOs(g.Layout.BootFilesDir(), spec.CDROMs)
 }

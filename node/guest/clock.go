@@ -26,9 +26,9 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.Syncer {
 	}
 	name, record := g.Name(), g.host.Journal.Record
 	resumed := m.Restored || !m.Adopted && g.attempt != nil && g.attempt.How == scheduler.Resume
-	syncer := clock.New(clock.Config{
-		Dial: func(ctx context.Context) (clock.Agent, error) {
-			client, err := qga.Dial(ctx, g.Layout.GuestAgent())
+	syncer := clock.NewSyncer(clock.Config{
+		Dial: func(ctx context.Context) (clock.GuestAgent, error) {
+			client, err := qga.Dial(ctx, g.Layout.GuestAgentSocket())
 			if err != nil {
 				return nil, err
 			}
@@ -61,7 +61,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.Syncer {
 		OnOffset: func(behind time.Duration) {
 			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest", name, behind.Seconds(), g.host.Name))
 		},
-		OnPoll: func(ctx context.Context, agent clock.Agent) {
+		OnPoll: func(ctx context.Context, agent clock.GuestAgent) {
 			if client, ok := agent.(*qga.Client); ok {
 				m.Addresses.Refresh(ctx, client)
 				m.MemoryUsage.Refresh(ctx, client)

@@ -16,13 +16,13 @@ import (
 // newConnectionWatch returns a tracker for the TCP connections of a running guest.
 func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.ConnTracker {
 	spec, name := g.Spec(), g.Name()
-	config := network.TrackerConfig{Log: g.Log, VLANs: map[string]int{}}
+	config := network.ConnTrackerConfig{Log: g.Log, VLANs: map[string]int{}}
 	for i, n := range spec.NICs {
 		config.VLANs[spec.TapName(i)] = n.VLAN
 		config.Taps = append(config.Taps, spec.TapName(i))
 	}
 	if resumed {
-		config.Resumed = &network.ResumeInfo{
+		config.Resumed = &network.CheckpointResume{
 			Connections: m.ResumedConnections, OutputBuffered: m.OutputWasBuffered,
 			WaitRunning: func(ctx context.Context) error { return awaitRunning(ctx, m) },
 			OnReset: func(number int) {
@@ -36,7 +36,7 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 // watchConnections tracks the TCP connections of a guest that may be resumed on the peer. It also
 // resets the connections that broke when the guest was resumed here.
 func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
-	resumable := func(s *state.State) bool { return s.Record().Spec.Protection.Resumes() }
+	resumable := func(s *state.State) bool { return s.Record().Spec.Protection.ResumesOnFailover() }
 	for nics := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
 		stop := task.Start(ctx, m.Connections.Load().Run)
 		_ = g.Await(ctx, func(s *state.State) bool { // wait for a NIC change; replication restarts once the new NICs are plugged in

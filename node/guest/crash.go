@@ -64,7 +64,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 
 // resumeOnPeer transfers ownership to the peer, which resumes the guest from its last checkpoint.
 func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
-	if !spec.Protection.Resumes() {
+	if !spec.Protection.ResumesOnFailover() {
 		return errors.New("it has no checkpoint, because its protection is " + spec.Protection.Level)
 	}
 	if err := g.host.CheckPeerAccepts(); err != nil {
@@ -75,5 +75,5 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	if err := g.host.Primary.Peer.SyncRecords(ctx, g.Primary.ReplicaNode()); err != nil { // the peer must know of this rollback, or it would repeat it
 		return err
 	}
-	return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 }

@@ -70,9 +70,9 @@ func (f *diskFullHandler) retryWrite(ctx context.Context) {
 	}
 }
 
-// FullDiskDirs returns the directories of the guest's disks, joined for display, if the guest is
+// FullDiskDirsText returns the directories of the guest's disks, joined for display, if the guest is
 // blocked by a lack of free space. Otherwise it returns "".
-func FullDiskDirs(ctx context.Context, g *Guest, m *state.Machine) string {
+func FullDiskDirsText(ctx context.Context, g *Guest, m *state.Machine) string {
 	dirs := diskDirs(g)
 	if noSpace, err := vm.IsPausedByENOSPC(ctx, m.Machine); err != nil || !noSpace || haveFreeSpace(dirs) {
 		return ""
@@ -83,7 +83,7 @@ func FullDiskDirs(ctx context.Context, g *Guest, m *state.Machine) string {
 // diskDirs returns the directories that contain the guest's disks.
 func diskDirs(g *Guest) (dirs []string) {
 	for _, d := range g.Spec().Disks {
-		if dir := filepath.Dir(g.Disk(d).Path); !slices.Contains(dirs, dir) {
+		if dir := filepath.Dir(g.DiskFile(d).Path); !slices.Contains(dirs, dir) {
 			dirs = append(dirs, dir)
 		}
 	}
@@ -92,7 +92,7 @@ func diskDirs(g *Guest) (dirs []string) {
 
 func haveFreeSpace(dirs []string) bool {
 	return !slices.ContainsFunc(dirs, func(dir string) bool {
-		free, total, err := disk.Space(dir)
+		free, total, err := disk.FileSystemSpace(dir)
 		return err != nil || free < min(total/100, minFreeSpace)
 	})
 }

@@ -42,7 +42,7 @@ func (g *Guest) watchEvents(ctx context.Context, m *state.Machine) {
 		if !open {
 			return
 		}
-		m.StatusCache.MarkChanged(time.Now())
+		m.StatusCache.InvalidateRunState(time.Now())
 		switch event.Kind {
 		case vm.EventPanicked:
 			(crashHandler{g}).handlePanic(ctx, m)

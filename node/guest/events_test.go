@@ -26,12 +26,12 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 			g.host.Primary.IsShuttingDown = func() bool { return agentStops }
 			m := mustAdopt(t, g, client)
 			stop := task.Start(t.Context(), func(ctx context.Context) { g.watchEvents(ctx, m) })
-			for len(g.desk.Kinds()) == 0 && t.Context().Err() == nil {
+			for len(g.desk.ActiveAlarmKinds()) == 0 && t.Context().Err() == nil {
 				task.Sleep(t.Context(), time.Millisecond)
 			}
 			stop()
-			if raised := len(g.desk.Kinds()) == 1; raised != agentStops {
-				t.Errorf("raised are %q", g.desk.Kinds())
+			if raised := len(g.desk.ActiveAlarmKinds()) == 1; raised != agentStops {
+				t.Errorf("raised are %q", g.desk.ActiveAlarmKinds())
 			}
 		})
 	}
@@ -56,16 +56,16 @@ func TestResumesWhenSpaceIsFreed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			g, client, monitor := newLeftoverGuest(t)
-			monitor.Return("query-status", map[string]any{"status": c.run, "running": false})
-			monitor.Return("query-block", []any{map[string]any{"io-status": "ok"}, map[string]any{"io-status": c.disk}})
+			monitor.SetReply("query-status", map[string]any{"status": c.run, "running": false})
+			monitor.SetReply("query-block", []any{map[string]any{"io-status": "ok"}, map[string]any{"io-status": c.disk}})
 			m := mustAdopt(t, g, client)
-			if where, full := FullDiskDirs(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
+			if where, full := FullDiskDirsText(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
 				t.Errorf("there is no room in %q", where)
 			}
 			if err := os.MkdirAll(diskDirs(g.Guest)[0], 0o700); err != nil {
 				t.Fatal(err)
 			}
-			statetest.Set(g, func(s *statetest.Fields) { c.change(&s.Record) })
+			statetest.SetState(g, func(s *statetest.StateFields) { c.change(&s.Record) })
 			before := len(monitor.Calls("cont"))
 			full := diskFullHandler{Guest: g.Guest, machine: m}
 			full.retryWrite(t.Context())

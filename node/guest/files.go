@@ -14,9 +14,9 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Removal returns the files that the guest's removal deleted on this node, and those that it left.
+// RemovalReport returns the files that the guest's removal deleted on this node, and those that it left.
 // The result is valid once the channel from CleanupDone is closed.
-func (g *Guest) Removal() model.Removal { return g.removal }
+func (g *Guest) RemovalReport() model.Removal { return g.removal }
 
 // deleteFiles deletes the local files of a removed guest. It leaves the disk files that the user
 // supplied (path=). If such a disk's current data is in another file, that file is left too.
@@ -28,7 +28,7 @@ func (g *Guest) deleteFiles() error {
 		return err
 	}
 	toDelete := g.managedFiles()
-	err = errors.Join(g.Secondary.RemoveReplica(), g.Secondary.RemoveExternalFiles(), vm.Clean(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.Remove(g.Layout))
+	err = errors.Join(g.Secondary.RemoveReplica(), g.Secondary.RemoveRelocatedAndDivergedDisks(), vm.CleanUpAfterExit(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.RemoveGuestFiles(g.Layout))
 	for _, f := range toDelete {
 		if disk.IsMissing(f.Path) {
 			g.removal.Deleted = append(g.removal.Deleted, f)
@@ -58,28 +58,28 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	}
 	// First delete the files that LocalState.Unused lists, and clear the list. The list may name a
 	// file that must be preserved, or the half-written replacement of a user's file.
-	if err := g.SweepUnused(); err != nil {
+	if err := g.DeleteUnusedDiskFiles(); err != nil {
 		return nil, err
 	}
 	if err := g.UpdateLocal(func(p *records.LocalState) { p.Unused = nil }); err != nil {
 		return nil, err
 	}
-	if err := g.ReinstateUserFiles(); err != nil {
+	if err := g.RestoreUserDiskFileNames(); err != nil {
 		return nil, err
 	}
-	local := st.Local()
+	local := st.LocalState()
 	current := st.IsOwner() || local.Left == nil && (local.Epoch != 0 || !local.Replica && len(local.Moved) > 0)
 	for _, d := range st.Record().Spec.Disks {
 		if d.Path == "" {
 			continue
 		}
-		file := g.Disk(d)
-		if _, here := local.UserFile(d.Name); here || current && file.Path == d.Path {
+		file := g.DiskFile(d)
+		if _, here := local.UserDiskFile(d.Name); here || current && file.Path == d.Path {
 			what := "your file of disk " + d.Name
 			if !current || file.Path != d.Path {
 				what += ", which may be outdated"
 			}
-			if err := checkpoint.DiscardUndo(d.Path); err != nil {
+			if err := checkpoint.DiscardUndoLogs(d.Path); err != nil {
 				return left, err
 			}
 			left = append(left, g.removalFile(d.Path, what))
@@ -87,7 +87,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 		if !current || file.Path == d.Path || disk.IsMissing(file.Path) {
 			continue
 		}
-		path, err := g.SetAside(d.Name, file)
+		path, err := g.PreserveDiskFile(d.Name, file)
 		if err != nil {
 			return left, err
 		}
@@ -102,11 +102,11 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 // managedFiles returns the disks and diverged disks that a removal deletes.
 func (g *Guest) managedFiles() (files []model.RemovalFile) {
 	for _, d := range g.Spec().Disks {
-		if path := g.Disk(d).Path; path != d.Path && !disk.IsMissing(path) {
+		if path := g.DiskFile(d).Path; path != d.Path && !disk.IsMissing(path) {
 			files = append(files, g.removalFile(path, "disk "+d.Name))
 		}
 	}
-	diverged, _ := g.Secondary.ListDiverged() // the deletion itself reports any error
+	diverged, _ := g.Secondary.ListDivergedDisks() // the deletion itself reports any error
 	for _, k := range diverged {
 		files = append(files, g.removalFile(k.Path, fmt.Sprintf("diverged disks of epoch %d", k.Epoch)))
 	}

@@ -21,8 +21,8 @@ import (
 	"vmctl/vm"
 )
 
-// Host holds the dependencies that all guests of a node share.
-type Host struct {
+// NodeDeps holds the dependencies that all guests of a node share.
+type NodeDeps struct {
 	Name      string
 	RAMDir    string
 	DB        *store.DB
@@ -31,9 +31,9 @@ type Host struct {
 	Journal   *events.Journal
 	Alarms    *events.Alarms
 	Runner    *run.Runner
-	Secondary *replication.SecondaryHost
-	Primary   *replication.PrimaryHost
-	State     state.Host
+	Secondary *replication.SecondaryService
+	Primary   *replication.PrimaryDeps
+	State     state.NodeDeps
 	// Snapshots is this node's local snapshot store.
 	Snapshots *snapshot.LocalStore
 	// OpenBackupStore opens the snapshot store of a backup target.
@@ -60,21 +60,21 @@ type Guest struct {
 	Primary   *replication.Primary   // replication role while this node owns the guest
 	OpLock    sync.Mutex             // serializes operator commands
 
-	host         *Host
-	removal      model.Removal    // the files that the guest's removal deleted and left; set by clean
-	cleaned      chan struct{}    // closed when the cleanup of a removed guest has finished
-	probed       chan struct{}    // closed after the check for a QEMU process that a previous agent left
-	markProbed   func()           // closes probed; reconcile goroutine only
-	attempt      *scheduler.Start // the current or last start attempt; reconcile goroutine only
-	lastLabel    labelInputs      // inputs of the last label written; guarded by WithStoreLock
-	retainedAt   time.Time        // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
-	retainedTaps vm.Spec          // spec of the tap devices kept for that restore; reconcile goroutine only
+	host         *NodeDeps
+	removal      model.Removal           // the files that the guest's removal deleted and left; set by clean
+	cleaned      chan struct{}           // closed when the cleanup of a removed guest has finished
+	probed       chan struct{}           // closed after the check for a QEMU process that a previous agent left
+	markProbed   func()                  // closes probed; reconcile goroutine only
+	attempt      *scheduler.AttemptStart // the current or last start attempt; reconcile goroutine only
+	lastLabel    labelInputs             // inputs of the last label written; guarded by WithStoreLock
+	retainedAt   time.Time               // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
+	retainedTaps vm.Spec                 // spec of the tap devices kept for that restore; reconcile goroutine only
 }
 
 // New returns a Guest for the given stored state. Its goroutine starts when it is added to a
 // running Manager.
-func New(host *Host, id string, record records.Guest, local records.LocalState) *Guest {
-	s := state.New(host.State, id, record, local, plannerObserver(host.Planner, id))
+func New(host *NodeDeps, uuid string, record records.Guest, local records.LocalState) *Guest {
+	s := state.New(host.State, uuid, record, local, plannerObserver(host.Planner, uuid))
 	return &Guest{
 		Guest: s, Secondary: replication.NewSecondary(host.Secondary, s), Primary: replication.NewPrimary(host.Primary, s), host: host,
 		cleaned: make(chan struct{}), probed: make(chan struct{}),
@@ -87,10 +87,10 @@ var errYielded = errors.New("another node is now the owner of the guest")
 // until ctx is done or the guest is removed.
 func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 	defer g.Secondary.Close()
-	defer g.Secondary.StopStandby("the agent stops")
+	defer g.Secondary.StopStandbyQEMU("the agent stops")
 	g.markProbed = sync.OnceFunc(func() {
 		close(g.probed)
-		g.FinishProbe()
+		g.FinishLeftoverCheck()
 	})
 	defer g.markProbed()
 	for ctx.Err() == nil {
@@ -132,16 +132,16 @@ func (g *Guest) runAsPeer(ctx context.Context) {
 		reason = "this node is not known to own the guest"
 	}
 	if g.killLeftover(roleCtx, reason); roleCtx.Err() == nil {
-		g.Primary.RecordUnobservedExit()
+		g.Primary.RecordUnobservedQEMUExit()
 	}
 	g.markProbed()
 	g.Secondary.Run(roleCtx)
 }
 
-// Cleaned returns a channel that is closed when the cleanup of a removed guest has finished.
-func (g *Guest) Cleaned() <-chan struct{} { return g.cleaned }
+// CleanupDone returns a channel that is closed when the cleanup of a removed guest has finished.
+func (g *Guest) CleanupDone() <-chan struct{} { return g.cleaned }
 
-// Request sends a request about this guest to the lease core and waits for the reply.
-func (g *Guest) Request(ctx context.Context, newEvent func(id uint64, guest ha.GuestID) ha.Event) error {
-	return g.host.Core.Request(ctx, func(id uint64) ha.Event { return newEvent(id, ha.GuestID(g.ID)) })
+// RequestFromLeaseCore sends a request about this guest to the lease core and waits for the reply.
+func (g *Guest) RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error {
+	return g.host.Core.Request(ctx, func(requestID uint64) ha.Event { return newEvent(requestID, ha.GuestID(g.ID)) })
 }

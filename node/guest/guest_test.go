@@ -26,7 +26,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-func TestMain(m *testing.M) { runtest.Main(m) }
+func TestMain(m *testing.M) { runtest.MainOrGuard(m) }
 
 // fakePlanner records the events submitted to it.
 type fakePlanner struct {
@@ -49,25 +49,25 @@ type testGuest struct {
 
 func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	t.Helper()
-	fixture := statetest.New(t, owner)
+	fixture := statetest.NewGuest(t, owner)
 	desk, planner, log := fixture.Desk, &fakePlanner{}, slog.New(slog.DiscardHandler)
 	// The lease core must stop before the store is closed.
-	core := leasetest.New(t, fixture.Host.DB, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
+	core := leasetest.StartDriver(t, fixture.Host.DB, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	runner := &run.Runner{
 		Core: core, Journal: desk.Journal, Log: log, Platform: vm.NewPlatform("", nil, log),
-		WatchGuard: func(guard.Launch) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
+		WatchGuard: func(guard.LaunchConfig) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
 	}
-	host := &Host{
+	host := &NodeDeps{
 		Name: "a", RAMDir: t.TempDir(), DB: fixture.Host.DB, Core: core, Planner: planner, Journal: desk.Journal, Alarms: desk.Alarms, Runner: runner,
 		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAccepts: func() error { return nil },
-		Secondary: &replication.SecondaryHost{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}},
-		Primary: &replication.PrimaryHost{
-			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewLinkShare(), Turns: checkpoint.NewPauseScheduler(),
+		Secondary: &replication.SecondaryService{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}},
+		Primary: &replication.PrimaryDeps{
+			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewPauseScheduler(),
 			SpareMemory: func(*state.Guest) int64 { return 1 << 40 }, IsShuttingDown: func() bool { return false },
 		},
 	}
 	st := fixture.State()
-	g := New(host, statetest.ID, st.Record(), st.Local())
+	g := New(host, statetest.ID, st.Record(), st.LocalState())
 	g.Guest.SetOwner(owner, 1)
 	return &testGuest{g, desk, planner}
 }
@@ -76,21 +76,21 @@ func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 // scripted QMP monitor.
 func newLeftoverGuest(t *testing.T) (*testGuest, *guard.Client, *qmptest.Server) {
 	t.Helper()
-	path := runtest.Dir(t)
-	client := runtest.Guard(t, guard.Launch{
+	path := runtest.ShortTempDir(t)
+	client := runtest.StartGuard(t, guard.LaunchConfig{
 		QMPSocket: path("gqmp"), ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.Forever,
 	})
 	g := newTestGuest(t, "a")
 	g.Layout = vm.Layout{State: path(""), Runtime: path(""), RAMFile: path("ram")}
 	g.Guest.SetOwner("a", 3)
-	statetest.Set(g, func(s *statetest.Fields) {
+	statetest.SetState(g, func(s *statetest.StateFields) {
 		s.Record.Spec.Disks, s.Record.Spec.Protection.Level = []vm.Disk{{Name: "d"}}, vm.ProtectRestart
 		s.Local.Sizes = []records.DiskSize{{Name: "d", Size: 1 << 20}}
 	})
-	monitor := qmptest.Start(t)
-	monitor.Return("query-fdsets", []any{})
-	monitor.Return("cont", struct{}{})
-	if err := os.Symlink(monitor.Path(), g.Layout.AgentQMP()); err != nil {
+	monitor := qmptest.StartServer(t)
+	monitor.SetReply("query-fdsets", []any{})
+	monitor.SetReply("cont", struct{}{})
+	if err := os.Symlink(monitor.SocketPath(), g.Layout.AgentQMPSocket()); err != nil {
 		t.Fatal(err)
 	}
 	return g, client, monitor
@@ -121,7 +121,7 @@ func TestServesMirrorsBeforeQMP(t *testing.T) {
 			t.Parallel()
 			g, client, monitor := newLeftoverGuest(t)
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
-				conn, err := net.DialTimeout("unix", run.MirrorSocket(g.Layout), time.Second)
+				conn, err := net.DialTimeout("unix", run.DiskMirrorSocket(g.Layout), time.Second)
 				if err != nil {
 					t.Errorf("QEMU is asked before the mirrors are served: %v", err)
 					return nil, errors.New("hangs")
@@ -137,7 +137,7 @@ func TestServesMirrorsBeforeQMP(t *testing.T) {
 			if len(monitor.Calls("cont")) != 0 {
 				t.Error("continued before it is known whether the mirrors are good")
 			}
-			if err := m.EndStalePause(t.Context()); err != nil {
+			if err := m.EndPreviousAgentPause(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			if continued := len(monitor.Calls("cont")) == 1; continued != pausedByAgent {

@@ -27,7 +27,7 @@ type hangDetector struct {
 // if the guest agent responds, if the guest uses its disks, or if the guest agent's port is closed,
 // which means that the guest agent exited cleanly. The time is counted only up to the last
 // unanswered request to the guest agent, which may be a while ago.
-func (s *hangDetector) observe(now time.Time, agent clock.Status, signs vm.Liveness) time.Duration {
+func (s *hangDetector) observe(now time.Time, agent clock.GuestAgentStatus, signs vm.Liveness) time.Duration {
 	if agent.LastSeen.After(s.lastAlive) {
 		s.lastAlive = agent.LastSeen
 	}
@@ -55,9 +55,9 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 	var detector hangDetector
 	task.Every(ctx, hangCheckInterval, func() {
 		st := g.State()
-		timeout := st.Record().Spec.Restart.SilenceTimeout()
+		timeout := st.Record().Spec.Restart.LivenessTimeout()
 		// A guest that waits for streamed disk blocks or post-copy pages would look hung.
-		if timeout == 0 || st.Record().Filling != nil || st.Local().Arriving != nil {
+		if timeout == 0 || st.Record().Filling != nil || st.LocalState().Arriving != nil {
 			detector = hangDetector{}
 			return
 		}
@@ -68,12 +68,12 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 			detector = hangDetector{}
 			return
 		}
-		signs, err := m.Liveness(queryCtx)
+		signs, err := m.QueryLiveness(queryCtx)
 		if err != nil {
 			detector = hangDetector{}
 			return
 		}
-		silentFor := detector.observe(time.Now(), m.Clock.Status(), signs)
+		silentFor := detector.observe(time.Now(), m.Clock.GuestAgentStatus(), signs)
 		if silentFor < timeout {
 			return
 		}

@@ -14,7 +14,7 @@ func TestIdleGuestIsNotHungUntilPolled(t *testing.T) {
 	var s hangDetector
 	idle, asked := vm.Liveness{PortOpen: true, DiskOps: 7}, time.Unix(0, 0)
 	for i := range 60 {
-		if silent := s.observe(asked.Add(time.Duration(i+1)*time.Second), clock.Status{LastFailure: asked}, idle); silent > 0 {
+		if silent := s.observe(asked.Add(time.Duration(i+1)*time.Second), clock.GuestAgentStatus{LastFailure: asked}, idle); silent > 0 {
 			t.Fatalf("it was asked before it had an agent, and is silent for %v", silent)
 		}
 	}
@@ -43,7 +43,7 @@ func TestHangDetector(t *testing.T) {
 		{"it answers", true, true, 8, 0, 9},
 		{"hung again", false, true, 8, 0, 9},
 	} {
-		status := clock.Status{Responding: step.answers, LastSeen: at(0), LastFailure: at(i)}
+		status := clock.GuestAgentStatus{Responding: step.answers, LastSeen: at(0), LastFailure: at(i)}
 		if step.answers {
 			status.LastSeen, status.LastFailure = at(i), time.Time{}
 		}

@@ -26,7 +26,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	defer cancel()
 	name := g.Name()
 	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && guard.JailUIDOfProcess(m.Guard().PID()) == 0 {
-		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULog()))
+		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULogPath()))
 	}
 	defer g.host.Alarms.Set(alarmLimits, name, false, "")
 	for ctx.Err() == nil {
@@ -34,7 +34,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 		unlimited := vm.Spec{NICs: spec.NICs}
 		plugged := replug(ctx, g, m)
 		err := vm.ApplyLimits(ctx, m.Machine, unlimited, spec)
-		if ctx.Err() != nil || m.IsExitError(ctx, err) {
+		if ctx.Err() != nil || m.IsCausedByExit(ctx, err) {
 			return
 		}
 		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // the spec changed in the meantime
@@ -61,7 +61,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 // replug hot-plugs missing devices and reports whether the guest now has all of them.
 func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 	for {
-		if missing, err := g.Pluggable(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
+		if missing, err := g.Hotplugger(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
 		if g.OpLock.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
@@ -70,7 +70,7 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 		task.Sleep(ctx, time.Second/5)
 	}
 	defer g.OpLock.Unlock()
-	missing, err := g.Pluggable(m).MissingDevices(ctx)
+	missing, err := g.Hotplugger(m).MissingDevices(ctx)
 	if len(missing) > 0 {
 		g.host.Journal.RecordThrottled(events.Warning, "device-returned", g.Name(), fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and ")))
 		err = g.Primary.Hotplug(ctx, m, g.Spec())
@@ -81,22 +81,22 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 // ApplySpec adapts a guest to a spec that is about to be stored. For a running guest it hot-plugs
 // devices or changes the resource limits. Otherwise, if the number of disks changes, it marks the
 // peer's replica outdated.
-func ApplySpec(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
+func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err error) {
 	switch m := g.State().Machine(); {
-	case m != nil && records.HardwareDiffers(old, spec):
-		err = g.Primary.Hotplug(ctx, m, spec)
-	case m != nil && old.Limits != spec.Limits:
-		if err = vm.ApplyLimits(ctx, m.Machine, old, spec); err != nil {
-			_ = vm.ApplyLimits(ctx, m.Machine, spec, old) // best-effort undo: a failure would have the same cause as err
+	case m != nil && records.HardwareDiffers(oldSpec, newSpec):
+		err = g.Primary.Hotplug(ctx, m, newSpec)
+	case m != nil && oldSpec.Limits != newSpec.Limits:
+		if err = vm.ApplyLimits(ctx, m.Machine, oldSpec, newSpec); err != nil {
+			_ = vm.ApplyLimits(ctx, m.Machine, newSpec, oldSpec) // best-effort undo: a failure would have the same cause as err
 		}
-	case len(old.Disks) != len(spec.Disks):
-		err = g.Detach(ctx, g.host.Core)
+	case len(oldSpec.Disks) != len(newSpec.Disks):
+		err = g.DetachReplica(ctx, g.host.Core)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {
-		return model.Errorf(model.Conflict, "change %s: %v", old.Name, err).WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")
+		return model.Errorf(model.Conflict, "change %s: %v", oldSpec.Name, err).WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")
 	}
 	if err != nil {
-		return model.Errorf(model.Failed, "change %s: %v", old.Name, err)
+		return model.Errorf(model.Failed, "change %s: %v", oldSpec.Name, err)
 	}
 	return nil
 }

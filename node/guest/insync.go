@@ -9,19 +9,19 @@ import (
 	"vmctl/vm"
 )
 
-// IsInSync reports whether the guest is running with a replica that is in sync. It works on both
+// IsReplicaInSync reports whether the guest is running with a replica that is in sync. It works on both
 // the owner and the peer.
-func (g *Guest) IsInSync(ctx context.Context) bool {
+func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 	st := g.State()
 	if owned := st.IsOwner(); owned || st.Record().Spec.Protection.Level == vm.ProtectNone {
-		return owned && st.Phase() == state.Synced
+		return owned && st.ReplicationPhase() == state.Synced
 	}
 	inSync := false
-	err := g.host.Core.Inspect(ctx, func(c *ha.Core) {
+	err := g.host.Core.WithCore(ctx, func(c *ha.LeaseCore) {
 		status := c.Status()
 		for _, k := range status.Guests {
 			if string(k.Guest) == g.ID {
-				inSync = k.Ready && !k.Outdated && lease.IsRecent(status, status.PeerLastSeen)
+				inSync = k.Ready && !k.Outdated && lease.IsVoterReachable(status, status.PeerLastSeen)
 			}
 		}
 	})

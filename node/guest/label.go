@@ -10,33 +10,33 @@ import (
 	"vmctl/node/state"
 )
 
-// Membership names this node's cluster and peer, for the label files (records.Label) in guest
+// ClusterMembership names this node's cluster and peer, for the label files (records.GuestLabel) in guest
 // directories.
-type Membership struct{ Cluster, Peer string }
+type ClusterMembership struct{ Cluster, Peer string }
 
 // labelInputs holds the values on which a label depends, to detect when it must be rewritten.
 type labelInputs struct {
-	membership     Membership
+	membership     ClusterMembership
 	epoch, version uint64 // epoch and version of the guest record
 	localEpoch     uint64 // last epoch in which the guest ran here
 	replica        bool
 	moved          string
 }
 
-// WriteLabels updates the label file (records.Label) in the directory of every guest on this node.
-func (a *Manager) WriteLabels(membership Membership) {
+// WriteLabelFiles updates the label file (records.GuestLabel) in the directory of every guest on this node.
+func (a *Manager) WriteLabelFiles(membership ClusterMembership) {
 	for _, g := range a.List() {
-		if err := g.WriteLabel(membership); err != nil {
+		if err := g.WriteLabelFile(membership); err != nil {
 			g.Log.Warn("cannot write the label in the guest's directory", "error", err)
 		}
 	}
 }
 
-// WriteLabel writes the label file, which describes the guest whose files are in the directory, if
+// WriteLabelFile writes the label file, which describes the guest whose files are in the directory, if
 // its content has changed. A guest without a directory has no label.
-func (g *Guest) WriteLabel(membership Membership) error {
+func (g *Guest) WriteLabelFile(membership ClusterMembership) error {
 	return g.WithStoreLock(func(s state.State) error {
-		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.Local().Epoch, s.Local().Replica, fmt.Sprint(s.Local().Moved, s.Local().UserFiles)}
+		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Moved, s.LocalState().UserFiles)}
 		if s.Removed() || inputs == g.lastLabel {
 			return nil
 		}
@@ -54,9 +54,9 @@ func (g *Guest) WriteLabel(membership Membership) error {
 	})
 }
 
-func (g *Guest) labelOf(s state.State, membership Membership) records.Label {
-	return records.Label{
-		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.Local().Replica, Epoch: s.Local().Epoch, Spec: s.Record().Spec,
-		Moved: s.Local().Moved, UserFiles: s.Local().UserFiles, Filling: s.Record().Filling,
+func (g *Guest) labelOf(s state.State, membership ClusterMembership) records.GuestLabel {
+	return records.GuestLabel{
+		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
+		Moved: s.LocalState().Moved, UserFiles: s.LocalState().UserFiles, Filling: s.Record().Filling,
 	}
 }

@@ -4,11 +4,11 @@ import (
 	"vmctl/ha"
 )
 
-// The methods in this file forward the lease core's actions to the guests; see lease.Guests.
+// The methods in this file forward the lease core's actions to the guests; see lease.GuestActionHandler.
 // Actions for unknown or removed guests are ignored.
 
 // SetOwner updates a guest's owner and epoch from its lease record.
-func (a *Manager) SetOwner(record ha.Record) {
+func (a *Manager) SetOwner(record ha.GuestRecord) {
 	if g := a.Get(string(record.Guest)); g != nil {
 		g.SetOwner(record.Owner, record.Epoch)
 	}
@@ -17,7 +17,7 @@ func (a *Manager) SetOwner(record ha.Record) {
 // Renew forwards a lease renewal to the guest.
 func (a *Manager) Renew(lease ha.Renew) {
 	if g := a.Get(string(lease.Guest)); g != nil {
-		g.Renew(lease)
+		g.RenewLease(lease)
 		return
 	}
 	if lease.Arm != 0 { // confirm at once: an unknown guest has no QEMU process whose guard must enforce the lease
@@ -35,7 +35,7 @@ func (a *Manager) TakeOver(failover ha.TakeOver) {
 // Yield kills a guest that another node now owns.
 func (a *Manager) Yield(yield ha.Yield) {
 	if g := a.Get(string(yield.Guest)); g != nil {
-		g.Yield(yield)
+		g.YieldOwnership(yield)
 	}
 }
 
@@ -51,19 +51,19 @@ func (a *Manager) ConfirmReplicaState(id ha.GuestID, epoch uint64, attached bool
 // lease record.
 func (a *Manager) Settled(settled ha.Settled) {
 	if g := a.Get(string(settled.Guest)); g != nil {
-		g.CountSettled()
+		g.CountAckedLeaseChange()
 	}
 }
 
-// Explain stores the lease core's explanation of its latest decision about a guest.
-func (a *Manager) Explain(note ha.Note) {
+// SetLeaseVerdict stores the lease core's explanation of its latest decision about a guest.
+func (a *Manager) SetLeaseVerdict(note ha.Note) {
 	if g := a.Get(string(note.Guest)); g != nil {
-		g.SetVerdict(note)
+		g.SetLeaseVerdict(note)
 	}
 }
 
-// Forgotten starts the local cleanup of a guest that its owner has removed.
-func (a *Manager) Forgotten(id ha.GuestID) {
+// MarkRemoved starts the local cleanup of a guest that its owner has removed.
+func (a *Manager) MarkRemoved(id ha.GuestID) {
 	if g := a.Get(string(id)); g != nil {
 		g.MarkRemoved()
 	}

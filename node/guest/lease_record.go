@@ -25,11 +25,11 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) {
 	}
 	defer g.OpLock.Unlock()
 	record := g.State().Record()
-	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.SetLevel{ID: id, Guest: guest, Level: ha.Level(record.Spec.Protection.Level)}
+	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.SetLevel{ID: id, Guest: guest, Level: ha.ProtectionLevel(record.Spec.Protection.Level)}
 	})
 	if record.Run {
-		err = errors.Join(err, g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: true} }))
+		err = errors.Join(err, g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: true} }))
 	}
 	if err != nil && ctx.Err() == nil {
 		g.Log.Warn("cannot correct the guest's lease record after an interrupted command", "error", err)
@@ -38,9 +38,9 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) {
 
 func (g *Guest) leaseRecordDiffers(ctx context.Context) bool {
 	var leases []ha.GuestStatus
-	if ctx.Err() != nil || g.host.Core.Inspect(ctx, func(c *ha.Core) { leases = c.StatusOf(ha.GuestID(g.ID)).Guests }) != nil || len(leases) == 0 {
+	if ctx.Err() != nil || g.host.Core.WithCore(ctx, func(c *ha.LeaseCore) { leases = c.StatusForGuest(ha.GuestID(g.ID)).Guests }) != nil || len(leases) == 0 {
 		return false
 	}
 	lease, record := leases[0], g.State().Record()
-	return lease.Level != ha.Level(record.Spec.Protection.Level) || record.Run && !lease.Run
+	return lease.Level != ha.ProtectionLevel(record.Spec.Protection.Level) || record.Run && !lease.Run
 }

@@ -24,7 +24,7 @@ import (
 // Manager holds all guests that this node knows, whichever node owns them, and runs their
 // goroutines.
 type Manager struct {
-	host *Host
+	host *NodeDeps
 
 	removed []*Guest // removed guests whose files a previous agent left
 
@@ -37,14 +37,14 @@ type Manager struct {
 }
 
 // NewManager returns an empty Manager. Call Load to populate it.
-func NewManager(host *Host) *Manager {
+func NewManager(host *NodeDeps) *Manager {
 	return &Manager{host: host, byID: map[string]*Guest{}, cleaning: map[string]*Guest{}}
 }
 
 // Load creates a Guest for every stored record. Their goroutines start when Run is called.
 func (a *Manager) Load() error {
 	return a.host.DB.View(func(tx *store.Tx) error {
-		for row, err := range records.Guests.Prefix(tx, "") {
+		for row, err := range records.Guests.ScanPrefix(tx, "") {
 			if err != nil {
 				return fmt.Errorf("load the guests: %w", err)
 			}
@@ -103,8 +103,8 @@ func (a *Manager) startLoop(g *Guest, drop func(*Guest)) {
 	})
 }
 
-// IsStopping reports whether the agent is shutting down.
-func (a *Manager) IsStopping() bool {
+// IsAgentStopping reports whether the agent is shutting down.
+func (a *Manager) IsAgentStopping() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.ctx != nil && a.ctx.Err() != nil
@@ -153,9 +153,9 @@ func (a *Manager) pendingRemoval(id string) *Guest {
 	return a.cleaning[id]
 }
 
-// AwaitCleaned waits until the cleanup of a removed guest has finished on this node.
-func (a *Manager) AwaitCleaned(ctx context.Context, id string) error {
-	g := a.pendingRemoval(id)
+// WaitForCleanup waits until the cleanup of a removed guest has finished on this node.
+func (a *Manager) WaitForCleanup(ctx context.Context, uuid string) error {
+	g := a.pendingRemoval(uuid)
 	if g == nil {
 		return nil
 	}
@@ -168,10 +168,10 @@ func (a *Manager) AwaitCleaned(ctx context.Context, id string) error {
 }
 
 // Get returns the guest with the given UUID, or nil if there is none.
-func (a *Manager) Get(id string) *Guest {
+func (a *Manager) Get(uuid string) *Guest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.byID[id]
+	return a.byID[uuid]
 }
 
 // List returns all guests, sorted by name.
@@ -188,16 +188,16 @@ func (a *Manager) List() []*Guest {
 
 // Lookup finds a guest by name or UUID. During a partition each node may have created a guest with
 // the same name. Lookup then fails with a conflict, and only the UUID identifies the guest.
-func (a *Manager) Lookup(name string) (found *Guest, err error) {
-	if g := a.Get(name); g != nil {
+func (a *Manager) Lookup(nameOrUUID string) (found *Guest, err error) {
+	if g := a.Get(nameOrUUID); g != nil {
 		return g, nil
 	}
 	for _, g := range a.List() {
-		if g.Name() != name {
+		if g.Name() != nameOrUUID {
 			continue
 		}
 		if found != nil {
-			return nil, model.Errorf(model.Conflict, "two guests have the name %q: %s on node %s and %s on node %s", name, found.ID, found.OwnerName(), g.ID, g.OwnerName()).
+			return nil, model.Errorf(model.Conflict, "two guests have the name %q: %s on node %s and %s on node %s", nameOrUUID, found.ID, found.OwnerName(), g.ID, g.OwnerName()).
 				WithHint("Use the UUID of the guest instead of its name.")
 		}
 		found = g
@@ -205,7 +205,7 @@ func (a *Manager) Lookup(name string) (found *Guest, err error) {
 	if found != nil {
 		return found, nil
 	}
-	return nil, model.Errorf(model.NotFound, "no guest is named %q", name).WithHint("`vmctl vm ls` lists them.")
+	return nil, model.Errorf(model.NotFound, "no guest is named %q", nameOrUUID).WithHint("`vmctl vm ls` lists them.")
 }
 
 // NameOf returns a guest's name for display, or its UUID if the guest is unknown.
@@ -217,14 +217,14 @@ func (a *Manager) NameOf(id ha.GuestID) string {
 }
 
 // MergeRecord applies a guest record received from the peer, and adds the guest if it is new.
-func (a *Manager) MergeRecord(id string, record records.Guest) {
-	g := a.Get(id)
+func (a *Manager) MergeRecord(uuid string, record records.Guest) {
+	g := a.Get(uuid)
 	switch {
-	case !record.Removed && a.pendingRemoval(id) != nil: // a restore recreated a removed guest: delete the old files first
-		a.tasks.Go(func() { a.addAfterCleanup(id) })
+	case !record.Removed && a.pendingRemoval(uuid) != nil: // a restore recreated a removed guest: delete the old files first
+		a.tasks.Go(func() { a.addAfterCleanup(uuid) })
 	case g == nil && !record.Removed:
-		g = New(a.host, id, record, a.loadLocalState(id))
-		g.Secondary.CheckPrerequisites() // now, so that the reply to the guest's creator lists what this host lacks
+		g = New(a.host, uuid, record, a.loadLocalState(uuid))
+		g.Secondary.RefreshMissingPrerequisites() // now, so that the reply to the guest's creator lists what this host lacks
 		a.Add(g)
 		a.loadOwner(g)
 	case g != nil:
@@ -238,7 +238,7 @@ func (a *Manager) addAfterCleanup(id string) {
 	a.mu.Lock()
 	ctx := a.ctx
 	a.mu.Unlock()
-	if ctx == nil || a.AwaitCleaned(ctx, id) != nil {
+	if ctx == nil || a.WaitForCleanup(ctx, id) != nil {
 		return // the next agent adds the guest
 	}
 	err := a.host.DB.View(func(tx *store.Tx) error {
@@ -293,15 +293,15 @@ func (a *Manager) loadOwner(g *Guest) {
 	}
 }
 
-// UsedDisks returns the disk files of all guests on this node except the one with UUID exceptID.
-func (a *Manager) UsedDisks(exceptID string) (used []string) {
+// UsedDiskPaths returns the disk files of all guests on this node except the one with UUID exceptID.
+func (a *Manager) UsedDiskPaths(exceptID string) (used []string) {
 	for _, g := range a.List() {
 		if g.ID == exceptID {
 			continue
 		}
 		for _, d := range g.Spec().Disks {
-			used = append(used, g.Disk(d).Path)
-			if d.Path != "" && d.Path != g.Disk(d).Path {
+			used = append(used, g.DiskFile(d).Path)
+			if d.Path != "" && d.Path != g.DiskFile(d).Path {
 				used = append(used, d.Path)
 			}
 		}
@@ -309,16 +309,18 @@ func (a *Manager) UsedDisks(exceptID string) (used []string) {
 	return used
 }
 
-// Secondary returns the secondary replication role of a guest, or nil if the guest is unknown.
-func (a *Manager) Secondary(id string) *replication.Secondary {
-	if g := a.Get(id); g != nil {
+// SecondaryOf returns the secondary replication role of a guest, or nil if the guest is unknown.
+func (a *Manager) SecondaryOf(uuid string) *replication.Secondary {
+	if g := a.Get(uuid); g != nil {
 		return g.Secondary
 	}
 	return nil
 }
 
-// Handlers returns the handlers for replication connections from the peer, keyed by purpose.
-func (a *Manager) Handlers() map[string]transport.Handler { return a.host.Secondary.Handlers() }
+// ReplicationHandlers returns the handlers for replication connections from the peer, keyed by purpose.
+func (a *Manager) ReplicationHandlers() map[string]transport.ConnHandler {
+	return a.host.Secondary.Handlers()
+}
 
 // ExpirePostCopyMemory deletes the memory that this node still holds for guests that left by
 // post-copy migration, once the peer has stopped requesting it.
@@ -327,19 +329,19 @@ func (a *Manager) ExpirePostCopyMemory(ctx context.Context) {
 }
 
 // WaitForPostCopy waits until the peer has pulled all guest memory that it needs from this node.
-func (a *Manager) WaitForPostCopy(ctx context.Context) { a.host.Secondary.WaitForPostCopy(ctx) }
+func (a *Manager) WaitForPostCopy(ctx context.Context) { a.host.Secondary.WaitUntilPostCopyServed(ctx) }
 
-// NewFromFiles returns a Guest for files that already exist on this node. The Manager does not know
+// NewGuestFromFiles returns a Guest for files that already exist on this node. The Manager does not know
 // the guest until it is passed to Add.
-func (a *Manager) NewFromFiles(spec vm.Spec, local records.LocalState) *Guest {
+func (a *Manager) NewGuestFromFiles(spec vm.Spec, local records.LocalState) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: 1, Version: 1}, local)
 }
 
-// New returns a new Guest. The Manager does not know the guest until it is passed to Add.
-func (a *Manager) New(spec vm.Spec) *Guest { return a.NewAtEpoch(spec, 1) }
+// NewGuest returns a new Guest. The Manager does not know the guest until it is passed to Add.
+func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec, 1) }
 
-// NewAtEpoch returns a new Guest that reuses the UUID of a removed guest. epoch must be higher than
+// NewGuestAtEpoch returns a new Guest that reuses the UUID of a removed guest. epoch must be higher than
 // all epochs of the removed guest. The Manager does not know the guest until it is passed to Add.
-func (a *Manager) NewAtEpoch(spec vm.Spec, epoch uint64) *Guest {
+func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{})
 }

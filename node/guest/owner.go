@@ -23,19 +23,21 @@ const alarmStart = "guest-failed"
 // waitForFailoverState waits until a new owner knows whether it must fail the guest over from its
 // open replica. The lease core reports the change of owner shortly before it reports the failover.
 func waitForFailoverState(ctx context.Context, g *state.Guest) error {
-	return g.Await(ctx, func(s *state.State) bool { return s.Replica() == nil || s.Failover() != nil || s.Deadline() != 0 })
+	return g.Await(ctx, func(s *state.State) bool {
+		return s.Replica() == nil || s.PendingFailover() != nil || s.LeaseDeadline() != 0
+	})
 }
 
 // runAsOwner is the role of the node that owns the guest. It keeps the guest in the desired state.
 func (g *Guest) runAsOwner(ctx context.Context) {
 	roleCtx, endRole := g.roleContext(ctx, true)
 	defer endRole()
-	defer g.Secondary.StopStandby("this node owns the guest")
+	defer g.Secondary.StopStandbyQEMU("this node owns the guest")
 	if waitForFailoverState(roleCtx, g.Guest) != nil {
 		return
 	}
-	g.Secondary.OnOwnership()
-	if err := g.RecordUserFiles(); err != nil {
+	g.Secondary.OnBecameOwner()
+	if err := g.RecordUserDiskFiles(); err != nil {
 		g.Log.Error("cannot record the path= files; the disks will not return to them after a migration", "error", err)
 	}
 	defer g.clearStartAlarm() // starting the guest is now up to the next owner
@@ -65,17 +67,17 @@ func (g *Guest) clearStartAlarm() {
 // bringUp waits until the guest should and may run, then adopts, resumes or boots it.
 func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 	g.attempt = nil
-	if !g.Secondary.HasStandby() { // if this agent has started a standby QEMU, no previous agent's process is left to adopt
+	if !g.Secondary.HasStandbyQEMU() { // if this agent has started a standby QEMU, no previous agent's process is left to adopt
 		if m, err := g.adopt(ctx); m != nil || err != nil {
 			return m, err
 		}
 	}
-	g.Primary.RecordUnobservedExit()
-	if err := (Restorer{g}).finishInterrupted(); err != nil { // the next start retries
+	g.Primary.RecordUnobservedQEMUExit()
+	if err := (SnapshotRestorer{g}).finishInterrupted(); err != nil { // the next start retries
 		g.Log.Error("cannot finish a restore that was interrupted", "error", err)
 	}
 	g.markProbed()
-	g.Primary.Relocator.Sweep()
+	g.Primary.Relocator.RemoveLeftoverFiles()
 	for {
 		failover, err := g.waitForStartPermission(ctx)
 		if err != nil {
@@ -87,7 +89,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 			}
 		}
 		if g.attempt != nil {
-			g.Secondary.StopStandby("the guest is booted")
+			g.Secondary.StopStandbyQEMU("the guest is booted")
 			return g.boot(ctx)
 		}
 	}
@@ -111,12 +113,12 @@ func (g *Guest) resumeMode() replication.StartMode {
 func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOver, err error) {
 	for {
 		st, changed := g.Watch()
-		if failover = st.Failover(); failover != nil && failover.Epoch != st.Epoch() {
+		if failover = st.PendingFailover(); failover != nil && failover.Epoch != st.Epoch() {
 			failover = nil
 		}
-		if st.Arm() != 0 { // confirm at once: there is no QEMU process whose guard must enforce the lease
-			g.ClearArm(st.Arm())
-			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.Arm()})
+		if st.PendingArmRequest() != 0 { // confirm at once: there is no QEMU process whose guard must enforce the lease
+			g.ClearArmRequest(st.PendingArmRequest())
+			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.PendingArmRequest()})
 		}
 		if failover != nil {
 			if err := g.storeDesiredState(*failover); err != nil {
@@ -128,14 +130,14 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 		case !g.hasLease() || wait > 0 || g.host.IsShuttingDown() || st.MigratingOffline():
 		case failover != nil && !st.ShouldRun():
 			return failover, nil
-		case st.ShouldRun() && st.Plan() != nil && g.beginStart(st.Plan()):
+		case st.ShouldRun() && st.PermittedStart() != nil && g.beginStart(st.PermittedStart()):
 			return failover, nil
 		}
 		if wait <= 0 {
 			wait = time.Second // poll: lease expiry does not signal a change
 		}
 		timer := time.NewTimer(wait)
-		if st.IsDormant() && g.retainedAt.IsZero() {
+		if st.IsStoppedAndIdle() && g.retainedAt.IsZero() {
 			timer.Stop() // only a state change can start the guest
 		}
 		select {
@@ -158,7 +160,7 @@ func (g *Guest) hasLease() bool {
 }
 
 // beginStart makes plan the current attempt and reports whether it did.
-func (g *Guest) beginStart(plan *scheduler.Start) (begun bool) {
+func (g *Guest) beginStart(plan *scheduler.AttemptStart) (begun bool) {
 	if begun = g.BeginStart(plan); begun {
 		g.attempt = plan
 	}
@@ -185,10 +187,10 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	// Even a guest with protection level none must outdate the replica: until the peer or the
 	// witness knows of that level, the peer could still take the guest over. Once either knows,
 	// DetachReplica returns immediately.
-	if err := g.Detach(ctx, g.host.Core); err != nil {
+	if err := g.DetachReplica(ctx, g.host.Core); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
-	if m, err := (Restorer{g}).startPending(ctx); m != nil || err != nil {
+	if m, err := (SnapshotRestorer{g}).startPending(ctx); m != nil || err != nil {
 		return m, err
 	}
 	st := g.State()
@@ -199,7 +201,7 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	if err := g.clearPaused(); err != nil {
 		return nil, err
 	}
-	m, err := g.host.Runner.Start(ctx, g.Guest, epoch, vm.Options{Replica: st.Local().Replica})
+	m, err := g.host.Runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{Replica: st.LocalState().Replica})
 	if err != nil {
 		return nil, err
 	}
@@ -214,14 +216,14 @@ func (g *Guest) handleStartError(err error) {
 	attempt, name := g.attempt, g.Name()
 	switch {
 	case attempt != nil && errors.Is(err, run.ErrNoLease):
-		g.host.Planner.Submit(scheduler.Exited{ID: ha.GuestID(g.ID)})
+		g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 		return
 	case attempt != nil && (errors.Is(err, vm.ErrMissingPrerequisite) || attempt.How == scheduler.Resume && errors.Is(err, syscall.ENOSPC)):
 		// A missing host resource is not the fault of the guest or its checkpoint. Wait for the
 		// resource, and do not count the attempt.
 		g.host.Alarms.Set(alarmStart, name, true, err.Error())
 		g.FailAndDelayStart(err.Error(), time.Second)
-		g.host.Planner.Submit(scheduler.Exited{ID: ha.GuestID(g.ID)})
+		g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 		return
 	case attempt != nil && attempt.How == scheduler.Resume: // the planner falls back to a boot
 		g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
@@ -233,6 +235,6 @@ func (g *Guest) handleStartError(err error) {
 		g.FailAndDelayStart(err.Error(), 5*time.Second)
 		return
 	}
-	g.Fail(err.Error())
+	g.MarkFailed(err.Error())
 	g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
 }

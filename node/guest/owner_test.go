@@ -33,10 +33,10 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		{"bad state", errors.New("load the device state: QEMU says no"), scheduler.Restart, false, nil, nil},
 	} {
 		g := newTestGuest(t, "a")
-		planner := scheduler.New("a", scheduler.DefaultTiming())
+		planner := scheduler.NewPlanner("a", scheduler.DefaultTiming())
 		now := ha.Time(time.Minute)
-		facts := scheduler.Guest{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
-			Policy: scheduler.Policy{Attempts: 3}}
+		facts := scheduler.GuestReport{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
+			Policy: scheduler.RecoveryPolicy{Attempts: 3}}
 		first := nextStart(t, planner, now, facts)
 		if first == nil || first.How != scheduler.Resume {
 			t.Fatalf("%s: the first start is %+v", c.name, first)
@@ -49,12 +49,12 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		if waits := held.NoStartBefore().After(began); waits != c.waits || held.NoStartBefore().After(failed.Add(2*time.Second)) {
 			t.Errorf("%s: it is held back until %v after", c.name, held.NoStartBefore().Sub(began))
 		}
-		if c.waits && held.Failure() != c.err.Error() {
-			t.Errorf("%s: people are told %q", c.name, held.Failure())
+		if c.waits && held.FailureReason() != c.err.Error() {
+			t.Errorf("%s: people are told %q", c.name, held.FailureReason())
 		}
-		var second *scheduler.Start
+		var second *scheduler.AttemptStart
 		for _, event := range g.planned.events {
-			if _, fact := event.(scheduler.Guest); fact {
+			if _, fact := event.(scheduler.GuestReport); fact {
 				continue // skip state updates: they would tell the planner that the guest has no lease
 			}
 			second = nextStart(t, planner, now, event)
@@ -62,16 +62,16 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		if second == nil || second.How != c.next {
 			t.Errorf("%s: the next start is %+v, want %s", c.name, second, c.next)
 		}
-		g.desk.Want(t, c.name, c.alarms, c.told)
+		g.desk.WantAlarmsAndNotifications(t, c.name, c.alarms, c.told)
 	}
 }
 
 // nextStart feeds the planner an event and a later tick, and returns the resulting start, if any.
-func nextStart(t *testing.T, p *scheduler.Planner, now ha.Time, event scheduler.Event) (start *scheduler.Start) {
+func nextStart(t *testing.T, p *scheduler.Planner, now ha.Time, event scheduler.Event) (start *scheduler.AttemptStart) {
 	t.Helper()
 	for _, step := range []scheduler.Event{event, scheduler.Tick{}} {
 		for _, action := range p.Step(now, step) {
-			if s, ok := action.(scheduler.Start); ok {
+			if s, ok := action.(scheduler.AttemptStart); ok {
 				start = &s
 			}
 		}
@@ -88,7 +88,7 @@ func TestOwnerWaitsForFailoverState(t *testing.T) {
 	cancel() // any wait now fails
 	outcomes := map[string]func(*testGuest){
 		"a takeover": func(g *testGuest) { g.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1}) },
-		"a lease":    func(g *testGuest) { g.Renew(ha.Renew{Epoch: 2, Deadline: 1}) },
+		"a lease":    func(g *testGuest) { g.RenewLease(ha.Renew{Epoch: 2, Deadline: 1}) },
 		"no replica": func(g *testGuest) { g.SetReplica(nil) },
 	}
 	for name, apply := range outcomes {

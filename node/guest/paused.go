@@ -25,11 +25,11 @@ func (g *Guest) clearPaused() error {
 // and so never confirmed to the user.
 func (g *Guest) reconcileRunState(ctx context.Context, m *state.Machine) error {
 	if status, _ := m.QueryStatus(ctx); status == "prelaunch" { // the previous agent died while setting up output blocking or userfaultfd
-		if err := m.AbandonTracking(ctx); err != nil {
+		if err := m.CloseUserfaultDevice(ctx); err != nil {
 			return err
 		}
-		if g.Primary.Output.Strict() {
-			if err := run.BlockOutput(ctx, g.Guest, m); err != nil {
+		if g.Primary.Output.BlocksWhenUnprotected() {
+			if err := run.BlockOutputIfRequired(ctx, g.Guest, m); err != nil {
 				return err
 			}
 		}

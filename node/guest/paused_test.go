@@ -17,7 +17,7 @@ func TestPauseThatWasNotCarriedOut(t *testing.T) {
 			t.Parallel()
 			g, client, monitor := newLeftoverGuest(t)
 			yes := true
-			statetest.Set(g, func(s *statetest.Fields) { s.Record.Paused = &yes })
+			statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Paused = &yes })
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
 				return map[string]any{"status": runState, "running": runState == string(vm.StateRunning)}, nil
 			})

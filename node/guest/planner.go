@@ -23,7 +23,7 @@ type StartPlanner struct {
 	Guests   *Manager
 	Core     *lease.Driver
 	Members  *cluster.Members
-	Exchange *cluster.Exchange
+	Exchange *cluster.RecordExchange
 	Journal  *events.Journal
 	Alarms   *events.Alarms
 
@@ -31,13 +31,13 @@ type StartPlanner struct {
 
 	mu     sync.Mutex
 	queue  []scheduler.Event
-	states map[ha.GuestID]scheduler.State
+	states map[ha.GuestID]scheduler.RecoveryStatus
 	wake   chan struct{} // capacity 1
 
 	// These fields belong to the Run goroutine.
-	peer         scheduler.Peer
+	peer         scheduler.PeerReport
 	staleInfoSeq uint64 // info from the peer up to this sequence number was received before the peer went down
-	health       scheduler.Health
+	health       scheduler.NodeAlarmReport
 	running      map[string]bool
 	failbacks    sync.WaitGroup
 }
@@ -50,10 +50,10 @@ const peerDownTimeout = time.Second
 const plannerTickInterval = 100 * time.Millisecond
 
 // NewStartPlanner returns the start planner of the named node.
-func NewStartPlanner(node string) *StartPlanner {
+func NewStartPlanner(nodeName string) *StartPlanner {
 	return &StartPlanner{
-		scheduler: scheduler.New(node, scheduler.DefaultTiming()),
-		states:    map[ha.GuestID]scheduler.State{}, wake: make(chan struct{}, 1), running: map[string]bool{},
+		scheduler: scheduler.NewPlanner(nodeName, scheduler.DefaultTiming()),
+		states:    map[ha.GuestID]scheduler.RecoveryStatus{}, wake: make(chan struct{}, 1), running: map[string]bool{},
 	}
 }
 
@@ -67,14 +67,14 @@ func (p *StartPlanner) Submit(event scheduler.Event) {
 	}
 }
 
-// State returns the planner's state for a guest.
-func (p *StartPlanner) State(id string) scheduler.State {
+// GuestState returns the planner's state for a guest.
+func (p *StartPlanner) GuestState(uuid string) scheduler.RecoveryStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s, ok := p.states[ha.GuestID(id)]; ok {
+	if s, ok := p.states[ha.GuestID(uuid)]; ok {
 		return s
 	}
-	return scheduler.State{Phase: scheduler.PhaseIdle}
+	return scheduler.RecoveryStatus{Phase: scheduler.PhaseIdle}
 }
 
 // Run steps the planner until ctx is done.
@@ -102,20 +102,20 @@ func (p *StartPlanner) Run(ctx context.Context) {
 }
 
 func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
-	if g, ok := event.(scheduler.Guest); ok && p.running[string(g.ID)] != g.Running {
+	if g, ok := event.(scheduler.GuestReport); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
-		p.Exchange.Trigger() // guests on the peer may depend on this guest
+		p.Exchange.TriggerSync() // guests on the peer may depend on this guest
 	}
-	for _, action := range p.scheduler.Step(ha.Time(guard.Now()), event) {
+	for _, action := range p.scheduler.Step(ha.Time(guard.BoottimeNS()), event) {
 		p.execute(ctx, action)
 	}
 }
 
-// publish makes the guests' planner states available to GuestState.
+// publish makes the guests' planner states available to SourceGuestState.
 func (p *StartPlanner) publish() {
-	states := map[ha.GuestID]scheduler.State{}
+	states := map[ha.GuestID]scheduler.RecoveryStatus{}
 	for _, g := range p.Guests.List() {
-		states[ha.GuestID(g.ID)] = p.scheduler.State(ha.GuestID(g.ID))
+		states[ha.GuestID(g.ID)] = p.scheduler.RecoveryStatus(ha.GuestID(g.ID))
 	}
 	p.mu.Lock()
 	p.states = states
@@ -124,11 +124,11 @@ func (p *StartPlanner) publish() {
 
 func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	switch a := action.(type) {
-	case scheduler.Start:
+	case scheduler.AttemptStart:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
 			g.PermitStart(a)
 		}
-	case scheduler.PersistGaveUp:
+	case scheduler.PersistGiveUpReason:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
 			if err := g.UpdateLocal(func(p *records.LocalState) { p.GaveUp = a.GaveUp }); err != nil {
 				g.Log.Error("cannot store whether vmctl gave up on starting the guest", "error", err)
@@ -138,12 +138,12 @@ func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 		p.failbacks.Go(func() { p.failBack(ctx, a) })
 	case scheduler.Alarm:
 		p.Alarms.Set(string(a.Kind), p.Guests.NameOf(a.ID), a.On, a.Text)
-	case scheduler.Note:
+	case scheduler.DecisionNote:
 		p.Journal.Record(severityOf(a.Word), string(a.Word), p.Guests.NameOf(a.ID), a.Text)
 	}
 }
 
-func severityOf(kind scheduler.Kind) string {
+func severityOf(kind scheduler.NoticeKind) string {
 	switch kind {
 	case scheduler.KindResumeFailed:
 		return events.Alarm
@@ -165,8 +165,8 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 
 // observe queues events for changes of the peer and of the alarms.
 func (p *StartPlanner) observe(ctx context.Context) {
-	var core ha.Status
-	if p.Core.Inspect(ctx, func(c *ha.Core) { core = c.StatusOf("") }) != nil {
+	var core ha.CoreStatus
+	if p.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest("") }) != nil {
 		return
 	}
 	info, seq := p.Exchange.PeerInfo()
@@ -175,7 +175,7 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		p.staleInfoSeq = seq
 	}
 	other, _ := p.Members.Peer()
-	peer := scheduler.Peer{Name: other.Name, Up: up, Maintenance: info.Maintenance, Alarm: info.Alarm}
+	peer := scheduler.PeerReport{Name: other.Name, Up: up, Maintenance: info.Maintenance, Alarm: info.Alarm}
 	if seq > p.staleInfoSeq {
 		peer.Running = p.runningOnPeer(info)
 	}
@@ -185,14 +185,14 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		changes = append(changes, peer)
 	}
 	nodeAlarm, guestAlarms := p.Alarms.MigrationBlockers()
-	if health := (scheduler.Health{Alarm: nodeAlarm}); health != p.health {
+	if health := (scheduler.NodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
 		p.health = health
 		changes = append(changes, health)
-		p.Exchange.Trigger()
+		p.Exchange.TriggerSync()
 	}
 	for _, g := range p.Guests.List() {
-		if text := guestAlarms[g.Name()]; g.State().Alarm() != text {
-			g.SetAlarm(text)
+		if text := guestAlarms[g.Name()]; g.State().AlarmText() != text {
+			g.SetAlarmText(text)
 		}
 	}
 	// Queue the change of the peer's state first: a failover that is already queued was caused by

@@ -31,7 +31,7 @@ import (
 type plannerFixture struct {
 	*StartPlanner
 	t    *testing.T
-	host *Host
+	host *NodeDeps
 	desk *eventstest.Fixture
 }
 
@@ -48,17 +48,17 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 
 		f.Members = cluster.NewMembers(db, "a", "a:7440")
 		f.must(f.Members.CreateCluster("pair"))
-		record, _ := f.Members.Current()
+		record, _ := f.Members.RecordAndIdentity()
 		record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
 		f.must(db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err }))
 		f.must(f.Members.Load())
 
 		f.desk = eventstest.NewFixture(t, db)
-		f.host = &Host{Name: "a", DB: db, Planner: f.StartPlanner, Journal: f.desk.Journal, Alarms: f.desk.Alarms, State: state.Host{
+		f.host = &NodeDeps{Name: "a", DB: db, Planner: f.StartPlanner, Journal: f.desk.Journal, Alarms: f.desk.Alarms, State: state.NodeDeps{
 			Name: "a", DB: db, Log: log, OnRecordWritten: func() {}, Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 		}}
-		f.Guests, f.Exchange, f.Journal, f.Alarms = NewManager(f.host), cluster.NewExchange(db, f.Members, log), f.desk.Journal, f.desk.Alarms
-		f.Core = leasetest.New(t, db, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
+		f.Guests, f.Exchange, f.Journal, f.Alarms = NewManager(f.host), cluster.NewRecordExchange(db, f.Members, log), f.desk.Journal, f.desk.Alarms
+		f.Core = leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
 		f.advanceLeaseClock(24 * time.Hour)
 		t.Cleanup(task.Start(t.Context(), f.Run))
 		f.hearFromPeer()
@@ -79,7 +79,7 @@ func (f *plannerFixture) must(err error) {
 // that go backwards, so once its clock is ahead of the real clock, only this function moves it.
 func (f *plannerFixture) advanceLeaseClock(d time.Duration) {
 	synctest.Wait()
-	f.must(f.Core.Inspect(f.t.Context(), func(c *ha.Core) { c.Step(c.Status().Now+ha.Time(d), ha.Tick{}) }))
+	f.must(f.Core.WithCore(f.t.Context(), func(c *ha.LeaseCore) { c.Step(c.Status().Now+ha.Time(d), ha.Tick{}) }))
 }
 
 // settle lets the planner sample the peer and the alarms, and waits until it is idle.
@@ -95,7 +95,7 @@ func (f *plannerFixture) hearFromPeer() {
 }
 
 func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
-	f.must(f.Exchange.Merge(cluster.SyncMessage{Node: info}))
+	f.must(f.Exchange.MergeFromPeer(cluster.RecordSyncMessage{Node: info}))
 	f.settle()
 }
 
@@ -106,7 +106,7 @@ func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery)
 	f.Guests.Add(g)
 	g.SetOwner(owner, 1)
 	if g.IsOwner() {
-		g.Renew(ha.Renew{Epoch: 1, Deadline: ha.Time(guard.Forever)})
+		g.RenewLease(ha.Renew{Epoch: 1, Deadline: ha.Time(guard.Forever)})
 	}
 	f.reportRunning(g, false)
 	return g
@@ -115,7 +115,7 @@ func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery)
 // reportRunning reports to the planner, as the guest's goroutine would, whether the guest runs. A
 // running guest is reported with a replica in sync.
 func (f *plannerFixture) reportRunning(g *Guest, running bool) {
-	statetest.Set(g, func(s *statetest.Fields) {
+	statetest.SetState(g, func(s *statetest.StateFields) {
 		if s.Probed = true; running {
 			s.Machine, s.Plan, s.Phase = &state.Machine{}, nil, state.Synced
 		}
@@ -129,11 +129,11 @@ func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMe
 	f.t.Helper()
 	f.settle()
 	var got scheduler.StartMethod
-	if plan := g.State().Plan(); plan != nil {
+	if plan := g.State().PermittedStart(); plan != nil {
 		got = plan.How
 	}
 	if got != want {
-		f.t.Errorf("%s: the start of %s is %q, want %q; the planner says %+v", step, g.Name(), got, want, f.State(g.ID))
+		f.t.Errorf("%s: the start of %s is %q, want %q; the planner says %+v", step, g.Name(), got, want, f.GuestState(g.ID))
 	}
 }
 
@@ -141,7 +141,7 @@ func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMe
 func (f *plannerFixture) wantReason(g *Guest, says string) {
 	f.t.Helper()
 	f.settle()
-	if got := f.State(g.ID).Text; !strings.Contains(got, says) {
+	if got := f.GuestState(g.ID).Text; !strings.Contains(got, says) {
 		f.t.Errorf("the planner says %q about %s, want %q", got, g.Name(), says)
 	}
 }
@@ -193,7 +193,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 	for _, test := range []struct {
 		name, action string
 		silence      time.Duration
-		level        ha.Level
+		level        ha.ProtectionLevel
 		want         scheduler.StartMethod
 		alarms       []string
 	}{
@@ -209,7 +209,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 			f.advanceLeaseClock(test.silence)
 			web.TakeOver(ha.TakeOver{Epoch: 2, Deadline: ha.Time(guard.Forever), Run: true, Level: test.level})
 			f.wantStart(test.name, web, test.want)
-			if got := f.desk.Kinds(); !slices.Equal(got, test.alarms) {
+			if got := f.desk.ActiveAlarmKinds(); !slices.Equal(got, test.alarms) {
 				t.Errorf("%s: the alarms are %q, want %q", test.name, got, test.alarms)
 			}
 		})
@@ -221,11 +221,11 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 func TestPlannerDropsOvertakenStart(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
 		web := f.add("web", "a", vm.Recovery{})
-		web.Yield(ha.Yield{Owner: "b", Epoch: 2})
-		f.execute(t.Context(), scheduler.Start{ID: "web", Epoch: 2, How: scheduler.Restart})
+		web.YieldOwnership(ha.Yield{Owner: "b", Epoch: 2})
+		f.execute(t.Context(), scheduler.AttemptStart{ID: "web", Epoch: 2, How: scheduler.Restart})
 		f.wantStart("the peer owns it", web, "")
 		web.SetOwner("a", 3)
-		f.execute(t.Context(), scheduler.Start{ID: "web", Epoch: 1, How: scheduler.Restart})
+		f.execute(t.Context(), scheduler.AttemptStart{ID: "web", Epoch: 1, How: scheduler.Restart})
 		f.wantStart("it came back in a later epoch", web, "")
 	})
 }
@@ -237,13 +237,13 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 		web := f.add("web", "a", vm.Recovery{Attempts: 1})
 		f.Submit(scheduler.StartFailed{ID: "web", How: scheduler.Restart, Reason: "no such bridge"})
 		f.wantReason(web, "no such bridge")
-		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.Kinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
+		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
 			t.Errorf("after the failure: stored %q, alarms %q", stored, alarms)
 		}
-		f.Submit(scheduler.UserStart{ID: "web"})
+		f.Submit(scheduler.UserRequestedStart{ID: "web"})
 		f.wantReason(web, "")
-		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.Kinds(); stored != "" || alarms != nil || f.State("web").Phase != scheduler.PhaseStarting {
-			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.State("web"))
+		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestState("web").Phase != scheduler.PhaseStarting {
+			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.GuestState("web"))
 		}
 	})
 }

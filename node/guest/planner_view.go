@@ -13,7 +13,7 @@ import (
 // The callback ignores a removed guest: Guest.clean reports the removal once, and any later update
 // would add the guest to the planner again.
 func plannerObserver(planner Planner, id string) func(*state.State) {
-	var lastSent scheduler.Guest
+	var lastSent scheduler.GuestReport
 	return func(s *state.State) {
 		if s.Removed() {
 			return
@@ -26,22 +26,22 @@ func plannerObserver(planner Planner, id string) func(*state.State) {
 }
 
 // plannerView converts a guest's state to the planner's view of it.
-func plannerView(id string, s *state.State) scheduler.Guest {
-	spec, failingOver := s.Record().Spec, s.Failover() != nil && s.Failover().Epoch == s.Epoch() && s.IsOwner()
-	return scheduler.Guest{
+func plannerView(id string, s *state.State) scheduler.GuestReport {
+	spec, failingOver := s.Record().Spec, s.PendingFailover() != nil && s.PendingFailover().Epoch == s.Epoch() && s.IsOwner()
+	return scheduler.GuestReport{
 		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.ShouldRun(),
 		Mine: s.IsOwner(), Epoch: s.Epoch(), Covered: spec.Protection.Level != vm.ProtectNone,
-		Taking: failingOver, Resumable: failingOver && s.Failover().Level != ha.LevelRestart && !s.MemoryLost(),
-		Running: s.IsRunning(), Looking: s.IsOwner() && (!s.Probed() || s.Deadline() == 0 && s.Failover() == nil), GaveUp: s.Local().GaveUp,
-		Synced: s.Phase() == state.Synced && spec.Protection.Resumes(), Alarm: s.Alarm(),
+		Taking: failingOver, Resumable: failingOver && s.PendingFailover().Level != ha.LevelRestart && !s.ReplicaMemoryLost(),
+		Running: s.IsRunning(), Looking: s.IsOwner() && (!s.CheckedForLeftoverQEMU() || s.LeaseDeadline() == 0 && s.PendingFailover() == nil), GaveUp: s.LocalState().GaveUp,
+		Synced: s.ReplicationPhase() == state.Synced && spec.Protection.ResumesOnFailover(), Alarm: s.AlarmText(),
 	}
 }
 
 // policyOf converts a spec's recovery settings to the planner's policy.
-func policyOf(spec vm.Spec) scheduler.Policy {
-	r := spec.Recovery.Defaults()
-	return scheduler.Policy{
-		Action: scheduler.StartMethod(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.Backoff(),
-		Failback: scheduler.Failback(r.Failback), Settle: r.Settle(),
+func policyOf(spec vm.Spec) scheduler.RecoveryPolicy {
+	r := spec.Recovery.WithDefaults()
+	return scheduler.RecoveryPolicy{
+		Action: scheduler.StartMethod(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.StartBackoff(),
+		Failback: scheduler.FailbackPolicy(r.Failback), Settle: r.FailbackDelay(),
 	}
 }

@@ -33,14 +33,14 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 		return errors.New("it does not run")
 	case g.host.CheckPeerAccepts() != nil:
 		return g.host.CheckPeerAccepts()
-	case st.Phase() != state.Synced:
+	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
-	err := g.Primary.SwitchOverPostCopy(ctx, m, replication.SwitchoverHooks{
+	err := g.Primary.SwitchOverPostCopy(ctx, m, replication.PostCopyHooks{
 		Paused: func() { onPhase(migrate.StopAndCopy) },
 		TransferOwnership: func(ctx context.Context) error {
 			onPhase(migrate.Commitment)
-			return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+			return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 		},
 		Committed: func() { onPhase(migrate.Activation) },
 	})
@@ -96,7 +96,7 @@ func (g *Guest) survivesGracePeriod(ctx context.Context, m *state.Machine) bool 
 }
 
 func (g *Guest) recordMemoryArrived(ctx context.Context) {
-	if err := g.Secondary.PostCopy().Finish(ctx); err != nil {
+	if err := g.Secondary.PostCopyEndpoint().FinishIncoming(ctx); err != nil {
 		g.Log.Warn("cannot record that post-copy has finished", "error", err)
 	}
 }
@@ -105,7 +105,7 @@ func (g *Guest) recordMemoryArrived(ctx context.Context) {
 // first QMP command, because QEMU may be blocked on a missing page. If complete is true there is
 // nothing left to transfer, which the caller must confirm with verifyMemoryComplete.
 func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete bool, err error) {
-	m.PostCopy, err = g.Secondary.PostCopy().ResumePull(ctx, m.Guard().PID())
+	m.PostCopy, err = g.Secondary.PostCopyEndpoint().ResumeMemoryPull(ctx, m.Guard().PID())
 	if errors.Is(err, postcopy.ErrStreamEnded) { // the previous agent may not have recorded completion
 		return true, nil
 	}
@@ -140,6 +140,6 @@ func (g *Guest) handleLostMemory(m *state.Machine) bool {
 		return false
 	}
 	g.host.Journal.Record(events.Alarm, "memory-lost", g.Name(), fmt.Sprintf("%s boots from its disks, because its memory was lost in its migration: %v", g.Name(), m.PostCopyErr))
-	g.host.Planner.Submit(scheduler.Exited{ID: ha.GuestID(g.ID)})
+	g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 	return true
 }

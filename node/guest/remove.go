@@ -17,9 +17,9 @@ import (
 
 // FinishRemoval completes an interrupted removal of a guest that this node owns. A previous agent
 // removed the guest from the lease core but exited before it updated the guest record.
-func (a *Manager) FinishRemoval(record ha.Record) error {
-	g := a.Get(string(record.Guest))
-	if g == nil || !record.Gone || !g.IsOwner() {
+func (a *Manager) FinishRemoval(leaseRecord ha.GuestRecord) error {
+	g := a.Get(string(leaseRecord.Guest))
+	if g == nil || !leaseRecord.Gone || !g.IsOwner() {
 		return nil
 	}
 	return g.Remove()
@@ -37,7 +37,7 @@ func (g *Guest) Remove() error {
 // clean deletes the local processes, files and records of a removed guest.
 func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	defer close(g.cleaned)
-	g.Secondary.StopStandby("the guest was removed")
+	g.Secondary.StopStandbyQEMU("the guest was removed")
 	g.Secondary.Close()
 	g.killLeftover(ctx, "the guest was removed")
 	if ctx.Err() != nil {
@@ -45,20 +45,20 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	}
 	onRemoved(g)
 	g.host.Planner.Submit(scheduler.GuestRemoved{ID: ha.GuestID(g.ID)})
-	g.host.Alarms.ClearGuest(g.Name())
+	g.host.Alarms.ClearGuestAlarms(g.Name())
 	if g.State().LeftCluster() {
 		g.reportOrphanedFiles()
 		return
 	}
 	// Remove the label file first, so that leftover files do not look like a guest. The store lock
-	// keeps WriteLabel from recreating the file meanwhile.
+	// keeps WriteLabelFile from recreating the file meanwhile.
 	err := g.WithStoreLock(func(state.State) error { return records.RemoveLabel(g.Layout.State) })
 	err = errors.Join(err, g.deleteFiles())
 	if err != nil {
 		g.host.Journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
 	}
 	err = g.host.DB.Update(func(tx *store.Tx) error {
-		return errors.Join(records.LocalStates.Remove(tx, g.ID), records.Verifications.Remove(tx, g.ID))
+		return errors.Join(records.LocalStates.DeleteIfExists(tx, g.ID), records.Verifications.DeleteIfExists(tx, g.ID))
 	})
 	if err != nil {
 		g.Log.Warn("cannot delete the record of a removed guest", "error", err)
@@ -80,7 +80,7 @@ func (g *Guest) reportOrphanedFiles() {
 		g.Log.Warn("cannot record the guest's owner in its directory label", "error", err)
 	}
 	files := []string{g.Layout.State}
-	for _, d := range g.State().Local().DiskFiles() {
+	for _, d := range g.State().LocalState().DiskFiles() {
 		files = append(files, d.Path)
 	}
 	g.host.Journal.Record(events.Warning, "guest-left", g.Name(), fmt.Sprintf("%s belongs to node %s, and this node has forgotten it; its files stay in %s until you delete them", g.Name(), g.OwnerName(), strings.Join(files, ", ")))

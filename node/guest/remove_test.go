@@ -17,7 +17,7 @@ func TestNoPlannerEventsAfterRemoval(t *testing.T) {
 	g := newTestGuest(t, "a")
 	g.MarkRemoved()
 	g.reconcile(t.Context(), func(*Guest) {})
-	g.SetAlarm("one that was about it")
+	g.SetAlarmText("one that was about it")
 	if last := g.planned.events[len(g.planned.events)-1]; last != (scheduler.GuestRemoved{ID: "11111111-2222-4333-8444-555555555555"}) {
 		t.Errorf("the last word is %+v", last)
 	}
@@ -28,7 +28,7 @@ func TestNoPlannerEventsAfterRemoval(t *testing.T) {
 func TestRemovalEndsOwnerRole(t *testing.T) {
 	t.Parallel()
 	g := newTestGuest(t, "a")
-	statetest.Set(g, func(s *statetest.Fields) { s.Machine = &state.Machine{} })
+	statetest.SetState(g, func(s *statetest.StateFields) { s.Machine = &state.Machine{} })
 	role, end := g.roleContext(t.Context(), true)
 	defer end()
 	g.MarkRemoved()

@@ -19,16 +19,16 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Restorer groups the methods that restore a guest from a snapshot.
-type Restorer struct{ *Guest }
+// SnapshotRestorer groups the methods that restore a guest from a snapshot.
+type SnapshotRestorer struct{ *Guest }
 
 // startPending carries out the pending restore, if there is one. It returns a nil machine if the
 // guest must be booted, which includes snapshots whose memory is absent or unusable.
-func (g Restorer) startPending(ctx context.Context) (*state.Machine, error) {
+func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, error) {
 	st := g.State()
 	restore := st.PendingRestore()
 	if restore == nil {
-		if st.Local().Restore != nil { // obsolete: another node has run the guest since
+		if st.LocalState().Restore != nil { // obsolete: another node has run the guest since
 			return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore = nil })
 		}
 		return nil, nil
@@ -55,20 +55,20 @@ func (g Restorer) startPending(ctx context.Context) (*state.Machine, error) {
 
 // applyDisks installs the snapshot's spec and disks in the stopped guest. It is idempotent. For a
 // snapshot without memory, this completes the restore.
-func (g Restorer) applyDisks(restore records.Restore) error {
+func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	epoch := g.State().Epoch()
 	if err := g.Ledger().Invalidate("the disks were restored from snapshot " + restore.Name); err != nil {
 		return fmt.Errorf("restore %s: %w", g.Name(), err)
 	}
 	for _, staged := range restore.Staged {
-		if err := disk.Replace(staged.From, staged.To); err != nil {
+		if err := disk.DurableReplace(staged.From, staged.To); err != nil {
 			return fmt.Errorf("restore %s: %w", g.Name(), err)
 		}
 	}
 	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Paused, r.Snapshots = restore.Spec, nil, restore.From })
 	if err == nil {
 		err = g.UpdateLocal(func(p *records.LocalState) {
-			restore.Apply(p)
+			restore.ApplyDisks(p)
 			p.Epoch, p.From, p.Left, p.Arriving = epoch, nil, nil, nil
 		})
 	}
@@ -80,9 +80,9 @@ func (g Restorer) applyDisks(restore records.Restore) error {
 
 // finishInterrupted completes the restore of a guest that stays stopped. Until then, its disks
 // may be the old ones, or a mixture of old and new ones, under the snapshot's spec.
-func (g Restorer) finishInterrupted() error {
+func (g SnapshotRestorer) finishInterrupted() error {
 	st := g.State()
-	if restore := st.PendingRestore(); restore != nil && !st.PlannedStop() && !st.ShouldRun() {
+	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() {
 		return g.applyDisks(*restore)
 	}
 	return nil
@@ -91,7 +91,7 @@ func (g Restorer) finishInterrupted() error {
 // readMemory writes the snapshot's memory to file. It returns whether the guest was running, the
 // capture time and the device state. live is a memory mapping of file if the file still holds the
 // guest's previous memory, and nil otherwise.
-func (g Restorer) readMemory(ctx context.Context, from records.Restore, file *memory.File, live *memory.Image) (wasRunning bool, captured time.Time, devices []byte, err error) {
+func (g SnapshotRestorer) readMemory(ctx context.Context, from records.PendingRestore, file *memory.WritableImage, live *memory.Image) (wasRunning bool, captured time.Time, devices []byte, err error) {
 	open := g.host.Snapshots.Open
 	if from.Place != "" {
 		open = func(ctx context.Context) (*snapshot.Store, error) { return g.host.OpenBackupStore(ctx, from.Place) }
@@ -110,28 +110,28 @@ func (g Restorer) readMemory(ctx context.Context, from records.Restore, file *me
 
 // memoryBaseline describes the guest's previous memory as a snapshot plus the pages changed since.
 // It returns nil if that is unknown.
-func (g Restorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.KnownMemory {
-	last := g.Primary.Capturer.LastBaseline()
+func (g SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.MemoryBaseline {
+	last := g.Primary.Capturer.LastMemoryBaseline()
 	if live == nil || last == nil {
 		return nil
 	}
-	changed, err := last.Changed(ctx, live)
+	changed, err := last.ChangedPages(ctx, live)
 	if err != nil {
 		return nil
 	}
-	return &snapshot.KnownMemory{ID: last.ID, Changed: snapshot.PageExtents(changed.Runs())}
+	return &snapshot.MemoryBaseline{ID: last.ID, Changed: snapshot.PageExtents(changed.Runs())}
 }
 
 // openMemoryFile opens the file that will back the guest's memory. If the file of the guest's
 // previous QEMU process was kept, it is reused, because most pages are usually unchanged. Otherwise
 // a new file is created.
-func (g Restorer) openMemoryFile() (file *memory.File, reused bool, err error) {
-	path, size := g.Layout.RAM(), int64(g.Spec().MemoryFileSize())
+func (g SnapshotRestorer) openMemoryFile() (file *memory.WritableImage, reused bool, err error) {
+	path, size := g.Layout.RAMPath(), int64(g.Spec().MemoryFileSize())
 	allocated := int64(0)
 	if !g.retainedAt.IsZero() {
 		g.retainedAt = time.Time{}
-		if file, err := memory.OpenFile(path, size); err == nil {
-			if allocated, err = memory.Allocated(path); err == nil && g.checkMemorySpace(size-allocated) == nil {
+		if file, err := memory.OpenWritableImage(path, size); err == nil {
+			if allocated, err = memory.AllocatedBytes(path); err == nil && g.checkMemorySpace(size-allocated) == nil {
 				return file, true, nil
 			}
 			_ = file.Close()
@@ -140,12 +140,12 @@ func (g Restorer) openMemoryFile() (file *memory.File, reused bool, err error) {
 	if err := errors.Join(removeIfExists(path), g.checkMemorySpace(size)); err != nil {
 		return nil, false, err
 	}
-	file, err = memory.Create(path, size)
+	file, err = memory.CreateImage(path, size)
 	return file, false, err
 }
 
 // checkMemorySpace returns an error unless the RAM directory has size bytes free.
-func (g Restorer) checkMemorySpace(size int64) error {
+func (g SnapshotRestorer) checkMemorySpace(size int64) error {
 	free, err := disk.FreeSpace(g.host.RAMDir)
 	if err == nil && free < size {
 		err = fmt.Errorf("%w: the memory of %s needs %v, %v are free at %s", vm.ErrNoSpace, g.Name(), vm.Size(size), vm.Size(free), g.host.RAMDir)
@@ -165,12 +165,12 @@ func sweep(g *Guest) {
 	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record().Spec) {
 		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
 		g.host.Runner.RemoveReplicationFiles(g.Guest)
-		if err := removeIfExists(g.Layout.GuardConfig()); err != nil { // otherwise adopt would look for a guard
+		if err := removeIfExists(g.Layout.GuardConfigPath()); err != nil { // otherwise adopt would look for a guard
 			g.Log.Warn("cannot remove the guard configuration of the stopped guest", "error", err)
 		}
 		return
 	}
-	g.host.Runner.Sweep(g.Guest)
+	g.host.Runner.CleanUpAfterExit(g.Guest)
 }
 
 // sweepRetained removes the memory file and tap devices that were kept for a restore, if no restore
@@ -178,7 +178,7 @@ func sweep(g *Guest) {
 func sweepRetained(g *Guest) {
 	if !g.retainedAt.IsZero() {
 		g.retainedAt = time.Time{}
-		g.host.Runner.Sweep(g.Guest)
+		g.host.Runner.CleanUpAfterExit(g.Guest)
 	}
 }
 
@@ -189,10 +189,10 @@ func removeIfExists(path string) error {
 	return nil
 }
 
-// From restores the guest, which this node must own, from a snapshot whose disks are already on
+// Restore restores the guest, which this node must own, from a snapshot whose disks are already on
 // this node. A running guest is killed first. A stopped guest stays stopped if the snapshot has no
 // memory.
-func (g Restorer) From(ctx context.Context, restore records.Restore) error {
+func (g SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRestore) error {
 	g.BeginPlannedStop(StartTimeout)
 	defer g.EndPlannedStop(true)
 	m, err := g.WaitForStart(ctx)
@@ -202,7 +202,7 @@ func (g Restorer) From(ctx context.Context, restore records.Restore) error {
 	// The replica is normally marked outdated at boot, but a guest that stays stopped does not
 	// boot. Without this step, a migration or failover would use the disks from before the restore.
 	if !g.ShouldRun() {
-		if err := g.Detach(ctx, g.host.Core); err != nil {
+		if err := g.DetachReplica(ctx, g.host.Core); err != nil {
 			return err
 		}
 	}
@@ -236,8 +236,8 @@ func (g Restorer) From(ctx context.Context, restore records.Restore) error {
 // resume loads the snapshot's memory into a new QEMU process. The snapshot's disks must already be
 // installed. The restore stays pending until just before the guest continues, so the next agent can
 // repeat it if this agent dies.
-func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Machine, error) {
-	st, ram := g.State(), g.Layout.RAM()
+func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestore) (*state.Machine, error) {
+	st, ram := g.State(), g.Layout.RAMPath()
 	if err := g.host.Runner.Platform.CheckPrerequisites(g.Spec()); err != nil {
 		return nil, err
 	}
@@ -247,13 +247,13 @@ func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Mach
 	}
 	var live *memory.Image
 	if reused {
-		if live, err = memory.Open(ram, int64(g.Spec().MemoryFileSize())); err == nil {
+		if live, err = memory.OpenImage(ram, int64(g.Spec().MemoryFileSize())); err == nil {
 			defer live.Close() // after the guest has resumed: unmapping takes 50 ms per GiB
 		}
 	}
 	var captured time.Time
 	wasRunning, savedState := false, string(vm.StatePaused)
-	m, err := g.host.Runner.StartFrom(ctx, g.Guest.Guest, st.Epoch(), run.SavedState{
+	m, err := g.host.Runner.StartFromSavedState(ctx, g.Guest.Guest, st.Epoch(), run.SavedState{
 		RAM: ram, ShouldRun: func() bool { return wasRunning }, CapturedAt: func() time.Time { return captured },
 		Fill: func(ctx context.Context) (devices []byte, err error) {
 			if wasRunning, captured, devices, err = g.readMemory(ctx, from, file, live); wasRunning {
@@ -268,7 +268,7 @@ func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Mach
 				g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, savedState }),
 			)
 		},
-	}, vm.Options{Replica: st.Local().Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
+	}, vm.StartOptions{Replica: st.LocalState().Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
 	if err = errors.Join(err, file.Close()); err != nil {
 		return nil, errors.Join(err, removeIfExists(ram))
 	}

@@ -34,7 +34,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 		}
 	})
 	tasks.Go(func() { g.Primary.WatchRPO(tasksCtx) })
-	tasks.Go(func() { g.Primary.WatchCompat(tasksCtx) })
+	tasks.Go(func() { g.Primary.WatchResumeCompat(tasksCtx) })
 	tasks.Go(func() { g.watchEvents(tasksCtx, m) })
 	tasks.Go(func() { g.syncClock(tasksCtx, m) })
 	tasks.Go(func() { reconcileHardware(tasksCtx, g, m) })
@@ -57,7 +57,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	exit, exited := m.Exited()
 	m.Close()
 	if exited {
-		g.Primary.RecordExit(exit)
+		g.Primary.RecordQEMUExit(exit)
 	}
 	g.ReleaseMachine(exited)
 	if exited {
@@ -73,7 +73,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 // the core still considers it pending. The agent that performed the failover may have died before
 // the completion was stored.
 func (g *Guest) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
-	pending := func(s *state.State) bool { return s.Failover() != nil && s.Failover().Epoch == m.Epoch }
+	pending := func(s *state.State) bool { return s.PendingFailover() != nil && s.PendingFailover().Epoch == m.Epoch }
 	if !m.Adopted || g.Await(ctx, pending) != nil {
 		return
 	}
@@ -83,19 +83,19 @@ func (g *Guest) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
 
 // handleExit decides what happens after QEMU has exited. Every exit is reported to the planner.
 func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, uptime time.Duration) {
-	var plannerEvent scheduler.Event = scheduler.Exited{ID: ha.GuestID(g.ID)}
+	var plannerEvent scheduler.Event = scheduler.GuestExited{ID: ha.GuestID(g.ID)}
 	defer func() { g.host.Planner.Submit(plannerEvent) }()
 	st := g.State()
 	name, record := st.Record().Spec.Name, g.host.Journal.Record
 	switch {
 	case !st.IsOwner():
 		severity := events.Warning
-		if st.Local().Left != nil { // a planned switchover
+		if st.LocalState().Left != nil { // a planned switchover
 			severity = events.Info
 		}
 		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, st.Owner()))
 		return
-	case st.PlannedStop():
+	case st.InPlannedStop():
 		return
 	case !st.Record().Run:
 		record(events.Info, "guest-stopped", name, fmt.Sprintf("%s stopped: %s", name, exit))
@@ -104,7 +104,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 	if exit.Reason == vm.ExitIsolated {
 		reason := fmt.Sprintf("%s was stopped on this node because its lease ended (isolation: stop); it boots when it has a lease again", name)
 		record(events.Warning, "guest-isolated", name, reason)
-		g.Fail(reason)
+		g.MarkFailed(reason)
 		return
 	}
 	if a := g.attempt; a != nil && isFailure(exit) && a.IsFailedStart(uptime, scheduler.DefaultTiming()) {
@@ -113,7 +113,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		plannerEvent = scheduler.StartFailed{ID: a.ID, How: a.How, Reason: reason}
 		return
 	}
-	restart, delay, reason := vm.DecideRestart(st.Record().Spec.Restart, st.Restarts(), time.Now(), exit.Reason)
+	restart, delay, reason := vm.DecideRestart(st.Record().Spec.Restart, st.RestartTimes(), time.Now(), exit.Reason)
 	if restart && exit.Reason.IsCrash() {
 		from, err := (crashHandler{g}).rollBack(ctx, m.LastAlive)
 		if from != "" && err == nil {
@@ -134,8 +134,8 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		severity = events.Info
 	}
 	record(severity, "guest-ended", name, fmt.Sprintf("%s stopped (%s) and stays stopped: %s", name, exit, reason))
-	g.Fail(reason)
-	if err := g.SetRun(context.WithoutCancel(ctx), false); err != nil {
+	g.MarkFailed(reason)
+	if err := g.SetShouldRun(context.WithoutCancel(ctx), false); err != nil {
 		g.Log.Error("cannot store that the guest has stopped", "error", err)
 	}
 }
@@ -152,28 +152,28 @@ func isFailure(exit vm.Exit) bool {
 // stopConfirmTimeout is how long a stop waits for the peer or the witness to acknowledge it.
 const stopConfirmTimeout = 2 * time.Second
 
-// SetRun stores whether the guest should run, both in the guest record and in the lease core, which
+// SetShouldRun stores whether the guest should run, both in the guest record and in the lease core, which
 // propagates the setting to the peer and the witness.
-func (g *Guest) SetRun(ctx context.Context, run bool) error {
+func (g *Guest) SetShouldRun(ctx context.Context, shouldRun bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	before := g.State()
-	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: run} })
+	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: shouldRun} })
 	if err != nil {
 		return err
 	}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Run = run }); err != nil || run {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Run = shouldRun }); err != nil || shouldRun {
 		return err
 	}
 	g.clearStartAlarm() // a stopped guest is not expected to start
-	if before.Record().Run == run {
+	if before.Record().Run == shouldRun {
 		return nil
 	}
 	// Until the peer or the witness knows of the stop, a failover would restart the guest. The stop
 	// remains in effect even if neither answers.
 	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
 	defer cancel()
-	if g.Await(confirmCtx, func(s *state.State) bool { return s.Settled() != before.Settled() }) != nil {
+	if g.Await(confirmCtx, func(s *state.State) bool { return s.AckedLeaseChanges() != before.AckedLeaseChanges() }) != nil {
 		g.Log.Warn("neither the peer nor the witness has confirmed that the guest must stay stopped")
 	}
 	return nil

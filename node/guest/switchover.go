@@ -40,12 +40,12 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 		return errors.New("it does not run")
 	case g.host.CheckPeerAccepts() != nil: // by the peer's last known state; a node drain queries the peer beforehand
 		return g.host.CheckPeerAccepts()
-	case st.Phase() != state.Synced:
+	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
 	began := time.Now()
 	var err error
-	if protection.Resumes() {
+	if protection.ResumesOnFailover() {
 		err = g.switchOverLive(ctx, m, onPhase)
 	} else {
 		err = g.switchOverCold(ctx, m)
@@ -60,21 +60,21 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 // TransferOwnership makes the peer the owner of a guest that has been paused or stopped since the
 // given checkpoint. The peer must already have all of the guest's data. onTransferred is called as
 // soon as the peer is the owner, before the potentially slow bookkeeping for the local disks.
-func (g *Guest) TransferOwnership(ctx context.Context, since records.SwitchoverPoint, onTransferred func()) error {
-	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+func (g *Guest) TransferOwnership(ctx context.Context, pausedAt records.SwitchoverPoint, onTransferred func()) error {
+	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 	if err == nil {
 		onTransferred()
-		g.Primary.RecordSwitchover(since)
+		g.Primary.RecordSwitchover(pausedAt)
 	}
 	return err
 }
 
-// TransferStopped makes the peer the owner of a stopped guest. It fails if the guest has been
+// TransferStoppedGuest makes the peer the owner of a stopped guest. It fails if the guest has been
 // started in the meantime.
-func (g *Guest) TransferStopped(ctx context.Context) error {
+func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
 	// Flush before taking OpLock, so that user commands wait only for what remains to be flushed
 	// below. Errors are detected there.
-	_ = g.Primary.SyncDisks()
+	_ = g.Primary.FsyncDisks()
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
 	st := g.State()
@@ -83,10 +83,10 @@ func (g *Guest) TransferStopped(ctx context.Context) error {
 	}
 	// The guest is stopped, so its disks are final. Record the switchover before the ownership
 	// transfer, because this host may fail as soon as the peer owns the guest.
-	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.Local().Epoch})
-	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.LocalState().Epoch})
+	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 	if err != nil && g.IsOwner() {
-		return errors.Join(err, g.Primary.ClearSwitchover())
+		return errors.Join(err, g.Primary.ClearSwitchoverRecord())
 	}
 	return err
 }

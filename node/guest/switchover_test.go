@@ -22,13 +22,13 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	g := newTestGuest(t, "a")
-	statetest.Set(g, func(s *statetest.Fields) {
+	statetest.SetState(g, func(s *statetest.StateFields) {
 		s.Probed, s.Record.Run = true, true
 		s.Record.Spec.Disks = []vm.Disk{{Name: "d0", Path: disk, Format: vm.FormatRaw}}
 	})
 	g.OpLock.Lock() // simulate a running command
 	result := make(chan error, 1)
-	go func() { result <- g.TransferStopped(t.Context()) }()
+	go func() { result <- g.TransferStoppedGuest(t.Context()) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // succeeds once a reader is opening the FIFO
 		if err == nil {
@@ -51,18 +51,18 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 func TestTransferStopped(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		started func(*statetest.Fields)
+		started func(*statetest.StateFields)
 		refused bool
 	}{
-		"off":     {func(*statetest.Fields) {}, false},
-		"wanted":  {func(s *statetest.Fields) { s.Record.Run = true }, true},
-		"starts":  {func(s *statetest.Fields) { s.Starting = true }, true},
-		"running": {func(s *statetest.Fields) { s.Machine = &state.Machine{} }, true},
+		"off":     {func(*statetest.StateFields) {}, false},
+		"wanted":  {func(s *statetest.StateFields) { s.Record.Run = true }, true},
+		"starts":  {func(s *statetest.StateFields) { s.Starting = true }, true},
+		"running": {func(s *statetest.StateFields) { s.Machine = &state.Machine{} }, true},
 	} {
 		g := newTestGuest(t, "a")
-		g.FinishProbe()
-		statetest.Set(g, c.started)
-		err := g.TransferStopped(t.Context())
+		g.FinishLeftoverCheck()
+		statetest.SetState(g, c.started)
+		err := g.TransferStoppedGuest(t.Context())
 		if refused := err != nil && err.Error() == "it is being started"; refused != c.refused {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -25,16 +25,16 @@ func persistTPM(ctx context.Context, g *Guest, m *state.Machine) {
 		return
 	}
 	read := func() ([]byte, error) {
-		if err := g.host.Runner.CheckDisk(g.Guest, disks[i]); err != nil {
+		if err := g.host.Runner.CheckDiskReferences(g.Guest, disks[i]); err != nil {
 			return nil, err
 		}
-		file := g.Disk(disks[i])
-		return disk.Tool{Path: g.host.Runner.Host.QEMUImg}.ReadAll(ctx, file.Path, file.Format, g.Layout.Runtime)
+		file := g.DiskFile(disks[i])
+		return disk.QEMUImg{Path: g.host.Runner.Host.QEMUImg}.ReadContents(ctx, file.Path, file.Format, g.Layout.Runtime)
 	}
 	failed := false
 	task.Every(ctx, tpmSaveInterval, func() {
-		err := vm.Board{Machine: m.Machine}.StoreTPM(ctx, read)
-		if err != nil && !failed && !m.IsExitError(ctx, err) && ctx.Err() == nil {
+		err := vm.Peripherals{Machine: m.Machine}.SaveTPMState(ctx, read)
+		if err != nil && !failed && !m.IsCausedByExit(ctx, err) && ctx.Err() == nil {
 			g.host.Journal.Record(events.Warning, "tpm-not-stored", g.Name(),
 				fmt.Sprintf("%s would boot on another host with an older state of its TPM; this is tried again: %s", g.Name(), events.OneLine(err.Error())))
 		}

@@ -18,14 +18,14 @@ func TestStopDuringStart(t *testing.T) {
 	for name, started := range map[string]*state.Machine{"it comes up": {}, "it fails": nil} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				host := &Host{Planner: &fakePlanner{}, State: state.Host{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
+				host := &NodeDeps{Planner: &fakePlanner{}, State: state.NodeDeps{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
 				g := New(host, "u", records.Guest{Run: true}, records.LocalState{})
-				plan := &scheduler.Start{}
-				statetest.Set(g, func(s *statetest.Fields) { s.Plan = plan })
+				plan := &scheduler.AttemptStart{}
+				statetest.SetState(g, func(s *statetest.StateFields) { s.Plan = plan })
 				if !g.beginStart(plan) {
 					t.Fatal("an allowed start does not begin")
 				}
-				statetest.Set(g, func(s *statetest.Fields) { s.Record.Run = false }) // the stop request
+				statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Run = false }) // the stop request
 				got, done := (*state.Machine)(nil), make(chan struct{})
 				go func() {
 					defer close(done)
@@ -34,11 +34,11 @@ func TestStopDuringStart(t *testing.T) {
 						t.Error(err)
 					}
 				}()
-				for _, step := range []func(*statetest.Fields){
-					func(s *statetest.Fields) { s.Probed = true }, // no leftover process was found
-					func(s *statetest.Fields) { s.Failure = "not yet" },
+				for _, step := range []func(*statetest.StateFields){
+					func(s *statetest.StateFields) { s.Probed = true }, // no leftover process was found
+					func(s *statetest.StateFields) { s.Failure = "not yet" },
 				} {
-					statetest.Set(g, step)
+					statetest.SetState(g, step)
 					synctest.Wait()
 					select {
 					case <-done:
@@ -46,12 +46,12 @@ func TestStopDuringStart(t *testing.T) {
 					default:
 					}
 				}
-				statetest.Set(g, func(s *statetest.Fields) { s.Machine, s.Starting = started, false })
+				statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Starting = started, false })
 				<-done
 				if got != started {
 					t.Errorf("got %v, want %v", got, started)
 				}
-				statetest.Set(g, func(s *statetest.Fields) { s.Machine, s.Plan = nil, plan })
+				statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Plan = nil, plan })
 				if g.beginStart(plan) {
 					t.Error("a start that was allowed before the stop begins after it")
 				}

@@ -19,9 +19,9 @@ type Encoder struct {
 	last [sha256.Size]byte // hash of the last heartbeat or acknowledgement; zero if none
 }
 
-// Frame returns the frame kind and body for a message. The caller must send this frame next, or
+// EncodeFrame returns the frame kind and body for a message. The caller must send this frame next, or
 // else close the connection.
-func (e *Encoder) Frame(m ha.Message) (_ wire.Kind, frameBody any, _ error) {
+func (e *Encoder) EncodeFrame(m ha.Message) (_ wire.FrameKind, frameBody any, _ error) {
 	kind, err := kindOf(m)
 	if err != nil {
 		return kind, m, err
@@ -47,7 +47,7 @@ func (e *Encoder) Frame(m ha.Message) (_ wire.Kind, frameBody any, _ error) {
 // repeats reports whether m equals the previous message, and stores the hash of m for the next
 // call. Storing one hash is enough, because each direction of a connection repeats only one kind of
 // message: heartbeats or acknowledgements.
-func (e *Encoder) repeats(kind wire.Kind, m any) (bool, error) {
+func (e *Encoder) repeats(kind wire.FrameKind, m any) (bool, error) {
 	body, err := wire.Encode(m)
 	if err != nil {
 		return false, err
@@ -68,11 +68,11 @@ type Decoder struct {
 
 // NewDecoder returns a Decoder for a connection whose remote end has authenticated as the given
 // node.
-func NewDecoder(from ha.NodeID) Decoder { return Decoder{from: from} }
+func NewDecoder(authenticatedSender ha.NodeID) Decoder { return Decoder{from: authenticatedSender} }
 
-// Message decodes a frame and checks that its sender is the authenticated node. The message shares
+// DecodeFrame decodes a frame and checks that its sender is the authenticated node. The message shares
 // memory with other messages of this connection and must not be modified.
-func (d *Decoder) Message(kind wire.Kind, body []byte) (ha.Message, error) {
+func (d *Decoder) DecodeFrame(kind wire.FrameKind, body []byte) (ha.Message, error) {
 	message, err := d.read(kind, body)
 	if err != nil {
 		return nil, err
@@ -102,7 +102,7 @@ func (d *Decoder) remember(m ha.Heartbeat) ha.Message {
 	return m
 }
 
-func (d *Decoder) read(kind wire.Kind, body []byte) (ha.Message, error) {
+func (d *Decoder) read(kind wire.FrameKind, body []byte) (ha.Message, error) {
 	switch kind {
 	case kindHeartbeat:
 		return decodeAs[ha.Heartbeat](body)
@@ -127,7 +127,7 @@ func (d *Decoder) read(kind wire.Kind, body []byte) (ha.Message, error) {
 }
 
 // repeatLast returns the previous message with a new sequence number.
-func (d *Decoder) repeatLast(kind wire.Kind, seq uint64) (ha.Message, error) {
+func (d *Decoder) repeatLast(kind wire.FrameKind, seq uint64) (ha.Message, error) {
 	if kind == kindSameHeartbeat && d.packed != "" {
 		m := unpack(d.from, d.packed)
 		m.Seq = seq

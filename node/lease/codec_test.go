@@ -10,9 +10,9 @@ import (
 )
 
 // roundTrip encodes a message as for a connection and decodes it again.
-func roundTrip(t *testing.T, out *Encoder, in *Decoder, m ha.Message) (wire.Kind, ha.Message) {
+func roundTrip(t *testing.T, out *Encoder, in *Decoder, m ha.Message) (wire.FrameKind, ha.Message) {
 	t.Helper()
-	kind, body, err := out.Frame(m)
+	kind, body, err := out.EncodeFrame(m)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -20,7 +20,7 @@ func roundTrip(t *testing.T, out *Encoder, in *Decoder, m ha.Message) (wire.Kind
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := in.Message(kind, data)
+	got, err := in.DecodeFrame(kind, data)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 		return m
 	}
 	newer := beat
-	newer.Renewals = []ha.Record{beat.Renewals[0]}
+	newer.Renewals = []ha.GuestRecord{beat.Renewals[0]}
 	newer.Renewals[0].Outdated = true
 	booted := beat
 	booted.Boot++
@@ -52,16 +52,16 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 	for _, test := range []struct {
 		name  string
 		say   []ha.Message
-		kinds []wire.Kind
+		kinds []wire.FrameKind
 	}{
-		{"calm", []ha.Message{numbered(beat, 1), numbered(beat, 2), numbered(beat, 9)}, []wire.Kind{kindHeartbeat, kindSameHeartbeat, kindSameHeartbeat}},
-		{"acknowledged", []ha.Message{numbered(ack, 1), numbered(ack, 2)}, []wire.Kind{kindAck, kindSameAck}},
-		{"a changed record", []ha.Message{beat, newer, beat}, []wire.Kind{kindHeartbeat, kindHeartbeat, kindHeartbeat}},
-		{"a new incarnation", []ha.Message{beat, booted, booted}, []wire.Kind{kindHeartbeat, kindHeartbeat, kindSameHeartbeat}},
-		{"a refusal", []ha.Message{ack, refused, refused}, []wire.Kind{kindAck, kindAck, kindSameAck}},
-		{"others between", []ha.Message{beat, everyMessage[1], everyMessage[2], numbered(beat, 7)}, []wire.Kind{kindHeartbeat, kindAsk, kindClaim, kindSameHeartbeat}},
-		{"both kinds", []ha.Message{beat, ack, beat, beat, ack, ack}, []wire.Kind{kindHeartbeat, kindAck, kindHeartbeat, kindSameHeartbeat, kindAck, kindSameAck}},
-		{"never two questions alike", []ha.Message{everyMessage[2], everyMessage[2]}, []wire.Kind{kindClaim, kindClaim}},
+		{"calm", []ha.Message{numbered(beat, 1), numbered(beat, 2), numbered(beat, 9)}, []wire.FrameKind{kindHeartbeat, kindSameHeartbeat, kindSameHeartbeat}},
+		{"acknowledged", []ha.Message{numbered(ack, 1), numbered(ack, 2)}, []wire.FrameKind{kindAck, kindSameAck}},
+		{"a changed record", []ha.Message{beat, newer, beat}, []wire.FrameKind{kindHeartbeat, kindHeartbeat, kindHeartbeat}},
+		{"a new incarnation", []ha.Message{beat, booted, booted}, []wire.FrameKind{kindHeartbeat, kindHeartbeat, kindSameHeartbeat}},
+		{"a refusal", []ha.Message{ack, refused, refused}, []wire.FrameKind{kindAck, kindAck, kindSameAck}},
+		{"others between", []ha.Message{beat, everyMessage[1], everyMessage[2], numbered(beat, 7)}, []wire.FrameKind{kindHeartbeat, kindAsk, kindClaim, kindSameHeartbeat}},
+		{"both kinds", []ha.Message{beat, ack, beat, beat, ack, ack}, []wire.FrameKind{kindHeartbeat, kindAck, kindHeartbeat, kindSameHeartbeat, kindAck, kindSameAck}},
+		{"never two questions alike", []ha.Message{everyMessage[2], everyMessage[2]}, []wire.FrameKind{kindClaim, kindClaim}},
 	} {
 		out, in := Encoder{}, NewDecoder("a")
 		for i, m := range test.say {
@@ -80,12 +80,12 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 // dominate the traffic of a witness that serves many clusters.
 func TestShortFormIsShort(t *testing.T) {
 	out := Encoder{}
-	if _, _, err := out.Frame(everyMessage[0]); err != nil {
+	if _, _, err := out.EncodeFrame(everyMessage[0]); err != nil {
 		t.Fatal(err)
 	}
 	again := everyMessage[0].(ha.Heartbeat)
 	again.Seq = 1 << 31
-	_, body, err := out.Frame(again)
+	_, body, err := out.EncodeFrame(again)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,8 +101,8 @@ func TestNothingToRepeat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, kind := range []wire.Kind{kindSameHeartbeat, kindSameAck} {
-		if m, err := in.Message(kind, seq); !errors.Is(err, wire.ErrMalformed) {
+	for _, kind := range []wire.FrameKind{kindSameHeartbeat, kindSameAck} {
+		if m, err := in.DecodeFrame(kind, seq); !errors.Is(err, wire.ErrMalformed) {
 			t.Errorf("kind %d: %+v, %v", kind, m, err)
 		}
 	}

@@ -23,10 +23,10 @@ func compact(m *ha.Heartbeat) {
 	for _, id := range []*ha.NodeID{&m.From, &c.By, &c.Nodes[0], &c.Nodes[1], &c.Witness, &c.Bias} {
 		intern(id)
 	}
-	levels := []ha.Level{ha.LevelNone, ha.LevelRestart, ha.LevelResume, ha.LevelFT}
-	for _, list := range []*[]ha.Record{&m.Renewals, &m.Handovers} {
+	levels := []ha.ProtectionLevel{ha.LevelNone, ha.LevelRestart, ha.LevelResume, ha.LevelFT}
+	for _, list := range []*[]ha.GuestRecord{&m.Renewals, &m.Handovers} {
 		if cap(*list) > len(*list) {
-			*list = append(make([]ha.Record, 0, len(*list)), *list...)
+			*list = append(make([]ha.GuestRecord, 0, len(*list)), *list...)
 		}
 		for i := range *list {
 			r := &(*list)[i]

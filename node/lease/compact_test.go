@@ -16,9 +16,9 @@ func TestRetainedHeartbeatIsCompact(t *testing.T) {
 	sent.Cluster.Nodes, sent.Cluster.Witness = [2]ha.NodeID{"host-a", "host-b"}, "witness-1"
 	record := sent.Renewals[0]
 	record.Owner, record.Standby, record.Arbiter = "host-a", "host-b", "witness-1"
-	sent.Renewals = []ha.Record{record, record, record}
+	sent.Renewals = []ha.GuestRecord{record, record, record}
 	sent.Renewals[2].Guest = ha.GuestID(strings.Repeat("g", maxPacked))
-	sent.Handovers = []ha.Record{record}
+	sent.Handovers = []ha.GuestRecord{record}
 	out, in := Encoder{}, NewDecoder("a")
 	_, message := roundTrip(t, &out, &in, sent)
 	if !reflect.DeepEqual(message, sent) {

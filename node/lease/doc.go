@@ -1,5 +1,5 @@
 // Package lease runs the lease protocol of package ha on a node. Driver feeds events to the lease
-// core, which is the protocol's state machine (ha.Core), and executes the actions that the core
+// core, which is the protocol's state machine (ha.LeaseCore), and executes the actions that the core
 // returns. The protocol's messages travel between the nodes and to the witness on dedicated
 // connections, called links.
 //

@@ -15,25 +15,25 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Driver runs the lease core, the state machine of the lease protocol (ha.Core). One goroutine
+// Driver runs the lease core, the state machine of the lease protocol (ha.LeaseCore). One goroutine
 // feeds events to the core and executes the resulting actions in order. None of the Driver's
 // callbacks may wait for the network or a guest. The Driver waits only for the database, because a
 // vote must be durable before it is sent.
 type Driver struct {
 	// These fields must be set before Run.
-	Guests          Guests
+	Guests          GuestActionHandler
 	Send            func(to ha.NodeID, m ha.Message)
 	Fence           func(ha.Fence)
-	OnClusterChange func(ha.Cluster)
+	OnClusterChange func(ha.ClusterConfig)
 	OnNotice        func(ha.Action) // receives the core's informational actions, such as alarms and the reasons for decisions
 
-	core      *ha.Core
+	core      *ha.LeaseCore
 	db        *store.DB
 	tick      time.Duration
 	leaseTime atomic.Int64 // current lease duration
 	log       *slog.Logger
 	events    chan ha.Event
-	queries   chan func(*ha.Core)
+	queries   chan func(*ha.LeaseCore)
 	done      chan struct{}
 	fatal     chan error // capacity 1
 
@@ -41,10 +41,10 @@ type Driver struct {
 	waiting map[uint64]chan ha.Reply
 }
 
-// Guests executes the lease state machine's decisions about the guests on this node. Its methods
+// GuestActionHandler executes the lease state machine's decisions about the guests on this node. Its methods
 // must not block.
-type Guests interface {
-	SetOwner(ha.Record)
+type GuestActionHandler interface {
+	SetOwner(ha.GuestRecord)
 	Renew(ha.Renew)
 	TakeOver(ha.TakeOver)
 	Yield(ha.Yield)
@@ -57,7 +57,7 @@ func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 	return &Driver{
 		db: db, log: log,
 		events:  make(chan ha.Event, 1024),
-		queries: make(chan func(*ha.Core)),
+		queries: make(chan func(*ha.LeaseCore)),
 		done:    make(chan struct{}),
 		fatal:   make(chan error, 1),
 		waiting: map[uint64]chan ha.Reply{},
@@ -66,8 +66,8 @@ func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 
 // Load creates the lease state machine from the stored state and returns the stored lease records.
 // Once Run has started, Load may only be called on the state machine's goroutine.
-func (d *Driver) Load(self string, boot uint64) ([]ha.Record, error) {
-	setup := ha.Setup{Self: ha.NodeID(self), Boot: boot, Timing: ha.DefaultTiming(), Start: ha.Time(guard.Now())}
+func (d *Driver) Load(selfName string, agentStartCount uint64) ([]ha.GuestRecord, error) {
+	setup := ha.CoreSetup{Self: ha.NodeID(selfName), Boot: agentStartCount, Timing: ha.DefaultTiming(), Start: ha.Time(guard.BoottimeNS())}
 	err := d.db.View(func(tx *store.Tx) error {
 		shared, err := records.ClusterConfig.Get(tx, store.SingletonKey)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -84,26 +84,26 @@ func (d *Driver) Load(self string, boot uint64) ([]ha.Record, error) {
 		return nil, fmt.Errorf("load the leases: %w", err)
 	}
 	d.tick = setup.Timing.Tick
-	if d.core, err = ha.NewCore(setup); err == nil {
+	if d.core, err = ha.NewLeaseCore(setup); err == nil {
 		d.updateLeaseTime(d.core.Status().Cluster)
 	}
 	return setup.Records, err
 }
 
-// LeaseTime returns the current lease duration.
-func (d *Driver) LeaseTime() time.Duration { return time.Duration(d.leaseTime.Load()) }
+// LeaseDuration returns the current lease duration.
+func (d *Driver) LeaseDuration() time.Duration { return time.Duration(d.leaseTime.Load()) }
 
-func (d *Driver) updateLeaseTime(c ha.Cluster) {
+func (d *Driver) updateLeaseTime(c ha.ClusterConfig) {
 	if c.Lease == 0 {
 		c.Lease = ha.DefaultTiming().Lease
 	}
 	d.leaseTime.Store(int64(c.Lease))
 }
 
-// Fatal returns a channel that receives an error if a database write of the lease protocol may or
+// FatalErrors returns a channel that receives an error if a database write of the lease protocol may or
 // may not have reached the disk. The agent must then exit, because only reopening the database
 // shows what was stored.
-func (d *Driver) Fatal() <-chan error { return d.fatal }
+func (d *Driver) FatalErrors() <-chan error { return d.fatal }
 
 // Run feeds events and clock ticks to the lease state machine until ctx is done.
 func (d *Driver) Run(ctx context.Context) {
@@ -142,12 +142,12 @@ func (d *Driver) Submit(event ha.Event) {
 	}
 }
 
-// Inspect calls query on the goroutine that owns the lease state machine, and waits for it to
+// WithCore calls query on the goroutine that owns the lease state machine, and waits for it to
 // return.
-func (d *Driver) Inspect(ctx context.Context, query func(*ha.Core)) error {
+func (d *Driver) WithCore(ctx context.Context, query func(*ha.LeaseCore)) error {
 	ran := make(chan struct{})
 	select {
-	case d.queries <- func(c *ha.Core) { query(c); close(ran) }:
+	case d.queries <- func(c *ha.LeaseCore) { query(c); close(ran) }:
 		<-ran
 		return nil
 	case <-ctx.Done():
@@ -159,12 +159,12 @@ func (d *Driver) Inspect(ctx context.Context, query func(*ha.Core)) error {
 
 // Request sends a request to the lease state machine and waits for the reply. The callback builds
 // the request event, given the ID that the reply will carry.
-func (d *Driver) Request(ctx context.Context, newEvent func(id uint64) ha.Event) error {
+func (d *Driver) Request(ctx context.Context, newRequestEvent func(id uint64) ha.Event) error {
 	reply := d.newReplyChan()
-	err := d.Inspect(ctx, func(*ha.Core) {
+	err := d.WithCore(ctx, func(*ha.LeaseCore) {
 		d.nextID++
 		d.waiting[d.nextID] = reply
-		d.step(newEvent(d.nextID))
+		d.step(newRequestEvent(d.nextID))
 	})
 	if err != nil {
 		return err
@@ -189,7 +189,7 @@ func (d *Driver) newReplyChan() chan ha.Reply { return make(chan ha.Reply, 1) }
 // replyError converts a refusal by the lease state machine to an API error. It returns nil for
 // success.
 func replyError(r ha.Reply) error {
-	codes := map[ha.Code]model.Code{
+	codes := map[ha.ReplyCode]model.Code{
 		ha.CodeNotFound: model.NotFound, ha.CodeConflict: model.Conflict, ha.CodeNotOwner: model.Conflict, ha.CodeUnsafe: model.Unsafe,
 		ha.CodeOutdated: model.Unsafe, ha.CodeUnreachable: model.Unreachable, ha.CodeStorage: model.Failed, ha.CodeInvalid: model.Usage,
 	}
@@ -208,7 +208,7 @@ func replyError(r ha.Reply) error {
 // the state machine.
 func (d *Driver) step(event ha.Event) {
 	for event != nil {
-		actions := d.core.Step(ha.Time(guard.Now()), event)
+		actions := d.core.Step(ha.Time(guard.BoottimeNS()), event)
 		event = nil
 		rest, err := d.persist(actions)
 		if err != nil {
@@ -277,20 +277,20 @@ func storeDecision(tx *store.Tx, action ha.Action) error {
 		if err := storeEpochEnd(tx, a.Record); err != nil {
 			return err
 		}
-		_, err := records.Leases.PutEpoch(tx, string(a.Record.Guest), a.Record, a.Record.Epoch)
+		_, err := records.Leases.PutWithEpoch(tx, string(a.Record.Guest), a.Record, a.Record.Epoch)
 		return err
 	case ha.PersistCluster:
 		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, a.Cluster)
 		return err
 	case ha.Erase:
-		return errors.Join(records.Leases.Remove(tx, string(a.Guest)), records.EpochEnds.Remove(tx, string(a.Guest)))
+		return errors.Join(records.Leases.DeleteIfExists(tx, string(a.Guest)), records.EpochEnds.DeleteIfExists(tx, string(a.Guest)))
 	}
 	return fmt.Errorf("no way to store %T", action)
 }
 
 // storeEpochEnd checks whether next gives a guest a new owner. If so, it records the previous
 // owner's last epoch and whether the replica was in sync at that time.
-func storeEpochEnd(tx *store.Tx, next ha.Record) error {
+func storeEpochEnd(tx *store.Tx, next ha.GuestRecord) error {
 	before, err := records.Leases.Get(tx, string(next.Guest))
 	if errors.Is(err, store.ErrNotFound) || err == nil && before.Value.Owner == next.Owner {
 		return nil

@@ -16,8 +16,8 @@ func TestCanceledRequest(t *testing.T) {
 	t.Parallel()
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	core := leasetest.New(t, db, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a"}, Mode: ha.ModeNone, By: "a"})
-	err := core.Request(t.Context(), func(id uint64) ha.Event { return ha.AddGuest{ID: id, Record: ha.Record{Guest: "web"}} })
+	core := leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a"}, Mode: ha.ModeNone, By: "a"})
+	err := core.Request(t.Context(), func(id uint64) ha.Event { return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: "web"}} })
 	if err != nil {
 		t.Fatal(err)
 	}

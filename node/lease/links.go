@@ -42,19 +42,19 @@ const (
 // errLeaseTimeChanged closes a connection whose timeouts were set for a different lease duration.
 var errLeaseTimeChanged = errors.New("the lease duration has changed")
 
-// Links holds the connections that carry the lease protocol's messages to and from the other
+// VoterLinks holds the connections that carry the lease protocol's messages to and from the other
 // voters: the peer and the witness. Sending never blocks: a message is dropped if its queue is full
 // or its connection is down, which the protocol tolerates.
-type Links struct {
+type VoterLinks struct {
 	dial    func(ctx context.Context, to ha.NodeID) (*wire.Conn, error)
 	deliver func(ha.Message)
 	status  func(to ha.NodeID, up bool)
 	log     *slog.Logger
 	ctx     context.Context // closes the outgoing links when done
 
-	// LeaseTime returns the lease duration. If it is nil, the default applies. It must be set
+	// LeaseDuration returns the lease duration. If it is nil, the default applies. It must be set
 	// before the first Send.
-	LeaseTime func() time.Duration
+	LeaseDuration func() time.Duration
 
 	tasks sync.WaitGroup
 
@@ -64,20 +64,20 @@ type Links struct {
 	incoming map[ha.NodeID]*sendQueue
 }
 
-// NewLinks returns a set of lease connections, none of which is open yet. dial connects to the peer
+// NewVoterLinks returns a set of lease connections, none of which is open yet. dial connects to the peer
 // or a witness. deliver receives every incoming message, and status is called when an outgoing
 // connection comes up or goes down. deliver and status must not block. A witness never dials, so it
 // passes nil for dial and status. The connections close in the background when ctx is done.
-func NewLinks(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),
-	deliver func(ha.Message), status func(ha.NodeID, bool), log *slog.Logger) *Links {
-	return &Links{
+func NewVoterLinks(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),
+	deliver func(ha.Message), status func(ha.NodeID, bool), log *slog.Logger) *VoterLinks {
+	return &VoterLinks{
 		ctx: ctx, dial: dial, deliver: deliver, status: status, log: log,
 		outgoing: map[ha.NodeID]*sendQueue{}, incoming: map[ha.NodeID]*sendQueue{},
 	}
 }
 
-// Wait blocks until the context is done and all outgoing links have closed.
-func (l *Links) Wait() {
+// WaitClosed blocks until the context is done and all outgoing links have closed.
+func (l *VoterLinks) WaitClosed() {
 	<-l.ctx.Done()
 	l.mu.Lock()
 	l.closed = true
@@ -104,7 +104,7 @@ func newSendQueue() *sendQueue {
 // Send queues a message for the given node or witness. A request goes over an outgoing connection,
 // which Send opens if necessary. A reply goes over the connection that the recipient opened, and is
 // dropped if there is none.
-func (l *Links) Send(to ha.NodeID, message ha.Message) {
+func (l *VoterLinks) Send(to ha.NodeID, message ha.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	table := l.outgoing
@@ -129,7 +129,7 @@ func (l *Links) Send(to ha.NodeID, message ha.Message) {
 }
 
 // maintainLink keeps a link to a target connected for as long as messages are sent to it.
-func (l *Links) maintainLink(to ha.NodeID, out *sendQueue) {
+func (l *VoterLinks) maintainLink(to ha.NodeID, out *sendQueue) {
 	defer func() {
 		l.mu.Lock()
 		delete(l.outgoing, to)
@@ -162,16 +162,16 @@ func (l *Links) maintainLink(to ha.NodeID, out *sendQueue) {
 	}
 }
 
-func (l *Links) leaseTime() time.Duration {
-	if l.LeaseTime == nil {
+func (l *VoterLinks) leaseTime() time.Duration {
+	if l.LeaseDuration == nil {
 		return ha.DefaultTiming().Lease
 	}
-	return l.LeaseTime()
+	return l.LeaseDuration()
 }
 
 // scaleTimeouts shortens a connection's timeouts for short leases, so that a dead connection is
 // detected before the lease expires.
-func (l *Links) scaleTimeouts(conn *wire.Conn) {
+func (l *VoterLinks) scaleTimeouts(conn *wire.Conn) {
 	if defaultLease := ha.DefaultTiming().Lease; l.leaseTime() < defaultLease {
 		read, _ := conn.Timeouts()
 		timeout := max(read*l.leaseTime()/defaultLease, minLinkTimeout)
@@ -179,7 +179,7 @@ func (l *Links) scaleTimeouts(conn *wire.Conn) {
 	}
 }
 
-func (l *Links) isIdle(out *sendQueue) bool {
+func (l *VoterLinks) isIdle(out *sendQueue) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Since(out.used) > linkIdleTimeout
@@ -199,7 +199,7 @@ func drain(queue chan queuedMessage) {
 
 // runConn serves one connection until it fails. It writes in the calling goroutine and reads in a
 // second one.
-func (l *Links) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) error {
+func (l *VoterLinks) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) error {
 	ctx, cancel := context.WithCancelCause(l.ctx)
 	defer cancel(nil)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
@@ -215,7 +215,7 @@ func (l *Links) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) error {
 				cancel(err)
 				return
 			}
-			message, err := decoder.Message(kind, body)
+			message, err := decoder.DecodeFrame(kind, body)
 			if err != nil {
 				cancel(err)
 				return
@@ -234,7 +234,7 @@ func (l *Links) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) error {
 			if time.Since(next.at) > maxMessageAge {
 				continue
 			}
-			kind, body, err := encoder.Frame(next.message)
+			kind, body, err := encoder.EncodeFrame(next.message)
 			if err != nil {
 				return err
 			}
@@ -245,22 +245,22 @@ func (l *Links) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) error {
 	}
 }
 
-// Options returns the wire options for a lease connection between nodes. Either side closes the
+// ConnOptions returns the wire options for a lease connection between nodes. Either side closes the
 // connection if it cannot read or write for peerTimeout. The read buffer is small, because the
 // frames are.
-func Options() wire.Options {
+func ConnOptions() wire.Options {
 	return wire.Options{MaxFrame: 1 << 20, Buffer: 4 << 10, ReadTimeout: peerTimeout, WriteTimeout: peerTimeout}
 }
 
-// WitnessOptions returns the wire options for a lease connection to a witness.
-func WitnessOptions() wire.Options {
-	opts := Options()
+// WitnessConnOptions returns the wire options for a lease connection to a witness.
+func WitnessConnOptions() wire.Options {
+	opts := ConnOptions()
 	opts.ReadTimeout, opts.WriteTimeout = witnessTimeout, witnessTimeout
 	return opts
 }
 
-// Serve handles an incoming lease connection. It is a transport.Handler.
-func (l *Links) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+// Serve handles an incoming lease connection. It is a transport.ConnHandler.
+func (l *VoterLinks) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(peerTimeout, peerTimeout)
 	from, out := ha.NodeID(hello.Node), newSendQueue()
 	l.mu.Lock()

@@ -20,7 +20,7 @@ import (
 // endpoint is one node's side of the lease connections. It records the messages and connection
 // status changes that it receives.
 type endpoint struct {
-	*Links
+	*VoterLinks
 	mu   sync.Mutex
 	got  []ha.Message
 	ups  []bool
@@ -29,7 +29,7 @@ type endpoint struct {
 
 func newEndpoint(ctx context.Context) *endpoint {
 	e := &endpoint{}
-	e.Links = NewLinks(ctx, func(ctx context.Context, to ha.NodeID) (*wire.Conn, error) { return e.dial(ctx, to) },
+	e.VoterLinks = NewVoterLinks(ctx, func(ctx context.Context, to ha.NodeID) (*wire.Conn, error) { return e.dial(ctx, to) },
 		func(m ha.Message) { e.mu.Lock(); e.got = append(e.got, m); e.mu.Unlock() },
 		func(_ ha.NodeID, up bool) { e.mu.Lock(); e.ups = append(e.ups, up); e.mu.Unlock() },
 		slog.New(slog.DiscardHandler))
@@ -65,21 +65,21 @@ func connect(a, b *endpoint, self ha.NodeID) (dials *int) {
 		near, far := net.Pipe()
 		go func() {
 			defer far.Close()
-			b.Serve(ctx, wire.NewConn(far, Options()), wire.Hello{Node: string(self)})
+			b.Serve(ctx, wire.NewConn(far, ConnOptions()), wire.Hello{Node: string(self)})
 		}()
-		return wire.NewConn(near, Options()), nil
+		return wire.NewConn(near, ConnOptions()), nil
 	}
 	return dials
 }
 
 var everyMessage = []ha.Message{
-	ha.Heartbeat{From: "a", Boot: 1, Seq: 2, Cluster: ha.Cluster{Gen: 3, By: "a", Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeWitness, Witness: "w"},
-		Renewals: []ha.Record{{Guest: "g", Epoch: 4, Rev: 5, Owner: "a", Standby: "b", Run: true, Level: ha.LevelResume}}},
+	ha.Heartbeat{From: "a", Boot: 1, Seq: 2, Cluster: ha.ClusterConfig{Gen: 3, By: "a", Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeWitness, Witness: "w"},
+		Renewals: []ha.GuestRecord{{Guest: "g", Epoch: 4, Rev: 5, Owner: "a", Standby: "b", Run: true, Level: ha.LevelResume}}},
 	ha.Ask{From: "a", Boot: 1, Seq: 3, Guest: "g", Epoch: 5, Force: true},
 	ha.Claim{From: "a", Boot: 1, Seq: 4, ID: 5, To: 6, Guest: "g", Prior: 4, Epoch: 5},
 	ha.Ack{From: "a", FromBoot: 1, Boot: 2, Seq: 3, Grants: []ha.Grant{{Guest: "g", Epoch: 4, OK: true}}},
 	ha.AskReply{From: "a", Guest: "g", Epoch: 5, Would: true, Verdict: ha.Granted, Reason: "r"},
-	ha.ClaimReply{From: "a", Guest: "g", Epoch: 5, OK: true, Record: ha.Record{Guest: "g", Owner: "a"}},
+	ha.ClaimReply{From: "a", Guest: "g", Epoch: 5, OK: true, Record: ha.GuestRecord{Guest: "g", Owner: "a"}},
 }
 
 func withSender(m ha.Message, node ha.NodeID) ha.Message {
@@ -122,7 +122,7 @@ func TestBothWays(t *testing.T) {
 }
 
 func TestEveryMessageHasAFrameKind(t *testing.T) {
-	kinds := map[wire.Kind]bool{}
+	kinds := map[wire.FrameKind]bool{}
 	for _, m := range everyMessage {
 		kind, err := kindOf(m)
 		if err != nil || kinds[kind] {
@@ -178,7 +178,7 @@ func blackHole(ctx context.Context, reads bool) func(context.Context, ha.NodeID)
 			}
 			<-ctx.Done()
 		}()
-		return wire.NewConn(near, Options()), nil
+		return wire.NewConn(near, ConnOptions()), nil
 	}
 }
 
@@ -290,7 +290,7 @@ func TestEverythingEndsWithItsContext(t *testing.T) {
 		a, b := newEndpoint(ctx), newEndpoint(ctx)
 		connect(a, b, "a")
 		waited := make(chan struct{})
-		go func() { a.Wait(); close(waited) }()
+		go func() { a.WaitClosed(); close(waited) }()
 		a.Send("b", everyMessage[0])
 		synctest.Wait()
 		select {
@@ -310,7 +310,7 @@ func TestEverythingEndsWithItsContext(t *testing.T) {
 
 // TestLinksThatOnlyAnswer checks that Send is safe on a witness, which has no dialer.
 func TestLinksThatOnlyAnswer(t *testing.T) {
-	l := NewLinks(t.Context(), nil, func(ha.Message) {}, nil, slog.New(slog.DiscardHandler))
+	l := NewVoterLinks(t.Context(), nil, func(ha.Message) {}, nil, slog.New(slog.DiscardHandler))
 	l.Send("a", everyMessage[0])
 	l.Send("a", everyMessage[3])
 }
@@ -324,7 +324,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add(uint8(kindHeartbeat), []byte{0xdf, 0xff, 0xff, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, kind uint8, body []byte) {
 		in := NewDecoder("a")
-		message, err := in.Message(wire.Kind(kind), body)
+		message, err := in.DecodeFrame(wire.FrameKind(kind), body)
 		switch {
 		case err == nil && message.Sender() != "a":
 			t.Errorf("taken from %q", message.Sender())
@@ -339,8 +339,8 @@ func encoded(f *testing.F, m ha.Message) []byte {
 	near, far := net.Pipe()
 	defer near.Close()
 	defer far.Close()
-	go func() { _ = wire.NewConn(near, Options()).Send(20, m) }()
-	_, body, err := wire.NewConn(far, Options()).Receive()
+	go func() { _ = wire.NewConn(near, ConnOptions()).Send(20, m) }()
+	_, body, err := wire.NewConn(far, ConnOptions()).Receive()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -352,9 +352,9 @@ func encoded(f *testing.F, m ha.Message) []byte {
 func TestWitnessTimeout(t *testing.T) {
 	timing := ha.DefaultTiming()
 	quiet := timing.Lease/3 + 2*timing.Tick
-	again := WitnessOptions().ReadTimeout + minRedialDelay*3/2
-	if WitnessOptions().ReadTimeout < quiet+timing.Lease/10 || again > timing.Lease*3/4 {
+	again := WitnessConnOptions().ReadTimeout + minRedialDelay*3/2
+	if WitnessConnOptions().ReadTimeout < quiet+timing.Lease/10 || again > timing.Lease*3/4 {
 		t.Errorf("a silence of %s: heartbeats come every %s, and a new link is made after %s of a lease of %s",
-			WitnessOptions().ReadTimeout, quiet, again, timing.Lease)
+			WitnessConnOptions().ReadTimeout, quiet, again, timing.Lease)
 	}
 }

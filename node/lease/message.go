@@ -9,7 +9,7 @@ import (
 
 // Frame kinds of the lease protocol.
 const (
-	kindHeartbeat wire.Kind = 16 + iota
+	kindHeartbeat wire.FrameKind = 16 + iota
 	kindAck
 	kindAsk
 	kindAskReply
@@ -22,7 +22,7 @@ const (
 )
 
 // kindOf returns the frame kind of a message.
-func kindOf(m ha.Message) (wire.Kind, error) {
+func kindOf(m ha.Message) (wire.FrameKind, error) {
 	switch m.(type) {
 	case ha.Heartbeat:
 		return kindHeartbeat, nil

@@ -31,7 +31,7 @@ func pack(m *ha.Heartbeat) string {
 		p.name(string(id))
 	}
 	p.name(string(c.Mode))
-	for _, list := range [][]ha.Record{m.Renewals, m.Handovers} {
+	for _, list := range [][]ha.GuestRecord{m.Renewals, m.Handovers} {
 		if list == nil {
 			p.numbers(0)
 			continue
@@ -81,7 +81,7 @@ func (p *packer) name(s string) {
 	p.names = append(p.names, s)
 }
 
-func (p *packer) record(r *ha.Record) {
+func (p *packer) record(r *ha.GuestRecord) {
 	for _, s := range []string{string(r.Guest), string(r.Owner), string(r.Standby), string(r.Arbiter), string(r.Level), string(r.Bound)} {
 		p.name(s)
 	}
@@ -105,13 +105,13 @@ func unpack(from ha.NodeID, packed string) (m ha.Heartbeat) {
 	for _, id := range []*ha.NodeID{&c.By, &c.Nodes[0], &c.Nodes[1], &c.Witness, &c.Bias} {
 		*id = ha.NodeID(u.name())
 	}
-	c.Mode = ha.Mode(u.name())
-	for _, list := range []*[]ha.Record{&m.Renewals, &m.Handovers} {
+	c.Mode = ha.TiebreakerMode(u.name())
+	for _, list := range []*[]ha.GuestRecord{&m.Renewals, &m.Handovers} {
 		n := u.number()
 		if n == 0 {
 			continue
 		}
-		*list = make([]ha.Record, n-1)
+		*list = make([]ha.GuestRecord, n-1)
 		for i := range *list {
 			u.record(&(*list)[i])
 		}
@@ -162,9 +162,9 @@ func (u *unpacker) name() string {
 	return s
 }
 
-func (u *unpacker) record(r *ha.Record) {
+func (u *unpacker) record(r *ha.GuestRecord) {
 	r.Guest, r.Owner, r.Standby, r.Arbiter = ha.GuestID(u.name()), ha.NodeID(u.name()), ha.NodeID(u.name()), ha.NodeID(u.name())
-	r.Level, r.Bound = ha.Level(u.name()), ha.NodeID(u.name())
+	r.Level, r.Bound = ha.ProtectionLevel(u.name()), ha.NodeID(u.name())
 	r.Epoch, r.Rev, r.Promised, r.Lease = u.number(), u.number(), u.number(), time.Duration(u.number())
 	flags := u.number()
 	for i, set := range []*bool{&r.Run, &r.Outdated, &r.Gone, &r.Taking, &r.Handed, &r.Alone} {

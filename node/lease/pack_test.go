@@ -21,14 +21,14 @@ func TestPackedHeartbeatIsExact(t *testing.T) {
 	check := func(m ha.Heartbeat, few uint8) bool {
 		few %= 6
 		m.Renewals, m.Handovers = m.Renewals[:min(len(m.Renewals), int(few))], m.Handovers[:min(len(m.Handovers), 2)]
-		for _, list := range [][]ha.Record{m.Renewals, m.Handovers} {
+		for _, list := range [][]ha.GuestRecord{m.Renewals, m.Handovers} {
 			for i := range list {
 				r := &list[i]
 				for _, id := range []*ha.NodeID{&r.Owner, &r.Standby, &r.Arbiter, &r.Bound} {
 					*id = ha.NodeID(names[random.IntN(len(names))])
 				}
 				r.Guest = ha.GuestID(names[random.IntN(len(names))])
-				r.Level = ha.Level(names[random.IntN(len(names))])
+				r.Level = ha.ProtectionLevel(names[random.IntN(len(names))])
 			}
 		}
 		m.From = ha.NodeID(names[random.IntN(len(names))])
@@ -48,14 +48,14 @@ func TestPackedHeartbeatIsExact(t *testing.T) {
 	if packed < 500 || long < 10 {
 		t.Errorf("%d heartbeats were packed, %d were too long", packed, long)
 	}
-	for _, m := range []ha.Heartbeat{{}, {Renewals: []ha.Record{}}, {Handovers: []ha.Record{{}}}} {
+	for _, m := range []ha.Heartbeat{{}, {Renewals: []ha.GuestRecord{}}, {Handovers: []ha.GuestRecord{{}}}} {
 		if got := unpack(m.From, pack(&m)); !reflect.DeepEqual(got, m) {
 			t.Errorf("%+v became %+v", m, got)
 		}
 	}
 	many := ha.Heartbeat{From: "a"}
 	for i := range 30 {
-		many.Renewals = append(many.Renewals, ha.Record{Guest: ha.GuestID(rune('A' + i)), Owner: "a", Standby: ha.NodeID(rune('a' + i))})
+		many.Renewals = append(many.Renewals, ha.GuestRecord{Guest: ha.GuestID(rune('A' + i)), Owner: "a", Standby: ha.NodeID(rune('a' + i))})
 	}
 	if got := unpack("a", pack(&many)); !reflect.DeepEqual(got, many) {
 		t.Errorf("with many names: %+v", got)
@@ -66,11 +66,11 @@ func TestPackedHeartbeatIsExact(t *testing.T) {
 // and that the decoded lease records share that memory. A witness for a thousand clusters retains
 // the last heartbeat of every node.
 func TestRetainedHeartbeatIsPacked(t *testing.T) {
-	sent := ha.Heartbeat{From: "shop-host-a", Boot: 7, Seq: 1 << 20, To: 9, Cluster: ha.Cluster{
+	sent := ha.Heartbeat{From: "shop-host-a", Boot: 7, Seq: 1 << 20, To: 9, Cluster: ha.ClusterConfig{
 		Gen: 1, By: "shop-host-a", Nodes: [2]ha.NodeID{"shop-host-a", "shop-host-b"}, Mode: ha.ModeWitness, Witness: "witness-0123456789ab",
 	}}
 	for _, guest := range []ha.GuestID{"2b1c1f0e-0a5f-4dd2-9d5c-0a3b5f6c7d8e", "91d0d3c5-1c7f-4e0b-8a64-5b2f9d3c1a77"} {
-		sent.Renewals = append(sent.Renewals, ha.Record{
+		sent.Renewals = append(sent.Renewals, ha.GuestRecord{
 			Guest: guest, Epoch: 1, Rev: 3, Owner: "shop-host-a", Standby: "shop-host-b", Arbiter: "witness-0123456789ab", Run: true, Level: ha.LevelResume,
 		})
 	}

@@ -10,12 +10,12 @@ import (
 // defaultWindow is how long a node must be silent before a failover may begin, at the default lease
 // duration. A peer or witness that has been silent for longer is shown as unreachable, even if a
 // long lease makes the protocol wait longer.
-var defaultWindow = ha.Time(ha.DefaultTiming().Window())
+var defaultWindow = ha.Time(ha.DefaultTiming().LeaseExpiryWait())
 
-// IsRecent reports whether the peer or witness whose last message arrived at lastSeen still counts
+// IsVoterReachable reports whether the peer or witness whose last message arrived at lastSeen still counts
 // as reachable.
-func IsRecent(core ha.Status, lastSeen ha.Time) bool {
-	return lastSeen != 0 && core.Now-lastSeen <= min(core.FailureTimeout, defaultWindow)
+func IsVoterReachable(coreStatus ha.CoreStatus, lastSeen ha.Time) bool {
+	return lastSeen != 0 && coreStatus.Now-lastSeen <= min(coreStatus.FailureTimeout, defaultWindow)
 }
 
 // IsPeerReachable reports whether a lease protocol message has recently arrived from the peer.
@@ -23,9 +23,9 @@ func (d *Driver) IsPeerReachable() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	reachable := false
-	err := d.Inspect(ctx, func(c *ha.Core) {
-		status := c.StatusOf("")
-		reachable = IsRecent(status, status.PeerLastSeen)
+	err := d.WithCore(ctx, func(c *ha.LeaseCore) {
+		status := c.StatusForGuest("")
+		reachable = IsVoterReachable(status, status.PeerLastSeen)
 	})
 	return err == nil && reachable
 }

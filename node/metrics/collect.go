@@ -11,9 +11,9 @@ import (
 	"vmctl/vm"
 )
 
-// Source provides the status and usage of this node and the guests it owns, without contacting the
+// StatusAndUsageSource provides the status and usage of this node and the guests it owns, without contacting the
 // peer.
-type Source interface {
+type StatusAndUsageSource interface {
 	Status(ctx context.Context) (api.Status, error)
 	Usage(ctx context.Context) (api.NodeUsage, error)
 }
@@ -26,7 +26,7 @@ const (
 )
 
 // collector queries its source on every scrape.
-type collector struct{ source Source }
+type collector struct{ source StatusAndUsageSource }
 
 // Describe sends no descriptors, because the set of metrics depends on the guests and their
 // protection levels.

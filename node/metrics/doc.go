@@ -11,7 +11,7 @@
 //
 // # Load history
 //
-// A HistoryRecorder stores the resource usage of both hosts and their guests.
+// A LoadHistoryRecorder stores the resource usage of both hosts and their guests.
 //
 //   - The history has its own file of bounded size. The agent works even if that file is missing or
 //     corrupt.

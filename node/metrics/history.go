@@ -35,9 +35,9 @@ var (
 	coarseLog = store.NewLog[record]("ten-minutes")
 )
 
-// HistoryRecorder samples the load of both nodes every minute, stores it, and answers history
+// LoadHistoryRecorder samples the load of both nodes every minute, stores it, and answers history
 // queries.
-type HistoryRecorder struct {
+type LoadHistoryRecorder struct {
 	Path     string // of the history database
 	Source   api.Measurer
 	OnSample func(api.Load) // called with each minute's load; may be nil
@@ -49,7 +49,7 @@ type HistoryRecorder struct {
 }
 
 // Run records samples until ctx is done.
-func (k *HistoryRecorder) Run(ctx context.Context) {
+func (k *LoadHistoryRecorder) Run(ctx context.Context) {
 	defer k.close()
 	last := k.sample(ctx)
 	task.Every(ctx, sampleInterval, func() {
@@ -76,7 +76,7 @@ func (k *HistoryRecorder) Run(ctx context.Context) {
 }
 
 // sample queries the usage of both nodes, and omits a node that does not respond.
-func (k *HistoryRecorder) sample(ctx context.Context) (all []api.NodeUsage) {
+func (k *LoadHistoryRecorder) sample(ctx context.Context) (all []api.NodeUsage) {
 	for _, query := range []func(context.Context) (api.NodeUsage, error){k.Source.Usage, k.Source.PeerUsage} {
 		if usage, err := query(ctx); err == nil {
 			all = append(all, usage)
@@ -87,7 +87,7 @@ func (k *HistoryRecorder) sample(ctx context.Context) (all []api.NodeUsage) {
 
 // open returns the database, opening it if necessary. A corrupt file is renamed and replaced,
 // because the agent does not depend on its content.
-func (k *HistoryRecorder) open() (*store.DB, error) {
+func (k *LoadHistoryRecorder) open() (*store.DB, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.db != nil {
@@ -110,7 +110,7 @@ func (k *HistoryRecorder) open() (*store.DB, error) {
 }
 
 // close closes the database. The next use reopens it.
-func (k *HistoryRecorder) close() {
+func (k *LoadHistoryRecorder) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.db != nil {
@@ -121,7 +121,7 @@ func (k *HistoryRecorder) close() {
 	}
 }
 
-func (k *HistoryRecorder) save(now time.Time, load api.Load) error {
+func (k *LoadHistoryRecorder) save(now time.Time, load api.Load) error {
 	db, err := k.open()
 	if err != nil {
 		return err
@@ -176,7 +176,7 @@ func slotOf(r record) int64 { return r.Time / int64(coarseInterval/time.Second) 
 const maxEntries = 50_000
 
 // History implements api.Historian.
-func (k *HistoryRecorder) History(_ context.Context, since time.Time, points int) (out api.LoadHistory, err error) {
+func (k *LoadHistoryRecorder) History(_ context.Context, since time.Time, maxPoints int) (out api.LoadHistory, err error) {
 	out.Points = []api.LoadPoint{}
 	db, err := k.open()
 	if err != nil {
@@ -194,8 +194,8 @@ func (k *HistoryRecorder) History(_ context.Context, since time.Time, points int
 	for _, r := range records {
 		widest = max(widest, len(r.Entries))
 	}
-	points = min(points, max(1, maxEntries/widest))
-	for _, r := range downsample(records, since, time.Now(), points) {
+	maxPoints = min(maxPoints, max(1, maxEntries/widest))
+	for _, r := range downsample(records, since, time.Now(), maxPoints) {
 		out.Points = append(out.Points, r.point())
 	}
 	return out, nil

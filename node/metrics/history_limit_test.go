@@ -11,7 +11,7 @@ import (
 )
 
 func TestHistoryOfManyGuestsHasFewerPoints(t *testing.T) {
-	k := &HistoryRecorder{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
+	k := &LoadHistoryRecorder{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
 	db, err := k.open()
 	if err != nil {
 		t.Fatal(err)

@@ -40,9 +40,9 @@ func (s fakeMeasurer) PeerUsage(context.Context) (api.NodeUsage, error) {
 	return s.usage("b"), nil
 }
 
-func newTestRecorder(t *testing.T) *HistoryRecorder {
+func newTestRecorder(t *testing.T) *LoadHistoryRecorder {
 	t.Helper()
-	k := &HistoryRecorder{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
+	k := &LoadHistoryRecorder{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
 	t.Cleanup(k.close)
 	return k
 }

@@ -12,15 +12,15 @@ import (
 // metrics server. It returns the listener that the server must use.
 func limit(server *http.Server, listener net.Listener) net.Listener {
 	next := server.Handler
-	lane := throttle.NewLane(throttle.Limits{
-		Active: throttle.Limit{PerClient: 2, Total: 4}, Queued: throttle.Limit{PerClient: 64, Total: 128}, Timeout: 5 * time.Second,
-		Workers: 1, Rest: 3, Hold: time.Second, Bandwidth: 8 << 20, Stall: 10 * time.Second,
+	lane := throttle.NewAdmissionLane(throttle.LaneLimits{
+		Active: throttle.ConcurrencyLimit{PerClient: 2, Total: 4}, Queued: throttle.ConcurrencyLimit{PerClient: 64, Total: 128}, Timeout: 5 * time.Second,
+		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, Bandwidth: 8 << 20, WriteTimeout: 10 * time.Second,
 	})
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := lane.Serve(w, r, throttle.SourceOf(r.Context()), next); err != nil {
-			http.Error(w, err.Error(), throttle.Status(w, err))
+		if err := lane.Serve(w, r, throttle.RequestClientKey(r.Context()), next); err != nil {
+			http.Error(w, err.Error(), throttle.RefusalHTTPStatus(w, err))
 		}
 	})
-	table := &throttle.ConnTable{Limit: throttle.Limit{PerClient: 64, Total: 256}, Inbound: 64 << 10}
-	return table.Guard(server, listener)
+	table := &throttle.ConnLimiter{Limit: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, InboundBytesPerSecond: 64 << 10}
+	return table.LimitServer(server, listener)
 }

@@ -51,10 +51,10 @@ func sampleSource() fakeSource {
 	}
 }
 
-func scrape(t *testing.T, source Source) string {
+func scrape(t *testing.T, source StatusAndUsageSource) string {
 	t.Helper()
 	answer := httptest.NewRecorder()
-	Handler(source, slog.New(slog.DiscardHandler)).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
+	newScrapeHandler(source, slog.New(slog.DiscardHandler)).ServeHTTP(answer, httptest.NewRequest("GET", "/metrics", nil))
 	if answer.Code != 200 {
 		t.Fatalf("%d: %s", answer.Code, answer.Body)
 	}
@@ -130,7 +130,7 @@ func TestCheckAddr(t *testing.T) {
 		"127.0.0.1:9743": true, ":9743": true, "[::1]:9743": true, "/run/vmctl/metrics.sock": true,
 		"": false, "9743": false, "host": false, "host:": false, "host:0": false, "metrics.sock": false,
 	} {
-		if err := CheckAddr(addr); (err == nil) != good {
+		if err := CheckListenAddr(addr); (err == nil) != good {
 			t.Errorf("%q: %v", addr, err)
 		}
 	}

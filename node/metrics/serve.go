@@ -21,13 +21,13 @@ import (
 // Server serves Prometheus metrics on a TCP address or a unix socket.
 type Server struct {
 	Addr   string // such as 127.0.0.1:9743, or the absolute path of a socket
-	Source Source
+	Source StatusAndUsageSource
 	Alarm  func(on bool, text string) // raises or clears the alarm that the address cannot be bound
 	Log    *slog.Logger
 }
 
-// CheckAddr validates a value for Server.Addr.
-func CheckAddr(addr string) error {
+// CheckListenAddr validates a value for Server.Addr.
+func CheckListenAddr(addr string) error {
 	if filepath.IsAbs(addr) {
 		return nil
 	}
@@ -38,8 +38,8 @@ func CheckAddr(addr string) error {
 	return nil
 }
 
-// Handler returns a handler that serves the source's current metrics at /metrics.
-func Handler(source Source, log *slog.Logger) http.Handler {
+// newScrapeHandler returns a handler that serves the source's current metrics at /metrics.
+func newScrapeHandler(source StatusAndUsageSource, log *slog.Logger) http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collector{source})
 	mux := http.NewServeMux()
@@ -78,7 +78,7 @@ func (s *Server) serve(ctx context.Context) error {
 	}
 	s.Alarm(false, "")
 	server := &http.Server{
-		Handler: Handler(s.Source, s.Log), ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 5 * time.Minute,
+		Handler: newScrapeHandler(s.Source, s.Log), ReadHeaderTimeout: 10 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 5 * time.Minute,
 		MaxHeaderBytes: 16 << 10, BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()

@@ -119,15 +119,15 @@ func firstSetOr[T any](fallback T, given ...*T) T {
 // MaxCheckpointAge returns the checkpoint age that raises an alarm for a guest with the given
 // checkpoint interval. It is at least two intervals, and effectively infinite if the alarm is
 // disabled.
-func (t Thresholds) MaxCheckpointAge(guest string, interval time.Duration) time.Duration {
-	age := firstSetOr(defaultAgeIntervals*interval, t.forGuest(guest).CheckpointAge, t.CheckpointAge)
+func (t Thresholds) MaxCheckpointAge(guest string, checkpointInterval time.Duration) time.Duration {
+	age := firstSetOr(defaultAgeIntervals*checkpointInterval, t.forGuest(guest).CheckpointAge, t.CheckpointAge)
 	if age == 0 {
 		return math.MaxInt64
 	}
-	return max(age, 2*interval)
+	return max(age, 2*checkpointInterval)
 }
 
-// Balance returns the host load above which guests should migrate away.
-func (t Thresholds) Balance() scheduler.Thresholds {
-	return scheduler.Thresholds{CPU: firstSetOr(defaultBalanceCPU, t.BalanceCPU) / 100, Memory: firstSetOr(defaultBalanceMemory, t.BalanceMemory) / 100, Window: firstSetOr(defaultBalanceAfter, t.BalanceAfter)}
+// BalancerThresholds returns the host load above which guests should migrate away.
+func (t Thresholds) BalancerThresholds() scheduler.BalanceThresholds {
+	return scheduler.BalanceThresholds{CPU: firstSetOr(defaultBalanceCPU, t.BalanceCPU) / 100, Memory: firstSetOr(defaultBalanceMemory, t.BalanceMemory) / 100, Window: firstSetOr(defaultBalanceAfter, t.BalanceAfter)}
 }

@@ -54,17 +54,17 @@ type alarmState struct {
 	text    string
 }
 
-// Init takes over the alarms that a previous agent left active, and loads the disk usage history.
+// RestoreState takes over the alarms that a previous agent left active, and loads the disk usage history.
 // It must be called before the first load sample is processed.
-func (w *ThresholdMonitor) Init(active []api.Alarm, past []api.LoadPoint) {
+func (w *ThresholdMonitor) RestoreState(activeAlarms []api.Alarm, loadHistory []api.LoadPoint) {
 	w.alarms = map[[2]string]*alarmState{}
-	for _, a := range active {
+	for _, a := range activeAlarms {
 		if slices.Contains([]string{AlarmHostBusy, AlarmGuestMemory, AlarmDiskFilling, AlarmHostMemory, AlarmHostHot, AlarmNetworkErrors, AlarmDiskSlow, AlarmGuestBusy}, a.Kind) {
 			w.alarms[[2]string{a.Kind, a.VM}] = &alarmState{on: true, text: a.Text}
 			w.SetAlarm(a.Kind, a.VM, true, a.Text)
 		}
 	}
-	for _, p := range past {
+	for _, p := range loadHistory {
 		for _, h := range p.Hosts {
 			if h.Name == w.Node {
 				w.disk.add(p.Time.Time, h.Disk)
@@ -73,8 +73,8 @@ func (w *ThresholdMonitor) Init(active []api.Alarm, past []api.LoadPoint) {
 	}
 }
 
-// Step compares the load of the last minute with the thresholds, and raises or clears alarms.
-func (w *ThresholdMonitor) Step(now time.Time, load api.Load) {
+// EvaluateMinute compares the load of the last minute with the thresholds, and raises or clears alarms.
+func (w *ThresholdMonitor) EvaluateMinute(now time.Time, load api.Load) {
 	t, observed := w.Thresholds, map[[2]string]bool{}
 	observe := func(kind, guest string, value, raiseAt, clearAt float64, text string) {
 		observed[[2]string{kind, guest}] = true

@@ -32,14 +32,14 @@ func newTestMonitor(t Thresholds) *testMonitor {
 		}
 		w.text = text
 	}}
-	w.Init(nil, nil)
+	w.RestoreState(nil, nil)
 	return w
 }
 
 func (w *testMonitor) advance(minutes int, load func(int) api.Load) {
 	for i := range minutes {
 		w.minute++
-		w.Step(time.Unix(int64(60*w.minute), 0), load(i))
+		w.EvaluateMinute(time.Unix(int64(60*w.minute), 0), load(i))
 	}
 }
 
@@ -135,7 +135,7 @@ func TestDiskFilling(t *testing.T) {
 // An alarm raised by the previous agent stays active until its cause is gone.
 func TestAlarmsSurviveAgentRestart(t *testing.T) {
 	w := newTestMonitor(Thresholds{})
-	w.Init([]api.Alarm{{Kind: AlarmHostBusy, Text: "busy"}, {Kind: "clock"}, {Kind: AlarmGuestMemory, VM: "web", Text: "full"}}, nil)
+	w.RestoreState([]api.Alarm{{Kind: AlarmHostBusy, Text: "busy"}, {Kind: "clock"}, {Kind: AlarmGuestMemory, VM: "web", Text: "full"}}, nil)
 	w.advance(debounceMinutes-1, steady(host(0.95, 0)))
 	if !w.active[AlarmHostBusy] || !w.active[AlarmGuestMemory+"web"] || len(w.transitions) != 2 {
 		t.Errorf("%q", w.transitions)

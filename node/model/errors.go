@@ -44,7 +44,7 @@ const maxMessage = 8 << 10
 // MarshalJSON redacts secrets from every error that an agent sends, and limits the error's length.
 func (e *Error) MarshalJSON() ([]byte, error) {
 	type plain Error
-	return json.Marshal(plain{e.Code, parse.Shorten(redact.Text(e.Message), maxMessage), parse.Shorten(redact.Text(e.Hint), maxMessage)})
+	return json.Marshal(plain{e.Code, parse.ElideMiddle(redact.Text(e.Message), maxMessage), parse.ElideMiddle(redact.Text(e.Hint), maxMessage)})
 }
 
 // Errorf returns an Error with a formatted message and no hint.

@@ -6,8 +6,8 @@ import (
 	"vmctl/store"
 )
 
-// Backup is an entry of the backup catalog, which both nodes store. The last write wins.
-type Backup struct {
+// BackupCatalogEntry is an entry of the backup catalog, which both nodes store. The last write wins.
+type BackupCatalogEntry struct {
 	Changed time.Time `msgpack:"changed"`
 	Removed bool      `msgpack:"removed,omitempty"` // the entry was deleted; the tombstone stays because the peer may be unreachable
 	// At most one of these fields is set.
@@ -22,11 +22,11 @@ type Backup struct {
 // NewerThan reports whether b supersedes other. The later change wins. If both have the same time,
 // a backup target that has a session token, CA or further keys wins over one that has none, because
 // an older agent drops those fields.
-func (b Backup) NewerThan(o Backup) bool {
-	if b.Changed.Equal(o.Changed) && b.Place != nil && o.Place != nil {
-		return b.Place.SessionToken+b.Place.CA+b.Place.OtherKeys != "" && o.Place.SessionToken+o.Place.CA+o.Place.OtherKeys == ""
+func (b BackupCatalogEntry) NewerThan(other BackupCatalogEntry) bool {
+	if b.Changed.Equal(other.Changed) && b.Place != nil && other.Place != nil {
+		return b.Place.SessionToken+b.Place.CA+b.Place.OtherKeys != "" && other.Place.SessionToken+other.Place.CA+other.Place.OtherKeys == ""
 	}
-	return b.Changed.After(o.Changed)
+	return b.Changed.After(other.Changed)
 }
 
 // BackupTarget is a repository that stores backups.
@@ -82,23 +82,23 @@ const BackupMarkPrefix = "mark/"
 
 // BackupOriginKey returns the key of a flag in the backup catalog. The flag says that a node of
 // this cluster wrote backups under originID while the node was standalone.
-func BackupOriginKey(id string) string { return BackupMarkPrefix + "origin/" + id }
+func BackupOriginKey(originID string) string { return BackupMarkPrefix + "origin/" + originID }
 
 // BackupRestoredKey returns the key of the flag in the backup catalog that says that a restore
 // created the guest.
-func BackupRestoredKey(vm string, foreign bool) string {
-	if foreign {
-		return BackupMarkPrefix + "foreign/" + vm
+func BackupRestoredKey(guestUUID string, fromOtherCluster bool) string {
+	if fromOtherCluster {
+		return BackupMarkPrefix + "foreign/" + guestUUID
 	}
-	return BackupMarkPrefix + "restored/" + vm
+	return BackupMarkPrefix + "restored/" + guestUUID
 }
 
 // Backups is the backup catalog. Its keys combine the kind of entry and its name; see the Key
 // functions.
-var Backups = store.NewTable[Backup]("backups")
+var Backups = store.NewTable[BackupCatalogEntry]("backups")
 
 // BackupTargetKey returns the key of a BackupTarget.
-func BackupTargetKey(name string) string { return "place/" + name }
+func BackupTargetKey(targetName string) string { return "place/" + targetName }
 
 // BackupStatusKey returns the key of a guest's BackupStatus on a target.
-func BackupStatusKey(vm, target string) string { return "guest/" + vm + "/" + target }
+func BackupStatusKey(guestUUID, target string) string { return "guest/" + guestUUID + "/" + target }

@@ -30,7 +30,7 @@ type RestoreTest struct {
 
 // BackupPlanKey returns the key of a guest's plan on a target, or of the target's default plan if
 // guestUUID is empty.
-func BackupPlanKey(target, vm string) string { return "plan/" + target + "/" + vm }
+func BackupPlanKey(target, guestUUID string) string { return "plan/" + target + "/" + guestUUID }
 
 // RestoreTestKey returns the key of a guest's last RestoreTest on a target.
-func RestoreTestKey(vm, target string) string { return "trial/" + vm + "/" + target }
+func RestoreTestKey(guestUUID, target string) string { return "trial/" + guestUUID + "/" + target }

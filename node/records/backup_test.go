@@ -9,17 +9,17 @@ import (
 // older agent stored without the new fields.
 func TestUpgradedPeerLearnsTheToken(t *testing.T) {
 	now := time.Unix(1, 0)
-	complete := Backup{Changed: now, Place: &BackupTarget{Name: "cloud", SessionToken: "t"}}
-	stripped := Backup{Changed: now, Place: &BackupTarget{Name: "cloud"}}
-	later := Backup{Changed: now.Add(1), Place: stripped.Place}
+	complete := BackupCatalogEntry{Changed: now, Place: &BackupTarget{Name: "cloud", SessionToken: "t"}}
+	stripped := BackupCatalogEntry{Changed: now, Place: &BackupTarget{Name: "cloud"}}
+	later := BackupCatalogEntry{Changed: now.Add(1), Place: stripped.Place}
 	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) || complete.NewerThan(complete) || complete.NewerThan(later) || !later.NewerThan(complete) {
 		t.Error("the wrong version stands")
 	}
 }
 
 func TestUpgradedPeerLearnsTheKeysOfOtherDisks(t *testing.T) {
-	complete := Backup{Place: &BackupTarget{Name: "usb", Key: "monday", OtherKeys: "tuesday"}}
-	stripped := Backup{Place: &BackupTarget{Name: "usb", Key: "monday"}}
+	complete := BackupCatalogEntry{Place: &BackupTarget{Name: "usb", Key: "monday", OtherKeys: "tuesday"}}
+	stripped := BackupCatalogEntry{Place: &BackupTarget{Name: "usb", Key: "monday"}}
 	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) {
 		t.Error("the copy without the keys stands")
 	}

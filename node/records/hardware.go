@@ -15,7 +15,7 @@ import (
 // must not change.
 func HardwareHash(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
-	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.EmptyDrives(spec.CDROMs)
+	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.WithoutCDMedia(spec.CDROMs)
 	spec.Limits = vm.Limits{}
 	if spec.CloudInit != nil { // the seed disk's content is not device state
 		spec.CloudInit = new(cloudinit.CloudInit)

@@ -12,9 +12,9 @@ import (
 	"vmctl/vm"
 )
 
-// Label is a file in a guest's directory that describes the guest. It makes the directory
+// GuestLabel is a file in a guest's directory that describes the guest. It makes the directory
 // self-contained, so that a node that has lost its database can register the guest again.
-type Label struct {
+type GuestLabel struct {
 	UUID    string  `json:"uuid"`
 	Node    string  `json:"node"`              // the node that owns the directory
 	Cluster string  `json:"cluster,omitempty"` // the ID of that node's cluster
@@ -25,34 +25,34 @@ type Label struct {
 	Spec    vm.Spec `json:"spec"`
 
 	Moved     []RelocatedDisk `json:"moved,omitempty"`      // disks that are not at their default path
-	UserFiles []UserFile      `json:"user_files,omitempty"` // disk files that the user supplied with path=
+	UserFiles []UserDiskFile  `json:"user_files,omitempty"` // disk files that the user supplied with path=
 
 	Filling *InstantRestore `json:"filling,omitempty"` // the instant restore that is streaming the disks, if any
 }
 
-// LabelName is the name of the label file in a guest's directory.
-const LabelName = "guest.json"
+// LabelFileName is the name of the label file in a guest's directory.
+const LabelFileName = "guest.json"
 
 // IsPeerReplica reports whether the files are a replica of another node's guest and have never been
 // run here.
-func (l Label) IsPeerReplica() bool { return l.Replica && l.Epoch == 0 }
+func (l GuestLabel) IsPeerReplica() bool { return l.Replica && l.Epoch == 0 }
 
 // LocalState returns the local state that the label records.
-func (l Label) LocalState() LocalState {
+func (l GuestLabel) LocalState() LocalState {
 	return LocalState{Replica: l.Replica, Epoch: l.Epoch, Moved: l.Moved, UserFiles: l.UserFiles}
 }
 
 // Write durably stores the label in dir. It returns fs.ErrNotExist if dir does not exist.
-func (l Label) Write(dir string) error {
+func (l GuestLabel) Write(dir string) error {
 	data, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return fmt.Errorf("label %s: %w", dir, err)
 	}
 	// An agent labels all its guests at startup, and most labels are already correct.
-	if old, err := os.ReadFile(filepath.Join(dir, LabelName)); err == nil && string(old) == string(data)+"\n" {
+	if old, err := os.ReadFile(filepath.Join(dir, LabelFileName)); err == nil && string(old) == string(data)+"\n" {
 		return nil
 	}
-	file, err := durable.Files{}.WriteAtomic(filepath.Join(dir, LabelName), func(f *durable.File) error {
+	file, err := durable.Files{}.WriteAtomic(filepath.Join(dir, LabelFileName), func(f *durable.File) error {
 		_, err := f.Write(append(data, '\n'))
 		return errors.Join(err, f.Sync())
 	})
@@ -63,13 +63,13 @@ func (l Label) Write(dir string) error {
 }
 
 // ReadLabel reads the label in dir. It returns fs.ErrNotExist if there is none.
-func ReadLabel(dir string) (l Label, err error) {
-	data, err := os.ReadFile(filepath.Join(dir, LabelName))
+func ReadLabel(dir string) (l GuestLabel, err error) {
+	data, err := os.ReadFile(filepath.Join(dir, LabelFileName))
 	if err == nil {
 		err = json.Unmarshal(data, &l)
 	}
 	if err != nil {
-		return Label{}, fmt.Errorf("read the guest label in %s: %w", dir, err)
+		return GuestLabel{}, fmt.Errorf("read the guest label in %s: %w", dir, err)
 	}
 	return l, nil
 }
@@ -77,7 +77,7 @@ func ReadLabel(dir string) (l Label, err error) {
 // RemoveLabel deletes the label in dir, so that the remains of a guest being removed are not
 // mistaken for a guest.
 func RemoveLabel(dir string) error {
-	if err := os.Remove(filepath.Join(dir, LabelName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(dir, LabelFileName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove a guest's label: %w", err)
 	}
 	return nil

@@ -13,8 +13,8 @@ const (
 	PurposeCompatCheck = "trial" // checks that the secondary's QEMU can load the guest's state
 )
 
-// OpenRequest is the primary's first message on a replication stream.
-type OpenRequest struct {
+// OpenReplicaRequest is the primary's first message on a replication stream.
+type OpenReplicaRequest struct {
 	Epoch uint64     `msgpack:"epoch"`
 	Disks []DiskSize `msgpack:"disks"`
 	// Grow asks only to enlarge the replica's disks to the given sizes. No stream follows.
@@ -24,38 +24,38 @@ type OpenRequest struct {
 	// is nil, the primary's disks may lack writes that the secondary has.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Spec identifies the primary's record of the guest. Older versions do not send it.
-	Spec *Revision `msgpack:"spec,omitempty"`
+	Spec *GuestRevision `msgpack:"spec,omitempty"`
 }
 
-// Revision identifies one version of a guest's record.
-type Revision struct {
+// GuestRevision identifies one version of a guest's record.
+type GuestRevision struct {
 	Epoch   uint64 `msgpack:"epoch"`
 	Version uint64 `msgpack:"version"`
 }
 
 // Revision returns the revision of the record.
-func (g Guest) Revision() *Revision { return &Revision{g.Epoch, g.Version} }
+func (g Guest) Revision() *GuestRevision { return &GuestRevision{g.Epoch, g.Version} }
 
-// IsAtLeast reports whether the record is at the given revision or a later one.
-func (g Guest) IsAtLeast(r Revision) bool {
-	return g.Epoch > r.Epoch || g.Epoch == r.Epoch && g.Version >= r.Version
+// IsAtLeastRevision reports whether the record is at the given revision or a later one.
+func (g Guest) IsAtLeastRevision(revision GuestRevision) bool {
+	return g.Epoch > revision.Epoch || g.Epoch == revision.Epoch && g.Version >= revision.Version
 }
 
-// OpenResponse is the secondary's reply to an OpenRequest.
-type OpenResponse struct {
+// OpenReplicaResponse is the secondary's reply to an OpenReplicaRequest.
+type OpenReplicaResponse struct {
 	Replica []byte `msgpack:"replica"`         // the replica's identity
 	Holds   bool   `msgpack:"holds,omitempty"` // the secondary retains its old data during a resync
 	Holes   bool   `msgpack:"holes,omitempty"` // the secondary reports the holes in its images
 	// Ledger describes which generation of the disks the replica holds, so that a resync can skip
 	// unchanged data. Older versions do not send it.
-	Ledger *ledger.Report `msgpack:"ledger,omitempty"`
+	Ledger *ledger.ReplicaReport `msgpack:"ledger,omitempty"`
 }
 
 // A KindBootPart frame carries up to MaxBootPart bytes of a boot file. An empty frame confirms that
 // all files are in place.
 const (
-	KindBootPart wire.Kind = 64
-	MaxBootPart            = 256 << 10
+	KindBootPart wire.FrameKind = 64
+	MaxBootPart                 = 256 << 10
 )
 
 // BootFile is one file of a guest's boot directory.
@@ -65,26 +65,26 @@ type BootFile struct {
 	Sum  []byte `msgpack:"sum"` // SHA-256
 }
 
-// BootWanted lists the boot files that the secondary lacks.
-type BootWanted struct {
+// MissingBootFiles lists the boot files that the secondary lacks.
+type MissingBootFiles struct {
 	Names []string `msgpack:"names"`
 }
 
-// CompatRequest starts the check whether the secondary's QEMU can load the guest's state. It asks
+// CompatCheckRequest starts the check whether the secondary's QEMU can load the guest's state. It asks
 // for the identity of that QEMU. The primary then sends the guest's state, unless it already knows
 // the result for that QEMU and the guest's hardware.
-type CompatRequest struct {
+type CompatCheckRequest struct {
 	// Spec identifies the record whose hardware is checked. Older versions do not send it.
-	Spec *Revision `msgpack:"spec,omitempty"`
+	Spec *GuestRevision `msgpack:"spec,omitempty"`
 }
 
-// CompatIdentity identifies the QEMU that would load the guest's state.
-type CompatIdentity struct {
+// QEMUIdentity identifies the QEMU that would load the guest's state.
+type QEMUIdentity struct {
 	QEMU string `msgpack:"qemu"`
 }
 
-// CompatResult reports whether the secondary's QEMU can load the guest's state.
-type CompatResult struct {
+// CompatCheckResult reports whether the secondary's QEMU can load the guest's state.
+type CompatCheckResult struct {
 	QEMU   string `msgpack:"qemu"`
 	Loads  bool   `msgpack:"loads"`
 	Reason string `msgpack:"reason"`

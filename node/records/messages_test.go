@@ -13,11 +13,11 @@ func TestOpenResponseCompatibility(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	response := OpenResponse{}
+	response := OpenReplicaResponse{}
 	if err := wire.Decode(empty, &response); err != nil || response.Replica != nil {
 		t.Errorf("%+v, %v", response, err)
 	}
-	encoded, err := wire.Encode(OpenResponse{Replica: []byte("which")})
+	encoded, err := wire.Encode(OpenReplicaResponse{Replica: []byte("which")})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,9 +12,9 @@ type PostCopyRequest struct {
 	Token string `msgpack:"token"` // identifies the guest's memory on the source
 }
 
-// PostCopyState carries the device state of the paused guest. The destination replies once QEMU has
+// PostCopyDeviceState carries the device state of the paused guest. The destination replies once QEMU has
 // loaded it.
-type PostCopyState struct {
+type PostCopyDeviceState struct {
 	Devices []byte `msgpack:"devices"`
 	Ran     bool   `msgpack:"ran"` // the guest was running and is to be resumed
 }
@@ -22,9 +22,9 @@ type PostCopyState struct {
 // PostCopyAbort tells the destination that the guest stays on the source.
 type PostCopyAbort struct{}
 
-// PagesRequest asks the source for a guest's memory. A refusal means that the source does not have
+// PostCopyPagesRequest asks the source for a guest's memory. A refusal means that the source does not have
 // it.
-type PagesRequest struct {
+type PostCopyPagesRequest struct {
 	Token string `msgpack:"token"`
 	// Given asks the source to serve the memory only if it has committed the guest's switchover.
 	Given bool `msgpack:"given"`
@@ -32,9 +32,9 @@ type PagesRequest struct {
 	Arrived bool `msgpack:"arrived,omitempty"`
 }
 
-// IncomingMemory identifies the memory that a guest still has to fetch in a post-copy migration to
+// IncomingPostCopy identifies the memory that a guest still has to fetch in a post-copy migration to
 // this node.
-type IncomingMemory struct {
+type IncomingPostCopy struct {
 	Epoch uint64 `msgpack:"epoch"` // the source's epoch
 	Token string `msgpack:"token"`
 	From  string `msgpack:"from"` // the source node

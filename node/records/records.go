@@ -52,18 +52,18 @@ type Migration struct {
 
 // NewerThan reports whether r supersedes other. At the same epoch and version the record with more
 // settings wins, because an older vmctl drops settings that it does not know.
-func (r Guest) NewerThan(o Guest) bool {
-	if r.Epoch != o.Epoch || r.Version != o.Version {
-		return r.Epoch > o.Epoch || r.Epoch == o.Epoch && r.Version > o.Version
+func (r Guest) NewerThan(other Guest) bool {
+	if r.Epoch != other.Epoch || r.Version != other.Version {
+		return r.Epoch > other.Epoch || r.Epoch == other.Epoch && r.Version > other.Version
 	}
-	return r.newerSettings() > o.newerSettings()
+	return r.newerSettings() > other.newerSettings()
 }
 
 // newerSettings counts the record's settings that an older vmctl does not know and would drop.
-// Spec.UsedNewFields covers those that change the machine. The others, such as the load balancing
+// Spec.UsedFieldsSinceLastRelease covers those that change the machine. The others, such as the load balancing
 // settings, are counted here.
 func (r Guest) newerSettings() int {
-	n := len(r.Spec.UsedNewFields()) + len(r.Spec.Recovery.ApartFrom)
+	n := len(r.Spec.UsedFieldsSinceLastRelease()) + len(r.Spec.Recovery.ApartFrom)
 	if r.Spec.Recovery.Pinned {
 		n++
 	}
@@ -99,7 +99,7 @@ type LocalState struct {
 	// may be only partly resumed.
 	Resuming string `msgpack:"resuming,omitempty"`
 	// Arriving is set while a post-copy migration to this node is still fetching memory.
-	Arriving *IncomingMemory `msgpack:"arriving,omitempty"`
+	Arriving *IncomingPostCopy `msgpack:"arriving,omitempty"`
 	// Giving is the epoch in which a switchover of the running guest began, or 0. If that
 	// switchover was interrupted, the guest may still be paused.
 	Giving uint64 `msgpack:"giving,omitempty"`
@@ -114,7 +114,7 @@ type LocalState struct {
 	// Moved lists the disks of the guest or replica that are not at their default path.
 	Moved []RelocatedDisk `msgpack:"moved,omitempty"`
 	// UserFiles are the files on this node that the user supplied with path=.
-	UserFiles []UserFile `msgpack:"user_files,omitempty"`
+	UserFiles []UserDiskFile `msgpack:"user_files,omitempty"`
 	// Inodes maps the path of each user-supplied (path=) file that the replica has opened to the
 	// file's disk.FileID. It is valid only while Prepared is not 0.
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
@@ -125,10 +125,10 @@ type LocalState struct {
 	// progress, those that are not a disk of the guest are deleted.
 	Unused []string `msgpack:"unused,omitempty"`
 	// Restore is the pending snapshot restore, if any.
-	Restore *Restore `msgpack:"restore,omitempty"`
+	Restore *PendingRestore `msgpack:"restore,omitempty"`
 	// Retained is set while the disks that this node wrote before a failover can still be rebuilt,
 	// from the replica and a log of the blocks that differ.
-	Retained *Retained `msgpack:"retained,omitempty"`
+	Retained *DivergedBlockLog `msgpack:"retained,omitempty"`
 	// Standing is set while a disk relocation keeps the running guest paused, until QEMU has
 	// switched to the file that this record names for the disk.
 	Standing bool `msgpack:"standing,omitempty"`
@@ -138,10 +138,10 @@ type LocalState struct {
 // in which it owned the guest.
 func (p LocalState) HasDisks() bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }
 
-// Retained describes the log of blocks in which a former owner's disks, as they were before a
+// DivergedBlockLog describes the log of blocks in which a former owner's disks, as they were before a
 // failover, differ from the replica that replaced them. The log is kept up to date as the replica
 // changes.
-type Retained struct {
+type DivergedBlockLog struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Resynced bool   `msgpack:"resynced"` // the resync has finished, so all blocks that had diverged are in the log
 	Diverged int64  `msgpack:"diverged"` // size of the diverged blocks in bytes
@@ -164,10 +164,10 @@ type SwitchoverPoint struct {
 var (
 	Guests        = store.NewTable[Guest]("guests")
 	LocalStates   = store.NewTable[LocalState]("places")
-	Leases        = store.NewTable[ha.Record]("leases")
-	ClusterConfig = store.NewTable[ha.Cluster]("shared")
+	Leases        = store.NewTable[ha.GuestRecord]("leases")
+	ClusterConfig = store.NewTable[ha.ClusterConfig]("shared")
 	EpochEnds     = store.NewTable[EpochEnd]("ends")
-	Verifications = store.NewTable[Verification]("verified")
+	Verifications = store.NewTable[ReplicaVerification]("verified")
 )
 
 // EpochEnd records whether the failover that ended an epoch of a guest lost any acknowledged
@@ -178,8 +178,8 @@ type EpochEnd struct {
 	Whole bool `msgpack:"whole"`
 }
 
-// Verification is the result of this node's last complete verification of a guest's replica.
-type Verification struct {
+// ReplicaVerification is the result of this node's last complete verification of a guest's replica.
+type ReplicaVerification struct {
 	Time      time.Time `msgpack:"time"`
 	State     string    `msgpack:"state"`
 	Compared  int64     `msgpack:"compared"`
@@ -190,4 +190,4 @@ type Verification struct {
 
 // Schema lists the database migrations, oldest first. The first version needs none, because tables
 // are created on their first write.
-var Schema = []store.Migration{}
+var Schema = []store.SchemaMigration{}

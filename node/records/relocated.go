@@ -31,11 +31,11 @@ func (p LocalState) DiskFiles() map[string]vm.DiskFile {
 // SetDiskFile records that a disk is in file, or at its default path if file.Path is empty. It also
 // forgets any file that the user supplied for the disk (path=), so the disk is never copied back
 // there.
-func (p *LocalState) SetDiskFile(name string, file vm.DiskFile) {
-	p.ForgetUserFile(name)
-	moved := slices.DeleteFunc(slices.Clone(p.Moved), func(d RelocatedDisk) bool { return d.Name == name })
+func (p *LocalState) SetDiskFile(diskName string, file vm.DiskFile) {
+	p.ForgetUserDiskFile(diskName)
+	moved := slices.DeleteFunc(slices.Clone(p.Moved), func(d RelocatedDisk) bool { return d.Name == diskName })
 	if file.Path != "" {
-		moved = append(moved, RelocatedDisk{name, file.Path, file.Format})
+		moved = append(moved, RelocatedDisk{diskName, file.Path, file.Format})
 	}
 	p.Moved = moved
 }

@@ -2,8 +2,8 @@ package records
 
 import "time"
 
-// Standby is the status of the QEMU that waits to take over a guest. Both nodes show it to users.
-type Standby struct {
+// StandbyStatus is the status of the QEMU that waits to take over a guest. Both nodes show it to users.
+type StandbyStatus struct {
 	State  string `msgpack:"state"` // such as model.StandbyReady; empty if not checked yet
 	Reason string `msgpack:"reason"`
 }
@@ -12,17 +12,17 @@ type Standby struct {
 // peer matches this text, and older releases send it too, so it must not change.
 const StandbyFailed = "it could not start"
 
-func (s Standby) String() string {
+func (s StandbyStatus) String() string {
 	if s.Reason == "" {
 		return "it was not ready"
 	}
 	return s.Reason
 }
 
-// Fallback is the earlier state from which a guest would start if an operator promoted its
+// ReplicaFallback is the earlier state from which a guest would start if an operator promoted its
 // out-of-sync replica. Such a replica is never promoted automatically. The secondary determines the
 // state and reports it to the primary.
-type Fallback struct {
+type ReplicaFallback struct {
 	To    string    `msgpack:"to"` // such as model.FallbackCheckpoint; empty if the replica is in sync
 	Time  time.Time `msgpack:"time"`
 	Bytes int64     `msgpack:"bytes"` // space used to retain this state

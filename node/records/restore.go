@@ -6,10 +6,10 @@ import (
 	"vmctl/vm"
 )
 
-// Restore is a pending snapshot restore. It is recorded once the snapshot's data is available, and
+// PendingRestore is a pending snapshot restore. It is recorded once the snapshot's data is available, and
 // cleared just before the guest resumes. If a newly started agent finds it, the agent kills any
 // QEMU process of the guest and completes the restore before anything else.
-type Restore struct {
+type PendingRestore struct {
 	Snapshot string          `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
 	Place    string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
 	From     []string        `msgpack:"from"`            // the new value of Guest.Snapshots
@@ -29,23 +29,23 @@ type StagedDisk struct {
 	To   string `msgpack:"to"`
 }
 
-// Apply makes the snapshot's disks the guest's disks in local. It is idempotent. A restore without
+// ApplyDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A restore without
 // memory is then complete and is cleared.
-func (r Restore) Apply(p *LocalState) {
-	p.Moved, p.Sizes = r.Disks, nil
-	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserFile) bool { return !f.Outdated || !f.IsIn(r.Spec) })
+func (r PendingRestore) ApplyDisks(local *LocalState) {
+	local.Moved, local.Sizes = r.Disks, nil
+	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })
 	for _, d := range r.Spec.Disks {
 		if slices.Contains(r.Disks, RelocatedDisk{d.Name, d.Path, d.Format}) {
-			p.UseUserFile(d)
+			local.UseUserDiskFile(d)
 		}
 	}
-	p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], r.Old...)
+	local.Unused = append(local.Unused[:len(local.Unused):len(local.Unused)], r.Old...)
 	// The staged files have their final names by now. A later restore may reuse their temporary
 	// names.
 	r.Staged = nil
 	if !r.Memory {
-		p.Restore = nil
-	} else if p.Restore != nil {
-		p.Restore = &r
+		local.Restore = nil
+	} else if local.Restore != nil {
+		local.Restore = &r
 	}
 }

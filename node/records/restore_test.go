@@ -6,9 +6,9 @@ import "testing"
 // not start. Applying it again must not rename the half-written file of a later restore over the
 // disk.
 func TestAppliedRestoreHasNoStagedFiles(t *testing.T) {
-	restore := Restore{Name: "first", Memory: true, Staged: []StagedDisk{{From: "/srv/a.raw.restoring", To: "/srv/a.raw"}}}
+	restore := PendingRestore{Name: "first", Memory: true, Staged: []StagedDisk{{From: "/srv/a.raw.restoring", To: "/srv/a.raw"}}}
 	local := LocalState{Restore: &restore}
-	restore.Apply(&local)
+	restore.ApplyDisks(&local)
 	if local.Restore == nil || local.Restore.Name != "first" || len(local.Restore.Staged) > 0 {
 		t.Errorf("on record is %+v", local.Restore)
 	}

@@ -38,7 +38,7 @@ func (s Settings[T]) All() (map[string]T, error) {
 		table = localSettings
 	}
 	return all, s.DB.View(func(tx *store.Tx) error {
-		for row, err := range table.Prefix(tx, s.Kind+"/") {
+		for row, err := range table.ScanPrefix(tx, s.Kind+"/") {
 			var value T
 			if err == nil && len(row.Value.Value) > 0 {
 				err = msgpack.Unmarshal(row.Value.Value, &value)
@@ -67,7 +67,7 @@ func (s Settings[T]) Set(name string, value *T) (err error) {
 	}
 	return s.DB.Update(func(tx *store.Tx) error {
 		if value == nil && s.Share == nil {
-			return table.Remove(tx, key)
+			return table.DeleteIfExists(tx, key)
 		}
 		row, err := table.Get(tx, key)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {

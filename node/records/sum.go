@@ -29,8 +29,8 @@ type fileVersion struct {
 // certain to change the ctime.
 const minCacheAge = time.Second
 
-// SumFile returns the size and SHA-256 of a file.
-func SumFile(path string) (size int64, sum []byte, err error) { return sumFile(path, time.Now()) }
+// FileSHA256 returns the size and SHA-256 of a file.
+func FileSHA256(path string) (size int64, sum []byte, err error) { return sumFile(path, time.Now()) }
 
 func sumFile(path string, now time.Time) (size int64, sum []byte, err error) {
 	file, err := os.Open(path)

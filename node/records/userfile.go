@@ -8,11 +8,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// UserFile is a disk file on this node that the user supplied with path=. It is recorded per node,
+// UserDiskFile is a disk file on this node that the user supplied with path=. It is recorded per node,
 // because the same path on the other node may be an unrelated file.
 //
 // vmctl never deletes this file. Whenever possible, the file holds the disk or the disk's replica.
-type UserFile struct {
+type UserDiskFile struct {
 	Name   string `msgpack:"name" json:"name"` // the disk's name
 	Path   string `msgpack:"path" json:"path"`
 	Format string `msgpack:"format" json:"format"`
@@ -23,38 +23,38 @@ type UserFile struct {
 	Fingerprint string `msgpack:"fingerprint,omitempty" json:"fingerprint,omitempty"`
 }
 
-// IsIn reports whether spec still assigns this file to the guest.
-func (f UserFile) IsIn(spec vm.Spec) bool {
+// IsInSpec reports whether spec still assigns this file to the guest.
+func (f UserDiskFile) IsInSpec(spec vm.Spec) bool {
 	return slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == f.Name && d.Path == f.Path })
 }
 
-// Overwritable reports whether vmctl may copy the disk's current data back to this outdated file.
+// IsSafeToOverwrite reports whether vmctl may copy the disk's current data back to this outdated file.
 // The file must be unchanged since it became outdated, or have been deleted from a directory that
 // still exists.
-func (f UserFile) Overwritable() bool {
+func (f UserDiskFile) IsSafeToOverwrite() bool {
 	if f.Path != "" && disk.IsMissing(f.Path) {
-		return !disk.IsMissing(filepath.Dir(disk.LinkTarget(f.Path)))
+		return !disk.IsMissing(filepath.Dir(disk.FollowSymlinks(f.Path)))
 	}
-	return f.Fingerprint != "" && f.Fingerprint == disk.Fingerprint(f.Path)
+	return f.Fingerprint != "" && f.Fingerprint == disk.SizeAndMtimeStamp(f.Path)
 }
 
-// UserFile returns the file on this node that the user supplied for a disk with path=, and reports
+// UserDiskFile returns the file on this node that the user supplied for a disk with path=, and reports
 // whether there is one.
-func (p LocalState) UserFile(name string) (UserFile, bool) {
-	i := slices.IndexFunc(p.UserFiles, func(f UserFile) bool { return f.Name == name })
+func (p LocalState) UserDiskFile(diskName string) (UserDiskFile, bool) {
+	i := slices.IndexFunc(p.UserFiles, func(f UserDiskFile) bool { return f.Name == diskName })
 	if i < 0 {
-		return UserFile{}, false
+		return UserDiskFile{}, false
 	}
 	return p.UserFiles[i], true
 }
 
-// UseUserFile records that a disk is in the file that its spec names.
-func (p *LocalState) UseUserFile(d vm.Disk) {
+// UseUserDiskFile records that a disk is in the file that its spec names.
+func (p *LocalState) UseUserDiskFile(d vm.Disk) {
 	p.SetDiskFile(d.Name, vm.DiskFile{})
-	p.UserFiles = append(p.UserFiles, UserFile{Name: d.Name, Path: d.Path, Format: d.Format})
+	p.UserFiles = append(p.UserFiles, UserDiskFile{Name: d.Name, Path: d.Path, Format: d.Format})
 }
 
-// ForgetUserFile stops tracking the user's file of a disk, so vmctl no longer touches it.
-func (p *LocalState) ForgetUserFile(name string) {
-	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserFile) bool { return f.Name == name })
+// ForgetUserDiskFile stops tracking the user's file of a disk, so vmctl no longer touches it.
+func (p *LocalState) ForgetUserDiskFile(diskName string) {
+	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserDiskFile) bool { return f.Name == diskName })
 }

@@ -79,7 +79,7 @@ const (
 // overdue.
 func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
 	task.Every(ctx, checkpointWatchInterval, func() {
-		age, late := checkpointLateness(s.guest.State().Phase() == state.Synced, p.Last().Time, s.interval(), time.Now())
+		age, late := checkpointLateness(s.guest.State().ReplicationPhase() == state.Synced, p.LastCheckpoint().Time, s.interval(), time.Now())
 		s.host.Alarms.Set(alarmCheckpoint, s.guest.Name(), late,
 			fmt.Sprintf("the newest checkpoint of %s on the peer was %s old: a failover would lose that much work", s.guest.Name(), age.Round(time.Second)))
 	})
@@ -143,8 +143,8 @@ func (s *Primary) WatchRPO(ctx context.Context) {
 	var watch rpoWatch
 	for ctx.Err() == nil {
 		now, name := s.guest.State(), s.guest.Name()
-		if protection := now.Record().Spec.Protection; protection.Resumes() {
-			rpo, limit := RPO(now.Protector()), s.host.RPOLimit(name, protection.Interval())
+		if protection := now.Record().Spec.Protection; protection.ResumesOnFailover() {
+			rpo, limit := CurrentRPO(now.Protector()), s.host.RPOLimit(name, protection.CheckpointInterval())
 			on := watch.step(time.Now(), rpo, limit)
 			s.host.Alarms.Set(alarmRPO, name, on, watch.text(name, limit))
 		} else {
@@ -155,10 +155,10 @@ func (s *Primary) WatchRPO(ctx context.Context) {
 	}
 }
 
-// RPO returns the age of a guest's newest checkpoint on the peer, or 0 if there is none.
-func RPO(p *checkpoint.Protector) time.Duration {
-	if p != nil {
-		if last := p.Last(); last.Sequence != 0 {
+// CurrentRPO returns the age of a guest's newest checkpoint on the peer, or 0 if there is none.
+func CurrentRPO(protector *checkpoint.Protector) time.Duration {
+	if protector != nil {
+		if last := protector.LastCheckpoint(); last.Sequence != 0 {
 			return time.Since(last.Time)
 		}
 	}

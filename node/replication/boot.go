@@ -18,7 +18,7 @@ import (
 
 // openStream sends the open request of a replication stream and returns the answer. Canceling ctx
 // closes conn only until the answer has arrived. On error conn is closed.
-func openStream(ctx context.Context, conn *wire.Conn, request records.OpenRequest) (answer records.OpenResponse, err error) {
+func openStream(ctx context.Context, conn *wire.Conn, request records.OpenReplicaRequest) (answer records.OpenReplicaResponse, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	err = transport.Call(conn, request, &answer)
 	if !stop() || err != nil {
@@ -34,7 +34,7 @@ func syncRecords(ctx context.Context, s *Primary) error {
 	if err := s.host.Peer.SyncRecords(ctx, s.ReplicaNode()); err != nil {
 		return err
 	}
-	return s.host.Peer.Info().CheckSupports(s.guest.Spec())
+	return s.host.Peer.Info().CheckSupportsSpec(s.guest.Spec())
 }
 
 // sendCurrentBootFiles calls SendBootFiles with the guest's current spec.
@@ -55,12 +55,12 @@ func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var wanted records.BootWanted
+	var wanted records.MissingBootFiles
 	if err := transport.Call(conn, files, &wanted); err != nil {
 		return err
 	}
 	for _, name := range wanted.Names {
-		if err := sendFile(conn, filepath.Join(s.guest.Layout.Boot(), filepath.Base(name))); err != nil {
+		if err := sendFile(conn, filepath.Join(s.guest.Layout.BootFilesDir(), filepath.Base(name))); err != nil {
 			return fmt.Errorf("send %s: %w", name, err)
 		}
 	}
@@ -72,16 +72,16 @@ func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 }
 
 func bootFiles(spec vm.Spec, layout vm.Layout) (files []records.BootFile, err error) {
-	for _, path := range slices.Compact(vm.CDPaths(spec, layout)) { // CD images are too large to hash, so their names identify them
+	for _, path := range slices.Compact(vm.CDImagePaths(spec, layout)) { // CD images are too large to hash, so their names identify them
 		if info, err := os.Stat(path); err == nil {
 			files = append(files, records.BootFile{Name: info.Name(), Size: info.Size()})
 		}
 	}
-	for _, f := range []struct{ used, path string }{{spec.Kernel, layout.Kernel()}, {spec.Initrd, layout.Initrd()}} {
+	for _, f := range []struct{ used, path string }{{spec.Kernel, layout.KernelPath()}, {spec.Initrd, layout.InitrdPath()}} {
 		if f.used == "" {
 			continue
 		}
-		size, sum, err := records.SumFile(f.path)
+		size, sum, err := records.FileSHA256(f.path)
 		if err != nil {
 			return nil, fmt.Errorf("read the guest's boot file: %w", err)
 		}

@@ -24,25 +24,25 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Capturer takes point-in-time captures of one guest for snapshots and backups, one at a time.
-type Capturer struct {
+// SnapshotCapturer takes point-in-time captures of one guest for snapshots and backups, one at a time.
+type SnapshotCapturer struct {
 	primary *Primary
 	guest   *state.Guest
-	host    *PrimaryHost
+	host    *PrimaryDeps
 
 	pauseMu  sync.Mutex // held during a capture, a hotplug and the creation of a protector
-	baseline atomic.Pointer[memory.Baseline]
+	baseline atomic.Pointer[memory.SnapshotBaseline]
 }
 
-// LastBaseline returns the page hashes of the guest's last snapshot with memory, or nil if they are
+// LastMemoryBaseline returns the page hashes of the guest's last snapshot with memory, or nil if they are
 // unknown. They let the next capture copy only the changed pages.
-func (s *Capturer) LastBaseline() *memory.Baseline { return s.baseline.Load() }
+func (s *SnapshotCapturer) LastMemoryBaseline() *memory.SnapshotBaseline { return s.baseline.Load() }
 
-// Capture is a point-in-time view of a guest that stays readable while the guest keeps running. The
+// SnapshotCapture is a point-in-time view of a guest that stays readable while the guest keeps running. The
 // caller must close it.
-type Capture struct {
-	checkpoint.Capture
-	capturer    *Capturer
+type SnapshotCapture struct {
+	checkpoint.GuestCapture
+	capturer    *SnapshotCapturer
 	machine     *state.Machine // nil if the guest is stopped
 	dir         string         // socket directory, if the guest is stopped
 	qemuBitmaps []string       // earlier snapshots that have their own dirty bitmap in QEMU
@@ -52,7 +52,7 @@ type Capture struct {
 
 // viewsDir returns the directory for the old content of blocks that the guest overwrites while a
 // capture is open.
-func (s *Capturer) viewsDir() string { return filepath.Join(s.guest.Layout.State, "views") }
+func (s *SnapshotCapturer) viewsDir() string { return filepath.Join(s.guest.Layout.State, "views") }
 
 // CaptureOptions control how a guest is captured.
 type CaptureOptions struct {
@@ -66,9 +66,9 @@ type CaptureOptions struct {
 }
 
 // CaptureLive captures a running or paused guest.
-func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts CaptureOptions) (capture *Capture, err error) {
+func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, opts CaptureOptions) (capture *SnapshotCapture, err error) {
 	id, withMemory := opts.ID, opts.Memory
-	capture = &Capture{capturer: s, machine: m, id: id}
+	capture = &SnapshotCapture{capturer: s, machine: m, id: id}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, capture.Close(ctx))
@@ -77,7 +77,7 @@ func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts Captu
 	if err := os.Mkdir(s.viewsDir(), 0o700); err != nil {
 		return capture, fmt.Errorf("create the directory for the point-in-time capture: %w", err)
 	}
-	if err := m.DiskViews().Prepare(ctx, disk.Tool{Path: s.host.Runner.Host.QEMUImg}, s.viewsDir()); err != nil {
+	if err := m.PointInTimeViews().Prepare(ctx, disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}, s.viewsDir()); err != nil {
 		return capture, err
 	}
 	s.pauseMu.Lock()
@@ -86,19 +86,19 @@ func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts Captu
 		s.trackChanges(ctx, m, id)
 	}
 	spec, layout, take := s.guest.Spec(), s.guest.Layout, checkpoint.CaptureOptions{
-		ID: id, Disks: func(ctx context.Context) error { return m.DiskViews().Begin(ctx, id) },
+		ID: id, Disks: func(ctx context.Context) error { return m.PointInTimeViews().Begin(ctx, id) },
 	}
 	if opts.Quiesce {
 		take.Around = s.withFrozenFS(m)
 	}
 	if withMemory {
 		take.Spool = memory.SpoolOptions{Dir: layout.State, SpareMemory: s.host.SpareMemory(s.guest)}
-		if last := s.LastBaseline(); last != nil && opts.IsUsableBase(last.ID) {
+		if last := s.LastMemoryBaseline(); last != nil && opts.IsUsableBase(last.ID) {
 			take.Spool.Baseline = last
 		}
 	}
 	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() { // the protector assigns the pause IDs, so it must make the pause
-		capture.Capture, err = p.Capture(ctx, take, withMemory)
+		capture.GuestCapture, err = p.CaptureSnapshot(ctx, take, withMemory)
 		return capture, err
 	}
 	config := checkpoint.CaptureConfig{
@@ -106,31 +106,31 @@ func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts Captu
 		DiskFiles: s.primary.diskFiles,
 	}
 	if withMemory {
-		config.RAM, config.RAMSize, config.PID = layout.RAM(), int64(spec.MemoryFileSize()), m.Guard().PID()
+		config.RAM, config.RAMSize, config.PID = layout.RAMPath(), int64(spec.MemoryFileSize()), m.Guard().PID()
 		config.Dirty, config.SyncVideoRAM = s.primary.dirtyLog(m), s.primary.screenRefresher(m)
 	}
-	capture.Capture, err = checkpoint.CaptureGuest(ctx, config)
+	capture.GuestCapture, err = checkpoint.CaptureWithoutProtector(ctx, config)
 	return capture, err
 }
 
-// DropBaseline discards the page hashes of the last snapshot, so that the next capture copies all
+// DropMemoryBaseline discards the page hashes of the last snapshot, so that the next capture copies all
 // of the guest's memory.
-func (i *Capture) DropBaseline() { i.capturer.baseline.Swap(nil).Close() }
+func (i *SnapshotCapture) DropMemoryBaseline() { i.capturer.baseline.Swap(nil).Close() }
 
 // CaptureOffline captures a stopped guest. It does not prevent the guest from being started;
 // CheckValid fails in that case.
-func (s *Capturer) CaptureOffline(ctx context.Context, opts CaptureOptions) (capture *Capture, err error) {
+func (s *SnapshotCapturer) CaptureOffline(ctx context.Context, opts CaptureOptions) (capture *SnapshotCapture, err error) {
 	if !opts.Transient {
 		s.trackChanges(ctx, nil, opts.ID)
 	}
-	capture = &Capture{capturer: s, id: opts.ID, Capture: checkpoint.Capture{Time: time.Now(), RunState: string(vm.StateStopped)}}
+	capture = &SnapshotCapture{capturer: s, id: opts.ID, GuestCapture: checkpoint.GuestCapture{Time: time.Now(), RunState: string(vm.StateStopped)}}
 	capture.dir, err = os.MkdirTemp(s.host.Place.Runtime, "t-") // after a crash the next agent removes it
 	return capture, errors.Join(err, capture.CheckValid())
 }
 
 // CheckValid returns an error if reads may no longer return the captured state, because the stopped
 // guest was started or changed owner.
-func (i *Capture) CheckValid() error {
+func (i *SnapshotCapture) CheckValid() error {
 	if i.machine != nil {
 		return nil // QEMU fails the reads itself
 	}
@@ -140,9 +140,9 @@ func (i *Capture) CheckValid() error {
 // errExitedDuringCapture is returned when QEMU exits, because a live capture is read through QEMU.
 var errExitedDuringCapture = errors.New("the guest stopped before all of its disks were read")
 
-// WaitInvalid blocks until the capture can no longer be read, and returns the reason. It returns
+// WaitUntilInvalid blocks until the capture can no longer be read, and returns the reason. It returns
 // nil if ctx is canceled first.
-func (i *Capture) WaitInvalid(ctx context.Context) error {
+func (i *SnapshotCapture) WaitUntilInvalid(ctx context.Context) error {
 	if i.machine != nil {
 		select {
 		case <-i.machine.Done():
@@ -158,13 +158,13 @@ func (i *Capture) WaitInvalid(ctx context.Context) error {
 }
 
 // OpenDisk opens the captured content of the disk with the given index.
-func (i *Capture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.DiskView, err error) {
+func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.PointInTimeView, err error) {
 	if i.machine == nil {
 		opened, err := i.capturer.primary.openOfflineDisk(ctx, i.capturer.guest.Spec().Disks[diskIndex], filepath.Join(i.dir, strconv.Itoa(diskIndex)), true)
-		return snapshot.DiskView{View: opened.Client}, err
+		return snapshot.PointInTimeView{View: opened.Client}, err
 	}
-	socket := run.ExportSocket(i.capturer.guest.Layout)
-	names, err := i.machine.DiskViews().Export(ctx, diskIndex, socket, "")
+	socket := run.NBDExportSocket(i.capturer.guest.Layout)
+	names, err := i.machine.PointInTimeViews().Export(ctx, diskIndex, socket, "")
 	if err != nil {
 		return view, err
 	}
@@ -173,20 +173,20 @@ func (i *Capture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.Di
 		into **nbd.Client
 	}{{names.View, &view.View}, {names.Live, &view.Live}, {names.Old, &view.Old}} {
 		if *export.into, err = nbd.Dial(ctx, socket, export.name); err != nil {
-			return snapshot.DiskView{}, errors.Join(err, view.Close())
+			return snapshot.PointInTimeView{}, errors.Join(err, view.Close())
 		}
 	}
 	return view, nil
 }
 
-// TrackedSnapshots returns the IDs of the earlier snapshots that can be the base of an incremental
+// IncrementalBaseIDs returns the IDs of the earlier snapshots that can be the base of an incremental
 // snapshot, because the disk blocks changed since then are known.
-func (i *Capture) TrackedSnapshots(ctx context.Context) ([]string, error) {
-	stored := i.capturer.guest.Ledger().Snapshots()
+func (i *SnapshotCapture) IncrementalBaseIDs(ctx context.Context) ([]string, error) {
+	stored := i.capturer.guest.Ledger().TrackedSnapshotIDs()
 	if i.machine == nil {
 		return stored, nil
 	}
-	known, err := i.machine.DiskViews().IncrementalBases(ctx)
+	known, err := i.machine.PointInTimeViews().IncrementalBases(ctx)
 	// Trust a QEMU bitmap only if the ledger still tracks its snapshot. The bitmaps survive events
 	// that invalidate the ledger, such as a verification that finds a difference.
 	i.qemuBitmaps = slices.DeleteFunc(known, func(id string) bool { return id == i.id || !slices.Contains(stored, id) })
@@ -194,13 +194,13 @@ func (i *Capture) TrackedSnapshots(ctx context.Context) ([]string, error) {
 }
 
 // ChangedExtents returns the extents of a disk that may have changed since an earlier snapshot,
-// which must be one that TrackedSnapshots returns.
-func (i *Capture) ChangedExtents(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
-	if !slices.Contains(i.qemuBitmaps, earlier) {
-		return i.changedExtentsFromLedger(ctx, diskIndex, earlier)
+// which must be one that IncrementalBaseIDs returns.
+func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, baseSnapshotID string) (repository.Extents, error) {
+	if !slices.Contains(i.qemuBitmaps, baseSnapshotID) {
+		return i.changedExtentsFromLedger(ctx, diskIndex, baseSnapshotID)
 	}
-	socket := run.ExportSocket(i.capturer.guest.Layout)
-	names, err := i.machine.DiskViews().Export(ctx, diskIndex, socket, earlier)
+	socket := run.NBDExportSocket(i.capturer.guest.Layout)
+	names, err := i.machine.PointInTimeViews().Export(ctx, diskIndex, socket, baseSnapshotID)
 	if err != nil {
 		return nil, err
 	}
@@ -212,9 +212,9 @@ func (i *Capture) ChangedExtents(ctx context.Context, diskIndex int, earlier str
 	return snapshot.DirtyExtents(client)
 }
 
-// Commit records that a snapshot of this capture has been stored. From now on changes are tracked
+// MarkStored records that a snapshot of this capture has been stored. From now on changes are tracked
 // relative to that snapshot only.
-func (i *Capture) Commit(ctx context.Context) error {
+func (i *SnapshotCapture) MarkStored(ctx context.Context) error {
 	i.committed = true
 	if i.Baseline != nil {
 		i.capturer.baseline.Swap(i.Baseline).Close()
@@ -226,31 +226,31 @@ func (i *Capture) Commit(ctx context.Context) error {
 	}
 	i.capturer.primary.delayExit(ctx, i.machine)
 	if p := i.capturer.guest.State().Protector(); p != nil {
-		p.ShareChanges()
+		p.ShareChangedBlockTracking()
 	}
-	return errors.Join(err, i.machine.DiskViews().DropBitmaps(ctx, func(id string) bool { return id != i.id }))
+	return errors.Join(err, i.machine.PointInTimeViews().DropBitmaps(ctx, func(id string) bool { return id != i.id }))
 }
 
 // Close releases the capture's resources.
-func (i *Capture) Close(ctx context.Context) error {
-	i.capturer.guest.Ledger().Untrack(i.id)
+func (i *SnapshotCapture) Close(ctx context.Context) error {
+	i.capturer.guest.Ledger().UntrackSnapshot(i.id)
 	if i.machine == nil {
 		return os.RemoveAll(i.dir)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseFileTimeout)
 	defer cancel()
-	err := i.machine.DiskViews().End(ctx)
+	err := i.machine.PointInTimeViews().End(ctx)
 	if !i.committed {
-		err = errors.Join(err, i.machine.DiskViews().DropBitmaps(ctx, func(id string) bool { return id == i.id }))
+		err = errors.Join(err, i.machine.PointInTimeViews().DropBitmaps(ctx, func(id string) bool { return id == i.id }))
 	}
 	if errors.Is(err, vm.ErrClosed) { // QEMU has exited
 		err = nil
 	}
-	return errors.Join(err, i.Capture.Close(), os.RemoveAll(i.capturer.viewsDir()))
+	return errors.Join(err, i.GuestCapture.Close(), os.RemoveAll(i.capturer.viewsDir()))
 }
 
 // recoverInterrupted cleans up a capture that a previous agent left open.
-func (s *Capturer) recoverInterrupted(ctx context.Context, m *state.Machine) {
+func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Machine) {
 	if _, err := os.Lstat(s.viewsDir()); errors.Is(err, fs.ErrNotExist) {
 		return
 	}
@@ -261,7 +261,7 @@ func (s *Capturer) recoverInterrupted(ctx context.Context, m *state.Machine) {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
 	}
-	err := m.DiskViews().End(ctx)
+	err := m.PointInTimeViews().End(ctx)
 	if err == nil {
 		err = os.RemoveAll(s.viewsDir())
 	}

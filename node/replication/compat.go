@@ -30,9 +30,9 @@ const (
 // alarmIncompatible is raised while the peer's QEMU cannot load the guest's state.
 const alarmIncompatible = "state-would-not-load"
 
-// CompatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU can
+// QEMUCompatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU can
 // load a guest's state. It allows one check at a time, because each costs half a CPU second.
-type CompatChecker struct {
+type QEMUCompatChecker struct {
 	checking  chan struct{} // semaphore of capacity 1
 	installed *vm.InstalledQEMU
 
@@ -41,48 +41,48 @@ type CompatChecker struct {
 }
 
 type cachedVerdict struct {
-	records.CompatResult
+	records.CompatCheckResult
 	at time.Time
 }
 
-// NewCompatChecker returns a CompatChecker with an empty cache.
-func NewCompatChecker(installed *vm.InstalledQEMU) *CompatChecker {
-	return &CompatChecker{checking: make(chan struct{}, 1), installed: installed, verdicts: map[compatKey]cachedVerdict{}}
+// NewQEMUCompatChecker returns a QEMUCompatChecker with an empty cache.
+func NewQEMUCompatChecker(installed *vm.InstalledQEMU) *QEMUCompatChecker {
+	return &QEMUCompatChecker{checking: make(chan struct{}, 1), installed: installed, verdicts: map[compatKey]cachedVerdict{}}
 }
 
 // compatKey identifies a verdict by the virtual hardware and the QEMU builds that save and load the
 // state.
 type compatKey struct{ shape, sourceQEMU, targetQEMU string }
 
-func (t *CompatChecker) lookup(key compatKey) (records.CompatResult, bool) {
+func (t *QEMUCompatChecker) lookup(key compatKey) (records.CompatCheckResult, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	verdict, ok := t.verdicts[key]
-	return verdict.CompatResult, ok && (verdict.Loads || time.Since(verdict.at) < refusalTTL)
+	return verdict.CompatCheckResult, ok && (verdict.Loads || time.Since(verdict.at) < refusalTTL)
 }
 
 // store caches a verdict and reports whether it is new or differs from the previous verdict.
-func (t *CompatChecker) store(key compatKey, verdict records.CompatResult) (changed bool) {
+func (t *QEMUCompatChecker) store(key compatKey, verdict records.CompatCheckResult) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	before, ok := t.verdicts[key]
 	t.verdicts[key] = cachedVerdict{verdict, time.Now()}
-	return !ok || before.CompatResult != verdict
+	return !ok || before.CompatCheckResult != verdict
 }
 
-// WatchCompat periodically checks whether the peer could resume the running guest, until ctx is
+// WatchResumeCompat periodically checks whether the peer could resume the running guest, until ctx is
 // canceled.
-func (s *Primary) WatchCompat(ctx context.Context) {
+func (s *Primary) WatchResumeCompat(ctx context.Context) {
 	name := s.guest.Name()
 	defer s.clearAlarms(alarmIncompatible)
-	s.guest.SetCompatCheck(model.Trial{State: model.TrialUnknown})
+	s.guest.SetCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	retry := minCompatRetryDelay
 	waitAfterResume(ctx, s.guest.State().Machine())
 	for ctx.Err() == nil {
 		result, wait := model.Trial{State: model.TrialUnknown}, compatCheckInterval
-		shape := vm.HardwareShape(s.guest.Spec())
-		level, wasSynced := s.level(), s.guest.State().Phase() == state.Synced
-		if (vm.Protection{Level: level}).Resumes() {
+		shape := vm.HardwareOnlySpec(s.guest.Spec())
+		level, wasSynced := s.level(), s.guest.State().ReplicationPhase() == state.Synced
+		if (vm.Protection{Level: level}).ResumesOnFailover() {
 			verdict, err := s.runCompatCheck(ctx)
 			switch {
 			case err != nil:
@@ -99,16 +99,16 @@ func (s *Primary) WatchCompat(ctx context.Context) {
 		s.reportCompat(name, result)
 		waitCtx, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
-			peerIsBack := result.Reason != "" && !wasSynced && now.Phase() == state.Synced // the unreachable peer is back
-			return now.ProtectionLevel() != level || peerIsBack || !reflect.DeepEqual(shape, vm.HardwareShape(now.Record().Spec))
+			peerIsBack := result.Reason != "" && !wasSynced && now.ReplicationPhase() == state.Synced // the unreachable peer is back
+			return now.ProtectionLevel() != level || peerIsBack || !reflect.DeepEqual(shape, vm.HardwareOnlySpec(now.Record().Spec))
 		})
 		cancel()
 	}
 }
 
-// CheckCompat checks whether the peer could resume the running guest, whatever its protection
+// CheckResumeCompat checks whether the peer could resume the running guest, whatever its protection
 // level. An error means that no verdict could be obtained.
-func (s *Primary) CheckCompat(ctx context.Context) (model.Trial, error) {
+func (s *Primary) CheckResumeCompat(ctx context.Context) (model.Trial, error) {
 	verdict, err := s.runCompatCheck(ctx)
 	switch {
 	case err != nil:
@@ -124,11 +124,11 @@ func (s *Primary) CheckCompat(ctx context.Context) (model.Trial, error) {
 // builds and not on the link.
 func (s *Primary) reportCompat(name string, result model.Trial) {
 	now := s.guest.State()
-	noAnswer := result.State == model.TrialUnknown && now.Record().Spec.Protection.Resumes()
-	if noAnswer && now.CompatCheck().State != model.TrialUnknown {
+	noAnswer := result.State == model.TrialUnknown && now.Record().Spec.Protection.ResumesOnFailover()
+	if noAnswer && now.CompatCheckResult().State != model.TrialUnknown {
 		return
 	}
-	s.guest.SetCompatCheck(result)
+	s.guest.SetCompatCheckResult(result)
 	if noAnswer {
 		return
 	}
@@ -138,17 +138,17 @@ func (s *Primary) reportCompat(name string, result model.Trial) {
 
 // runCompatCheck asks the peer for its QEMU build and, unless a verdict is cached, has it load a
 // test state.
-func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatResult, err error) {
+func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatCheckResult, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("test whether the peer can resume the guest: %w", err)
 		}
 	}()
-	if err := s.host.Peer.Info().CheckSupports(s.guest.Spec()); err != nil {
+	if err := s.host.Peer.Info().CheckSupportsSpec(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
 	record := s.guest.State().Record()
-	t, shape := s.host.Compat, vm.HardwareShape(record.Spec)
+	t, shape := s.host.Compat, vm.HardwareOnlySpec(record.Spec)
 	select {
 	case t.checking <- struct{}{}:
 		defer func() { <-t.checking }()
@@ -163,12 +163,12 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatRes
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var peerInfo records.CompatIdentity
-	if err := transport.Call(conn, records.CompatRequest{Spec: record.Revision()}, &peerInfo); err != nil {
+	var peerInfo records.QEMUIdentity
+	if err := transport.Call(conn, records.CompatCheckRequest{Spec: record.Revision()}, &peerInfo); err != nil {
 		return verdict, err
 	}
-	key := compatKey{shape: vm.ShapeKey(shape), targetQEMU: peerInfo.QEMU}
-	if key.sourceQEMU, err = t.installed.Identity(); err != nil {
+	key := compatKey{shape: vm.HardwareHash(shape), targetQEMU: peerInfo.QEMU}
+	if key.sourceQEMU, err = t.installed.CompatFingerprint(); err != nil {
 		return verdict, err
 	}
 	if verdict, ok := t.lookup(key); ok {
@@ -184,7 +184,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatRes
 	if verdict.QEMU != key.targetQEMU {
 		return verdict, errors.New("the QEMU of the peer has changed")
 	}
-	if !verdict.Loads && key.shape != vm.ShapeKey(vm.HardwareShape(s.guest.Spec())) { // the peer may have tested the old state against the new spec
+	if !verdict.Loads && key.shape != vm.HardwareHash(vm.HardwareOnlySpec(s.guest.Spec())) { // the peer may have tested the old state against the new spec
 		return verdict, errors.New("the guest's hardware changed during the test")
 	}
 	if !t.store(key, verdict) {

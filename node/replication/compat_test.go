@@ -13,9 +13,9 @@ import (
 // TestVerdictAppliesOnlyToItsKey checks that a cached verdict is not used for other hardware or
 // other QEMU builds.
 func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
-	checker := NewCompatChecker(nil)
+	checker := NewQEMUCompatChecker(nil)
 	known := compatKey{"shape", "a", "b"}
-	checker.store(known, records.CompatResult{Loads: true})
+	checker.store(known, records.CompatCheckResult{Loads: true})
 	if v, ok := checker.lookup(known); !ok || !v.Loads {
 		t.Error("what was learned is forgotten")
 	}
@@ -30,10 +30,10 @@ func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
 // and that a positive verdict does not.
 func TestOnlyRefusalsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		checker, refused, loads := NewCompatChecker(nil), compatKey{"shape", "a", "b"}, compatKey{"shape", "a", "a"}
+		checker, refused, loads := NewQEMUCompatChecker(nil), compatKey{"shape", "a", "b"}, compatKey{"shape", "a", "a"}
 		for range 2 {
-			changed := checker.store(refused, records.CompatResult{Reason: "no memory"})
-			if first := checker.store(loads, records.CompatResult{Loads: true}); changed != first {
+			changed := checker.store(refused, records.CompatCheckResult{Reason: "no memory"})
+			if first := checker.store(loads, records.CompatCheckResult{Loads: true}); changed != first {
 				t.Errorf("news: %v, %v", changed, first)
 			}
 			if _, ok := checker.lookup(refused); !ok {
@@ -60,19 +60,19 @@ func TestCompatAlarmDoesNotFlap(t *testing.T) {
 	unknown, refused := model.Trial{State: model.TrialUnknown, Reason: "nobody answers"}, model.Trial{State: model.TrialRefused, Reason: "another QEMU"}
 	raised := []string{"web/state-would-not-load"}
 	s.reportCompat("web", refused)
-	d.Want(t, "refused", raised, []string{"web/state-would-not-loadon"})
+	d.WantAlarmsAndNotifications(t, "refused", raised, []string{"web/state-would-not-loadon"})
 	s.reportCompat("web", unknown)
-	d.Want(t, "the peer is away", raised, nil)
-	s.test.SetCompatCheck(model.Trial{State: model.TrialUnknown})
+	d.WantAlarmsAndNotifications(t, "the peer is away", raised, nil)
+	s.test.SetCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	s.reportCompat("web", unknown)
-	d.Want(t, "another agent, and the peer is away", raised, nil)
+	d.WantAlarmsAndNotifications(t, "another agent, and the peer is away", raised, nil)
 
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	shuttingDown = true
-	s.WatchCompat(canceled)
-	d.Want(t, "the agent ends", raised, nil)
+	s.WatchResumeCompat(canceled)
+	d.WantAlarmsAndNotifications(t, "the agent ends", raised, nil)
 	shuttingDown = false
-	s.WatchCompat(canceled)
-	d.Want(t, "the guest ends", nil, []string{"web/state-would-not-loadoff"})
+	s.WatchResumeCompat(canceled)
+	d.WantAlarmsAndNotifications(t, "the guest ends", nil, []string{"web/state-would-not-loadoff"})
 }

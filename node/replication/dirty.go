@@ -29,7 +29,7 @@ func (s *Primary) dirtyLog(m *state.Machine) *memory.DirtyLog {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.machine != m.Machine {
-		open := func() (memory.Tracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAM()) }
+		open := func() (memory.Tracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAMPath()) }
 		d.machine, d.log = m.Machine, memory.NewDirtyLog(uint64(m.Spec().MemoryFileSize())/memory.PageSize, open, func(reason error) { s.onTrackingFailed(m, reason) })
 	}
 	return d.log
@@ -37,7 +37,7 @@ func (s *Primary) dirtyLog(m *state.Machine) *memory.DirtyLog {
 
 func (s *Primary) onTrackingFailed(m *state.Machine, reason error) {
 	if errors.Is(reason, memory.ErrMissedWrite) {
-		reason = errors.Join(reason, m.DistrustTracking())
+		reason = errors.Join(reason, m.MarkDirtyTrackingUnreliable())
 	}
 	name, why := s.guest.Name(), events.OneLine(reason.Error())
 	s.host.Journal.Record(events.Warning, "memory-compared", name, "every checkpoint hashes all memory of the guest from now on: "+why)
@@ -52,9 +52,9 @@ func (s *Primary) screenRefresher(m *state.Machine) func(context.Context) error 
 		return nil
 	}
 	log := s.dirtyLog(m)
-	written := func(offset int64) { log.Mark(memory.Run{First: uint64(offset) / memory.PageSize, Count: 1}) }
+	written := func(offset int64) { log.MarkDirty(memory.PageRun{First: uint64(offset) / memory.PageSize, Count: 1}) }
 	return func(ctx context.Context) error {
-		err := m.RefreshScreen(ctx, s.guest.Layout.RAM(), written)
+		err := m.RefreshVRAMCopy(ctx, s.guest.Layout.RAMPath(), written)
 		if errors.Is(err, vm.ErrScreenHidden) {
 			return fmt.Errorf("%w: %w", checkpoint.ErrNotYet, err)
 		}
@@ -64,7 +64,7 @@ func (s *Primary) screenRefresher(m *state.Machine) func(context.Context) error 
 
 func (s *Primary) diskFiles() (paths []string) {
 	for _, d := range s.guest.Spec().Disks {
-		paths = append(paths, s.guest.Disk(d).Path)
+		paths = append(paths, s.guest.DiskFile(d).Path)
 	}
 	return paths
 }

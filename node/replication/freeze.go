@@ -21,13 +21,13 @@ var errNoGuestAgent = errors.New("there is no agent in the guest that could free
 
 // withFrozenFS returns a wrapper that runs a function while the guest agent keeps the guest's file
 // systems frozen.
-func (s *Capturer) withFrozenFS(m *state.Machine) func(context.Context, func(context.Context) error) error {
+func (s *SnapshotCapturer) withFrozenFS(m *state.Machine) func(context.Context, func(context.Context) error) error {
 	return func(ctx context.Context, do func(context.Context) error) error {
 		if m.Clock == nil {
 			return errNoGuestAgent
 		}
-		return m.Clock.WithAgent(ctx, func(ctx context.Context) error {
-			agent, err := qga.Dial(ctx, s.guest.Layout.GuestAgent())
+		return m.Clock.WithExclusiveGuestAgent(ctx, func(ctx context.Context) error {
+			agent, err := qga.Dial(ctx, s.guest.Layout.GuestAgentSocket())
 			if err != nil {
 				return fmt.Errorf("%w (%w)", errNoGuestAgent, err)
 			}
@@ -46,7 +46,7 @@ func (s *Capturer) withFrozenFS(m *state.Machine) func(context.Context, func(con
 
 // thaw thaws the guest's file systems, even if ctx is canceled, and returns how many were thawed.
 // It closes agent and reconnects for each retry.
-func (s *Capturer) thaw(ctx context.Context, agent *qga.Client) (thawed int, err error) {
+func (s *SnapshotCapturer) thaw(ctx context.Context, agent *qga.Client) (thawed int, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), thawTimeout)
 	defer cancel()
 	for {
@@ -61,7 +61,7 @@ func (s *Capturer) thaw(ctx context.Context, agent *qga.Client) (thawed int, err
 				return 0, fmt.Errorf("thaw the guest's file systems: %w", err)
 			}
 			task.Sleep(ctx, time.Second/4)
-			agent, _ = qga.Dial(ctx, s.guest.Layout.GuestAgent())
+			agent, _ = qga.Dial(ctx, s.guest.Layout.GuestAgentSocket())
 		}
 	}
 }

@@ -18,9 +18,9 @@ const resizeTimeout = 10 * time.Second
 
 // GrowDisk enlarges a disk of the running guest. It waits for the resize but not for the replica.
 // The disk may have grown even if GrowDisk fails; reconcileDiskSizes then corrects the spec.
-func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, i int, size int64) error {
-	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[i].Name)
-	return s.reconfigure(ctx, m, why, func(ctx context.Context) error { return s.growUnmirrored(ctx, m, i, size) })
+func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, diskIndex int, newSize int64) error {
+	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[diskIndex].Name)
+	return s.reconfigure(ctx, m, why, func(ctx context.Context) error { return s.growUnmirrored(ctx, m, diskIndex, newSize) })
 }
 
 // growUnmirrored enlarges a disk that has no mirror. It marks the replica outdated, resizes the
@@ -32,18 +32,18 @@ func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, s
 	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
-	if err := m.GrowDisk(ctx, i, s.guest.Disk(s.guest.Spec().Disks[i]), size); err != nil {
+	if err := m.GrowDisk(ctx, i, s.guest.DiskFile(s.guest.Spec().Disks[i]), size); err != nil {
 		return err
 	}
 	return s.RecordDiskSize(i, size)
 }
 
 // RecordDiskSize stores the size of a disk in the spec. It does nothing for a path= disk.
-func (s *Primary) RecordDiskSize(i int, size int64) error {
-	if spec := s.guest.Spec(); spec.Disks[i].Path != "" || int64(spec.Disks[i].Size) == size {
+func (s *Primary) RecordDiskSize(diskIndex int, size int64) error {
+	if spec := s.guest.Spec(); spec.Disks[diskIndex].Path != "" || int64(spec.Disks[diskIndex].Size) == size {
 		return nil
 	}
-	return s.guest.UpdateRecord(func(r *records.Guest) { r.Spec = r.Spec.WithDiskSize(i, size) })
+	return s.guest.UpdateRecord(func(r *records.Guest) { r.Spec = r.Spec.WithDiskSize(diskIndex, size) })
 }
 
 // reconcileDiskSizes makes the spec and the disks of a running guest agree on their sizes. They can
@@ -107,7 +107,7 @@ func (s *Primary) DiskSizes(ctx context.Context) ([]records.DiskSize, error) {
 	}
 	var sizes []records.DiskSize
 	for _, d := range s.guest.Spec().Disks {
-		info, err := s.host.Runner.Inspect(ctx, s.guest, d)
+		info, err := s.host.Runner.InspectDisk(ctx, s.guest, d)
 		if err != nil {
 			return nil, err
 		}
@@ -126,6 +126,6 @@ func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) err
 		return err
 	}
 	defer conn.Close()
-	_, err = openStream(ctx, conn, records.OpenRequest{Epoch: s.guest.State().Epoch(), Disks: sizes, Grow: true})
+	_, err = openStream(ctx, conn, records.OpenReplicaRequest{Epoch: s.guest.State().Epoch(), Disks: sizes, Grow: true})
 	return err
 }

@@ -45,19 +45,19 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 	t.Helper()
 	s := &resizableGuest{testPrimary: newTestPrimary(t)}
 	s.test.SetDisks(disks...)
-	statetest.Set(s.guest, func(s *statetest.Fields) {
+	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Detached, s.Deadline, s.Record.Spec.Protection.Level = true, 1<<62, vm.ProtectNone
 	})
-	if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil {
+	if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	for _, disk := range disks {
-		if err := os.WriteFile(s.guest.Layout.Disk(disk, false).Path, nil, 0o600); err != nil {
+		if err := os.WriteFile(s.guest.Layout.DiskFile(disk, false).Path, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		s.sizes = append(s.sizes, int64(vm.MiB))
 	}
-	server := qmptest.StartMachine(t, "running")
+	server := qmptest.StartFakeMachine(t, "running")
 	server.Handle("query-named-block-nodes", func(*qmptest.Call) (any, error) {
 		s.qemu.Lock()
 		defer s.qemu.Unlock()
@@ -74,7 +74,7 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 		}
 		s.qemu.Lock()
 		defer s.qemu.Unlock()
-		if err := call.Decode(&args); err != nil || s.fail != nil {
+		if err := call.DecodeArgs(&args); err != nil || s.fail != nil {
 			return nil, errors.Join(err, s.fail)
 		}
 		var i int
@@ -83,13 +83,15 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 		return nil, err
 	})
 	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
-	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) { return qmp.Dial(ctx, server.Path(), nil) }
+	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) {
+		return qmp.Dial(ctx, server.SocketPath(), nil)
+	}
 	s.m = &state.Machine{Machine: vm.NewMachine(platform, s.guest.Spec(), s.guest.Layout, noGuard{}), Epoch: 1}
 	if err := s.m.Adopt(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.m.Machine.Close() })
-	statetest.Set(s.guest, func(now *statetest.Fields) { now.Machine = s.m })
+	statetest.SetState(s.guest, func(now *statetest.StateFields) { now.Machine = s.m })
 	return s
 }
 
@@ -159,7 +161,7 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 // replica is marked outdated.
 func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
 	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
-	statetest.Set(s.guest, func(s *statetest.Fields) { s.Detached = false }) // the replica is not outdated, and no lease core answers a request to mark it
+	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Detached = false }) // the replica is not outdated, and no lease core answers a request to mark it
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {

@@ -18,7 +18,7 @@ const hotplugTimeout = 5 * time.Minute
 // are removed before the spec is stored and added afterwards, so recovery from a crash only has to
 // add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's
 // OpLock.
-func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, to vm.Spec) error {
+func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec vm.Spec) error {
 	return s.reconfigure(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, hotplugTimeout)
 		defer cancel()
@@ -27,14 +27,14 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, to vm.Spec) err
 		if err := s.markOutdated(ctx); err != nil {
 			return err
 		}
-		from, machine := s.guest.Spec(), s.guest.Pluggable(m)
+		from, machine := s.guest.Spec(), s.guest.Hotplugger(m)
 		apply := func(was, spec vm.Spec) error {
-			err := machine.Remove(ctx, spec)
+			err := machine.UnplugExtraDevices(ctx, spec)
 			if err == nil {
 				err = s.guest.UpdateRecord(func(r *records.Guest) { spec.Protection = r.Spec.Protection; r.Spec = spec })
 			}
 			if err == nil {
-				err = machine.Add(ctx, spec)
+				err = machine.PlugMissingDevices(ctx, spec)
 			}
 			if err == nil {
 				err = vm.ApplyLimits(ctx, m.Machine, was, spec)
@@ -42,8 +42,8 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, to vm.Spec) err
 			return err
 		}
 		defer s.Output.renewGate(ctx)
-		if err := apply(from, to); err != nil {
-			return errors.Join(err, apply(to, from))
+		if err := apply(from, newSpec); err != nil {
+			return errors.Join(err, apply(newSpec, from))
 		}
 		return nil
 	})
@@ -55,9 +55,9 @@ func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
 	if m == nil || !m.Adopted || s.guest.State().Protector() != nil {
 		return
 	}
-	machine := s.guest.Pluggable(m)
+	machine := s.guest.Hotplugger(m)
 	if missing, _ := machine.MissingDevices(ctx); len(missing) > 0 {
-		if err := machine.Add(ctx, m.Spec()); err != nil {
+		if err := machine.PlugMissingDevices(ctx, m.Spec()); err != nil {
 			s.guest.Log.Warn("cannot complete a change of the guest's hardware", "error", err)
 		}
 	}

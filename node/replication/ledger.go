@@ -13,26 +13,26 @@ import (
 )
 
 func (s *Primary) diskTracking(m *state.Machine) *vm.WriteTracker {
-	return m.WriteTracker(run.IntentSocket(s.guest.Layout), run.ExportSocket(s.guest.Layout))
+	return m.WriteTracker(run.ActivityLogSocket(s.guest.Layout), run.NBDExportSocket(s.guest.Layout))
 }
 
-// RecordExit records in the disk ledger whether the guest's QEMU exited cleanly. Call it after
+// RecordQEMUExit records in the disk ledger whether the guest's QEMU exited cleanly. Call it after
 // Replicate has returned.
-func (s *Primary) RecordExit(exit vm.Exit) {
-	clean := exit.Flushed() || s.quiesced && !exit.DiskError
+func (s *Primary) RecordQEMUExit(exit vm.Exit) {
+	clean := exit.DisksFlushed() || s.quiesced && !exit.DiskError
 	s.quiesced = false
 	s.endRun(clean)
 }
 
-// RecordUnobservedExit records in the disk ledger that no QEMU is running. If the ledger still
+// RecordUnobservedQEMUExit records in the disk ledger that no QEMU is running. If the ledger still
 // shows a running QEMU, that QEMU exited while no agent was watching, and its exit counts as
 // unclean.
-func (s *Primary) RecordUnobservedExit() {
+func (s *Primary) RecordUnobservedQEMUExit() {
 	s.endRun(false)
-	if s.guest.State().Failover() != nil {
+	if s.guest.State().PendingFailover() != nil {
 		return
 	}
-	if err := s.guest.Ledger().SealPromoted(); err != nil { // covers a promoted replica that failed to start
+	if err := s.guest.Ledger().SealPromotedImages(); err != nil { // covers a promoted replica that failed to start
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
@@ -46,7 +46,7 @@ func (s *Primary) storePromotion() {
 }
 
 func (s *Primary) endRun(clean bool) {
-	if err := s.guest.Ledger().EndRun(clean); err != nil {
+	if err := s.guest.Ledger().EndGuestRun(clean); err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
@@ -64,12 +64,12 @@ func (s *Primary) markLedgerVerified() {
 // delayExit tells QEMU whether to stay alive after the guest has shut down, so that the agent can
 // still read its dirty bitmaps.
 func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
-	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().Snapshots()) > 0
+	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0
 	if wait == s.exitDelayed.Load() && !m.Adopted {
 		return
 	}
 	s.exitDelayed.Store(wait)
-	if err := m.WaitAfterShutdown(ctx, wait); err != nil && ctx.Err() == nil {
+	if err := m.SetPauseOnShutdown(ctx, wait); err != nil && ctx.Err() == nil {
 		s.guest.Log.Info("cannot set QEMU's shutdown action", "error", err)
 	}
 }
@@ -93,8 +93,8 @@ func (s *Primary) finishShutdown(ctx context.Context, m *state.Machine) {
 	s.Capturer.pauseMu.Lock()
 	defer s.Capturer.pauseMu.Unlock()
 	if s.guest.State().Protector() == nil {
-		err := checkpoint.AbsorbBitmaps(ctx, s.diskTracking(m), s.guest.Ledger())
-		if s.guest.Ledger().SetExact(err == nil); err != nil {
+		err := checkpoint.MoveDirtyBitmapsToLedger(ctx, s.diskTracking(m), s.guest.Ledger())
+		if s.guest.Ledger().SetAllWritesRecorded(err == nil); err != nil {
 			s.guest.Log.Warn("the next snapshot reads the disks completely", "error", err)
 		}
 	}
@@ -110,10 +110,10 @@ func (s *Primary) hasShutDown(ctx context.Context, m *state.Machine) bool {
 
 // trackChanges makes the ledger record the blocks that change after snapshot id, which is about to
 // be taken. If the guest is running, the caller must hold pauseMu.
-func (s *Capturer) trackChanges(ctx context.Context, m *state.Machine, id string) {
+func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, id string) {
 	diskLedger := s.guest.Ledger()
 	if m != nil && s.guest.State().Protector() == nil && s.primary.level() == vm.ProtectNone {
-		if err := checkpoint.AbsorbBitmaps(ctx, s.primary.diskTracking(m), diskLedger); err != nil {
+		if err := checkpoint.MoveDirtyBitmapsToLedger(ctx, s.primary.diskTracking(m), diskLedger); err != nil {
 			s.guest.Log.Info("the changed blocks since this snapshot are not stored", "error", err)
 			return
 		}
@@ -122,31 +122,31 @@ func (s *Capturer) trackChanges(ctx context.Context, m *state.Machine, id string
 	for _, d := range s.guest.Spec().Disks {
 		disks = append(disks, d.Name)
 	}
-	diskLedger.Track(id, disks)
+	diskLedger.TrackSnapshot(id, disks)
 }
 
 var errUntracked = errors.New("the changed blocks since that snapshot are unknown")
 
 // changedExtentsFromLedger returns the extents of a disk that may have changed since the snapshot
 // earlier.
-func (i *Capture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
+func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
 	name := i.capturer.guest.Spec().Disks[diskIndex].Name
-	var recent ledger.Maps
+	var recent ledger.ChunksByDisk
 	if i.machine != nil { // read the bitmaps before the ledger, because their content may move into the ledger at any time
 		t := i.capturer.primary.diskTracking(i.machine)
 		t.Disks = t.Disks[diskIndex : diskIndex+1]
 		var err error
-		if recent, err = checkpoint.ReadBitmaps(ctx, t, "snapshot"); err != nil || len(recent) == 0 {
+		if recent, err = checkpoint.ReadDirtyBitmaps(ctx, t, "snapshot"); err != nil || len(recent) == 0 {
 			return nil, errors.Join(errUntracked, err)
 		}
 	}
-	changed, known := i.capturer.guest.Ledger().Changed(earlier, name)
+	changed, known := i.capturer.guest.Ledger().ChangedSinceSnapshot(earlier, name)
 	if !known {
 		return nil, errUntracked
 	}
 	changed.Union(recent[name])
 	extents := repository.Extents{}
-	for span := range changed.Spans(int64(vm.PiB)) {
+	for span := range changed.ByteRanges(int64(vm.PiB)) {
 		extents = append(extents, repository.Extent(span))
 	}
 	return extents, nil

@@ -23,7 +23,7 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 	}
 	err := s.markOutdated(ctx)
 	if err == nil {
-		err = protector.StopMirror(ctx)
+		err = protector.StopDiskMirrors(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
 		s.host.Journal.Record(events.Alarm, "mirror-stays", s.guest.Name(), "cannot stop the disk mirrors: "+err.Error())
@@ -35,7 +35,7 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 // writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
 	if m.Adopted {
-		if err := m.EndStalePause(ctx); err != nil {
+		if err := m.EndPreviousAgentPause(ctx); err != nil {
 			return err
 		}
 	}
@@ -44,7 +44,7 @@ func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoi
 	}
 	timeoutCtx, cancel := context.WithTimeout(ctx, mirrorStartTimeout)
 	defer cancel()
-	return p.StartMirror(timeoutCtx)
+	return p.StartDiskMirrors(timeoutCtx)
 }
 
 // adoptMirror reuses the disk mirrors of a previous agent if no guest write has bypassed them, and
@@ -54,14 +54,14 @@ func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoi
 	if !m.Adopted {
 		return false
 	}
-	err := m.EndStalePause(ctx)
+	err := m.EndPreviousAgentPause(ctx)
 	if err == nil {
 		err = s.markOutdated(ctx)
 	}
 	if err == nil {
 		timeoutCtx, cancel := context.WithTimeout(ctx, mirrorAdoptTimeout)
 		defer cancel()
-		err = p.AdoptMirror(timeoutCtx)
+		err = p.AdoptDiskMirrors(timeoutCtx)
 	}
 	if err != nil {
 		s.guest.Log.Info("restarting the disk mirrors", "reason", err)

@@ -23,16 +23,16 @@ import (
 // connection is retried, and the copy continues where it stopped.
 const offlineStallTimeout = 10 * time.Second
 
-// SyncOffline resyncs the peer's replica of a stopped guest. The replica is in sync if it returns
+// ResyncStoppedGuest resyncs the peer's replica of a stopped guest. The replica is in sync if it returns
 // nil. The caller must prevent the guest from starting and its disks from changing in the meantime.
-func (s *Primary) SyncOffline(ctx context.Context, progress func(mirror.State)) error {
+func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
 	// Mark the replica outdated first: the user may start the guest before the copy is complete.
 	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
 	// Record the epoch even for a guest that never ran. Without an epoch, its disks would be
 	// mistaken for a replica.
-	if now := s.guest.State(); now.Local().Epoch == 0 {
+	if now := s.guest.State(); now.LocalState().Epoch == 0 {
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Epoch = now.Epoch() }); err != nil {
 			return err
 		}
@@ -49,7 +49,7 @@ func (s *Primary) SyncOffline(ctx context.Context, progress func(mirror.State)) 
 	if err != nil {
 		return err
 	}
-	return s.guest.Attach(ctx, s.host.Runner.Core)
+	return s.guest.AttachReplica(ctx, s.host.Runner.Core)
 }
 
 // copyDisks resyncs all disks with the replica, reconnecting as often as necessary.
@@ -63,7 +63,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, Degrade: s.markOutdated,
 		RateLimit: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
 		InSync: func(ctx context.Context) error {
-			copier.AwaitGeneration(ctx) // without a ledger generation common to both hosts, migrating back needs a full resync
+			copier.AwaitLedgerGeneration(ctx) // without a ledger generation common to both hosts, migrating back needs a full resync
 			finish()
 			return nil
 		},
@@ -78,7 +78,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		socket := filepath.Join(dir, strconv.Itoa(i))
 		options.Disks = append(options.Disks, mirror.Disk{
 			Name: d.Name, Size: d.Size,
-			Source: func(ctx context.Context) (mirror.Source, error) {
+			Source: func(ctx context.Context) (mirror.LiveDiskReader, error) {
 				return s.openOfflineDisk(ctx, specDisk, socket, false)
 			},
 		})
@@ -125,14 +125,14 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 		return err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenRequest{Epoch: now.Epoch(), Disks: sizes, From: now.Local().From, Spec: now.Record().Revision()})
+	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Epoch: now.Epoch(), Disks: sizes, From: now.LocalState().From, Spec: now.Record().Revision()})
 	if err != nil {
 		return err
 	}
 	if copier == nil {
 		return conn.Close()
 	}
-	return copier.Attach(ctx, conn, mirrorPeerFrom(answer))
+	return copier.AttachStream(ctx, conn, mirrorPeerFrom(answer))
 }
 
 // offlineDisk is a read-only NBD connection to a disk of a stopped guest.
@@ -146,14 +146,14 @@ func (s offlineDisk) Close() error { return errors.Join(s.Client.Close(), <-s.ex
 // openOfflineDisk serves a disk of any format with qemu-nbd and connects to it for reading. If
 // shared is set, the guest can still be started while the disk is open.
 func (s *Primary) openOfflineDisk(ctx context.Context, d vm.Disk, socket string, shared bool) (opened offlineDisk, err error) {
-	if err := s.host.Runner.CheckDisk(s.guest, d); err != nil {
+	if err := s.host.Runner.CheckDiskReferences(s.guest, d); err != nil {
 		return opened, err
 	}
-	file := s.guest.Disk(d)
+	file := s.guest.DiskFile(d)
 	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return opened, err
 	}
-	exited, err := (disk.Tool{Path: s.host.Runner.Host.QEMUImg}).ServeNBD(ctx, file.Path, file.Format, socket, shared)
+	exited, err := (disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}).ServeNBD(ctx, file.Path, file.Format, socket, shared)
 	if err != nil {
 		return opened, err
 	}

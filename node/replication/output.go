@@ -54,15 +54,15 @@ type OutputBuffer struct {
 	safe      bool   // the peer has committed checkpoint marked, so a failover rolls back no released output
 }
 
-var _ checkpoint.StrictOutput = (*OutputBuffer)(nil)
+var _ checkpoint.StrictOutputBuffer = (*OutputBuffer)(nil)
 
 // StartBuffering starts holding the guest's packets and waits until the packet buffer is installed,
-// if the protection level needs one. It implements checkpoint.Output.
-func (o *OutputBuffer) StartBuffering(ctx context.Context) (again bool, err error) {
+// if the protection level needs one. It implements checkpoint.OutputBuffer.
+func (o *OutputBuffer) StartBuffering(ctx context.Context) (needsCheckpoint bool, err error) {
 	o.mu.Lock()
 	o.connected, o.open = true, false
 	if o.gate != nil {
-		o.gate.Hold()
+		o.gate.ResumeBuffering()
 	}
 	o.mu.Unlock()
 	for since := time.Now(); o.isWanted(); task.Sleep(ctx, gatePollInterval) {
@@ -82,56 +82,56 @@ const gatePollInterval = 20 * time.Millisecond
 
 func (o *OutputBuffer) isWanted() bool {
 	now := o.primary.guest.State()
-	return now.BuffersOutput()
+	return now.MustBufferOutput()
 }
 
 // budget returns the latency and slowdown that output buffering may cause.
-func (o *OutputBuffer) budget() checkpoint.OutputBudget {
+func (o *OutputBuffer) budget() checkpoint.OutputBufferingBudget {
 	if !o.isWanted() {
-		return checkpoint.OutputBudget{}
+		return checkpoint.OutputBufferingBudget{}
 	}
 	p := o.primary.guest.Spec().Protection
-	return checkpoint.OutputBudget{Latency: p.Latency(), Slowdown: p.MaxSlowdown / 100}
+	return checkpoint.OutputBufferingBudget{Latency: p.OutputLatencyTarget(), Slowdown: p.MaxSlowdown / 100}
 }
 
-// Mark assigns the packets buffered so far to a checkpoint, and reports whether later packets are
-// held. It implements checkpoint.Output.
-func (o *OutputBuffer) Mark(n uint64) (held bool) {
+// AssignToCheckpoint assigns the packets buffered so far to a checkpoint, and reports whether later packets are
+// held. It implements checkpoint.OutputBuffer.
+func (o *OutputBuffer) AssignToCheckpoint(sequence uint64) (buffering bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.gate == nil {
 		return false
 	}
-	o.gate.Mark(n)
+	o.gate.Mark(sequence)
 	if !o.open {
-		o.marked = n
+		o.marked = sequence
 	}
 	return !o.open
 }
 
-// Release sends the packets of a checkpoint that the peer has committed. It implements
-// checkpoint.Output.
-func (o *OutputBuffer) Release(n uint64) {
+// ReleaseCheckpoint sends the packets of a checkpoint that the peer has committed. It implements
+// checkpoint.OutputBuffer.
+func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	// With `degraded: hold`, keep the packets while the replica is outdated, because the peer could
 	// not fail over to this checkpoint. A later checkpoint releases them.
-	if o.gate == nil || o.Strict() && !o.primary.guest.State().Attached() {
+	if o.gate == nil || o.BlocksWhenUnprotected() && !o.primary.guest.State().IsReplicaAttached() {
 		return
 	}
-	o.gate.Release(n)
-	o.safe = o.safe || n == o.marked
+	o.gate.Release(sequence)
+	o.safe = o.safe || sequence == o.marked
 }
 
-// Strict reports whether all output is blocked while the guest is unprotected (`degraded: hold`).
-func (o *OutputBuffer) Strict() bool {
+// BlocksWhenUnprotected reports whether all output is blocked while the guest is unprotected (`degraded: hold`).
+func (o *OutputBuffer) BlocksWhenUnprotected() bool {
 	p := o.primary.guest.Spec().Protection
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// Pending returns a channel that receives the time at which packets started to wait for a
-// checkpoint. It implements checkpoint.Output.
-func (o *OutputBuffer) Pending() <-chan time.Time {
+// WaitingSince returns a channel that receives the time at which packets started to wait for a
+// checkpoint. It implements checkpoint.OutputBuffer.
+func (o *OutputBuffer) WaitingSince() <-chan time.Time {
 	if gate := o.currentGate(); gate != nil {
 		return gate.Pending()
 	}
@@ -156,7 +156,7 @@ func (o *OutputBuffer) onDisconnected() {
 func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	wantOpen := !o.Strict()
+	wantOpen := !o.BlocksWhenUnprotected()
 	// isOutdatedIn must be checked under o.mu: a new connection calls StartBuffering, which takes
 	// o.mu, before it marks the replica in sync.
 	if o.connected || o.open == wantOpen || wantOpen && !o.primary.isOutdatedIn(epoch) {
@@ -168,7 +168,7 @@ func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	case wantOpen:
 		o.gate.PassThrough()
 	default: // the user has just switched to `degraded: hold`
-		o.gate.Hold()
+		o.gate.ResumeBuffering()
 	}
 }
 
@@ -235,7 +235,7 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 			installed = false
 			o.primary.host.Alarms.Set(alarmOutput, o.primary.guest.Name(), false, "")
 		}
-		_ = o.primary.guest.Await(ctx, func(now *state.State) bool { return now.BuffersOutput() })
+		_ = o.primary.guest.Await(ctx, func(now *state.State) bool { return now.MustBufferOutput() })
 	}
 }
 
@@ -247,7 +247,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	nics := m.Spec().NICs
 	gate, err := o.attachGate(ctx, m)
 	if err != nil {
-		if !m.IsExitError(ctx, err) && ctx.Err() == nil {
+		if !m.IsCausedByExit(ctx, err) && ctx.Err() == nil {
 			alarms.Set(alarmOutput, guest.Name(), true, fmt.Sprintf("the network output of %s cannot be buffered, and either leaves unprotected or is lost: %s", guest.Name(), events.OneLine(err.Error())))
 		}
 		task.Sleep(ctx, minRetryDelay)
@@ -267,7 +267,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	select {
 	case <-gateCtx.Done():
 	case <-m.Done():
-	case <-gate.Broken():
+	case <-gate.Disconnected():
 	}
 	if err := o.detachGate(ctx, gate); err != nil {
 		guest.Log.Warn("cannot close the guest's output buffer", "error", err)
@@ -283,7 +283,7 @@ func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64) {
 	var logged int64
 	for ctx.Err() == nil {
 		now, changed := o.primary.guest.Watch()
-		if !now.BuffersOutput() {
+		if !now.MustBufferOutput() {
 			return
 		}
 		o.onReplicaOutdated(epoch)
@@ -323,15 +323,15 @@ func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// Delay returns how long the guest's packets have recently waited in the buffer. The bool is true
+// PacketDelay returns how long the guest's packets have recently waited in the buffer. The bool is true
 // if output is being buffered and a failover would roll back no released output. Otherwise the
 // delays are zero.
-func (o *OutputBuffer) Delay() (median, p99 time.Duration, held bool) {
+func (o *OutputBuffer) PacketDelay() (median, p99 time.Duration, buffering bool) {
 	o.mu.Lock()
 	gate, safe := o.gate, o.safe
 	o.mu.Unlock()
 	if safe {
-		median, p99 = gate.Delay()
+		median, p99 = gate.DelayPercentiles()
 		return median, p99, true
 	}
 	return 0, 0, false

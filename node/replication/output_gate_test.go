@@ -26,11 +26,11 @@ type idleGuard struct {
 	dead chan struct{}
 }
 
-func (g idleGuard) Dead() <-chan struct{}  { return g.dead }
-func (idleGuard) PID() int                 { return 1 }
-func (idleGuard) Launch() (l guard.Launch) { return l }
-func (idleGuard) Done() <-chan struct{}    { return nil }
-func (idleGuard) Close() error             { return nil }
+func (g idleGuard) Dead() <-chan struct{}        { return g.dead }
+func (idleGuard) PID() int                       { return 1 }
+func (idleGuard) Launch() (l guard.LaunchConfig) { return l }
+func (idleGuard) Done() <-chan struct{}          { return nil }
+func (idleGuard) Close() error                   { return nil }
 func (idleGuard) Status(context.Context) (guard.Status, error) {
 	return guard.Status{Deadline: guard.Forever}, nil
 }
@@ -40,7 +40,7 @@ func (idleGuard) Status(context.Context) (guard.Status, error) {
 type gatedGuest struct {
 	*testPrimary
 	t       *testing.T
-	server  *qmptest.Machine
+	server  *qmptest.FakeMachine
 	dead    chan struct{} // close to signal QEMU's death
 	machine *state.Machine
 	out, in net.Listener
@@ -49,18 +49,20 @@ type gatedGuest struct {
 func newGatedGuest(t *testing.T) *gatedGuest {
 	t.Helper()
 	g := &gatedGuest{testPrimary: newTestPrimary(t), t: t, dead: make(chan struct{})}
-	server := qmptest.StartMachine(t, qmp.StateRunning)
+	server := qmptest.StartFakeMachine(t, qmp.StateRunning)
 	g.server = server
-	server.Return("qom-list", []any{})
-	server.Return("chardev-add", nil)
-	server.Return("object-add", nil)
-	statetest.Set(g.guest, func(s *statetest.Fields) { s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}} })
+	server.SetReply("qom-list", []any{})
+	server.SetReply("chardev-add", nil)
+	server.SetReply("object-add", nil)
+	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}} })
 	g.setProtection(vm.ProtectFT, vm.DegradedRun)
 	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
-	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) { return qmp.Dial(ctx, server.Path(), nil) }
+	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) {
+		return qmp.Dial(ctx, server.SocketPath(), nil)
+	}
 	layout := g.guest.Layout
-	layout.Runtime = runtest.Dir(t)("")
-	out, in := layout.OutputSockets(0)
+	layout.Runtime = runtest.ShortTempDir(t)("")
+	out, in := layout.OutputBufferSockets(0)
 	g.out, g.in = g.listen(out), g.listen(in)
 	g.machine = &state.Machine{Machine: vm.NewMachine(platform, g.guest.Spec(), layout, idleGuard{dead: g.dead}), Epoch: 1}
 	g.must(g.machine.Adopt(t.Context()))
@@ -83,7 +85,9 @@ func (g *gatedGuest) listen(path string) net.Listener {
 }
 
 func (g *gatedGuest) setProtection(level, degraded string) {
-	statetest.Set(g.guest, func(s *statetest.Fields) { s.Record.Spec.Protection = vm.Protection{Level: level, Degraded: degraded} })
+	statetest.SetState(g.guest, func(s *statetest.StateFields) {
+		s.Record.Spec.Protection = vm.Protection{Level: level, Degraded: degraded}
+	})
 }
 
 func (g *gatedGuest) start() {
@@ -125,32 +129,32 @@ func TestHeldOnlyOncePeerCoversOutput(t *testing.T) {
 	g := newGatedGuest(t)
 	check := func(when string, want bool) {
 		t.Helper()
-		if _, _, held := g.Output.Delay(); held != want {
+		if _, _, held := g.Output.PacketDelay(); held != want {
 			t.Errorf("%s: held is %t", when, held)
 		}
 	}
-	if g.Output.Mark(1) {
+	if g.Output.AssignToCheckpoint(1) {
 		t.Error("a checkpoint without a gate is called held")
 	}
 	g.startAndAwaitGate()
-	g.Output.Release(1)
+	g.Output.ReleaseCheckpoint(1)
 	check("the peer's checkpoint is older than the gate", false)
-	if !g.Output.Mark(2) {
+	if !g.Output.AssignToCheckpoint(2) {
 		t.Error("a checkpoint behind the gate is not called held")
 	}
 	check("a newer one is on its way", false)
-	g.Output.Release(2)
+	g.Output.ReleaseCheckpoint(2)
 	check("the peer has it", true)
-	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = true })
+	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = true })
 	g.Output.onReplicaOutdated(1)
 	check("the peer is gone", false)
-	g.Output.Mark(3)
-	g.Output.Release(3)
+	g.Output.AssignToCheckpoint(3)
+	g.Output.ReleaseCheckpoint(3)
 	_, err := g.Output.StartBuffering(t.Context())
 	g.must(err)
 	check("the peer's checkpoint was taken with the gate open", false)
-	g.Output.Mark(4)
-	g.Output.Release(4)
+	g.Output.AssignToCheckpoint(4)
+	g.Output.ReleaseCheckpoint(4)
 	check("the peer has the next", true)
 }
 
@@ -158,7 +162,7 @@ func TestHeldOnlyOncePeerCoversOutput(t *testing.T) {
 // the resync to end.
 func TestDegradedModeAppliesImmediately(t *testing.T) {
 	g := newGatedGuest(t)
-	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = true })
+	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = true })
 	g.startAndAwaitGate()
 	g.setProtection(vm.ProtectFT, vm.DegradedHold)
 	g.waitUntil("nothing leaves", func() bool { return !g.Output.isOpen() })
@@ -171,7 +175,7 @@ func TestDegradedModeAppliesImmediately(t *testing.T) {
 func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 	g := newGatedGuest(t)
 	g.setProtection(vm.ProtectResume, vm.DegradedHold)
-	statetest.Set(g.guest, func(s *statetest.Fields) { s.MeasuringFT, s.Detached = true, true })
+	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.MeasuringFT, s.Detached = true, true })
 	if g.startAndAwaitGate(); !g.Output.isOpen() {
 		t.Error("the guest is silent without its peer")
 	}
@@ -182,9 +186,9 @@ func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 func TestDegradedHoldClosesOpenGate(t *testing.T) {
 	g := newGatedGuest(t)
 	g.setProtection(vm.ProtectRestart, "")
-	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = true })
+	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = true })
 	g.Output.onReplicaOutdated(1)
-	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = false })
+	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = false })
 	g.setProtection(vm.ProtectFT, vm.DegradedHold)
 	if g.startAndAwaitGate(); g.Output.isOpen() {
 		t.Error("what the guest sends leaves")
@@ -224,10 +228,10 @@ func TestDegradedHoldBlocksUntilInSync(t *testing.T) {
 	_, err = io.WriteString(out, "\x00\x00\x00\x06\x00\x00\x00\x00answer")
 	g.must(err)
 	for n, inSync := range []bool{false, true} {
-		statetest.Set(g.guest, func(s *statetest.Fields) { s.Attached = inSync })
-		g.Output.Mark(uint64(n + 1))
-		g.Output.Release(uint64(n + 1))
-		if waited, _ := g.Output.currentGate().Delay(); (waited > 0) != inSync {
+		statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Attached = inSync })
+		g.Output.AssignToCheckpoint(uint64(n + 1))
+		g.Output.ReleaseCheckpoint(uint64(n + 1))
+		if waited, _ := g.Output.currentGate().DelayPercentiles(); (waited > 0) != inSync {
 			t.Errorf("the replica counts: %t, the frame has left: %t", inSync, waited > 0)
 		}
 	}

@@ -48,7 +48,7 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { _ = protector.Close() })
-			statetest.Set(s.guest, func(now *statetest.Fields) {
+			statetest.SetState(s.guest, func(now *statetest.StateFields) {
 				now.Protector, now.Record.Spec.Protection = protector, vm.Protection{Level: vm.ProtectFT, Degraded: degraded}
 			})
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -59,7 +59,7 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 			if !reached || opened != want {
 				t.Errorf("what it sends leaves: %t, want %t; the peer was reached: %t", opened, want, reached)
 			}
-			statetest.Set(s.guest, func(now *statetest.Fields) { now.Record.Spec.Protection.Degraded = vm.DegradedHold })
+			statetest.SetState(s.guest, func(now *statetest.StateFields) { now.Record.Spec.Protection.Degraded = vm.DegradedHold })
 			if s.Output.onReplicaOutdated(1); s.Output.isOpen() {
 				t.Error("its user wants nothing to leave, and it does")
 			}
@@ -72,13 +72,13 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 func TestStaleOutdatedStateDoesNotOpenGate(t *testing.T) {
 	s := newTestPrimary(t)
 	for range 20_000 {
-		statetest.SetQuietly(s.guest, func(now *statetest.Fields) { now.Detached, now.Epoch = true, 1 })
+		statetest.SetStateWithoutWaking(s.guest, func(now *statetest.StateFields) { now.Detached, now.Epoch = true, 1 })
 		done := make(chan struct{})
 		go func() { defer close(done); s.Output.onReplicaOutdated(1) }()
 		if _, err := s.Output.StartBuffering(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		statetest.SetQuietly(s.guest, func(now *statetest.Fields) { now.Detached = false })
+		statetest.SetStateWithoutWaking(s.guest, func(now *statetest.StateFields) { now.Detached = false })
 		s.Output.onDisconnected() // the link is lost while the replica is in sync
 		if <-done; s.Output.isOpen() {
 			t.Fatal("what the guest sends leaves")

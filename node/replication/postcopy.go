@@ -20,8 +20,8 @@ import (
 // QEMU, and loading the device state while the guest is paused.
 const postCopyStepTimeout = 15 * time.Second
 
-// SwitchoverHooks are the callbacks of a post-copy switchover. They are called in field order.
-type SwitchoverHooks struct {
+// PostCopyHooks are the callbacks of a post-copy switchover. They are called in field order.
+type PostCopyHooks struct {
 	Paused            func()                          // the guest has been paused
 	TransferOwnership func(ctx context.Context) error // makes the peer the owner
 	Committed         func()                          // the peer may resume the guest
@@ -29,7 +29,7 @@ type SwitchoverHooks struct {
 
 // SwitchOverPostCopy transfers the running guest to the peer, which resumes it immediately. The
 // guest's memory stays on this node until the peer has pulled it.
-func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hooks SwitchoverHooks) (err error) {
+func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hooks PostCopyHooks) (err error) {
 	protector := s.guest.State().Protector()
 	if protector == nil {
 		return errors.New("its protection is being changed")
@@ -46,7 +46,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	if err := transport.Call(conn, records.PostCopyRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
 		return fmt.Errorf("prepare the other node for post-copy migration: %w", err)
 	}
-	ramStore, layout := postcopy.Store{Dir: filepath.Dir(s.guest.Layout.RAM())}, s.guest.Layout
+	ramStore, layout := postcopy.MemoryStore{Dir: filepath.Dir(s.guest.Layout.RAMPath())}, s.guest.Layout
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, ramStore.Remove(s.guest.ID, token), s.guest.UpdateLocal(func(p *records.LocalState) { p.Giving = 0 }))
@@ -65,10 +65,10 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 				return err
 			}
 		}
-		if err := ramStore.Stage(s.guest.ID, token, layout.RAM()); err != nil {
+		if err := ramStore.Stage(s.guest.ID, token, layout.RAMPath()); err != nil {
 			return err
 		}
-		if err := transport.Call(conn, records.PostCopyState{Devices: devices, Ran: wasRunning}, &struct{}{}); err != nil {
+		if err := transport.Call(conn, records.PostCopyDeviceState{Devices: devices, Ran: wasRunning}, &struct{}{}); err != nil {
 			return fmt.Errorf("load the guest's devices on the other node: %w", err)
 		}
 		return nil

@@ -27,16 +27,16 @@ import (
 	"vmctl/vm/guard"
 )
 
-// PrimaryHost holds the node-wide dependencies that all primaries share.
-type PrimaryHost struct {
+// PrimaryDeps holds the node-wide dependencies that all primaries share.
+type PrimaryDeps struct {
 	Runner  *run.Runner
 	DB      *store.DB
 	Journal *events.Journal
 	Alarms  *events.Alarms
 	Peer    Peer
-	Compat  *CompatChecker
-	Place   vm.CompatEnv
-	Share   *replica.LinkShare         // shares the link to the peer among guests
+	Compat  *QEMUCompatChecker
+	Place   vm.CompatCheckEnv
+	Share   *replica.BandwidthArbiter  // shares the link to the peer among guests
 	Turns   *checkpoint.PauseScheduler // staggers the guests' pauses
 	// SpareMemory returns how many bytes of RAM this host can spare for a guest's dirty pages.
 	SpareMemory func(g *state.Guest) int64
@@ -64,19 +64,19 @@ type Peer interface {
 
 // Primary replicates one guest to the peer while this node owns the guest.
 type Primary struct {
-	Relocator *Relocator
-	Capturer  *Capturer
-	Pacer     Pacer
+	Relocator *DiskRelocator
+	Capturer  *SnapshotCapturer
+	Pacer     MigrationPacer
 	Output    *OutputBuffer
 
 	guest    *state.Guest
-	host     *PrimaryHost
+	host     *PrimaryDeps
 	disks    []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
 	mode     string             // replicationMode of the current protector; only the Replicate goroutine uses it
 	reconfig reconfigSlot
 	dirty    dirtyLogCache
 	// quiesced is set if the last protector completed a switchover, so that QEMU was killed with no
-	// write in flight. Only the Replicate goroutine uses the field, and then RecordExit after
+	// write in flight. Only the Replicate goroutine uses the field, and then RecordQEMUExit after
 	// Replicate has returned.
 	quiesced    bool
 	exitDelayed atomic.Bool // QEMU stays alive after the guest's shutdown
@@ -88,9 +88,9 @@ type Primary struct {
 }
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
-func NewPrimary(host *PrimaryHost, guest *state.Guest) *Primary {
-	s := &Primary{Pacer: Pacer{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
-	s.Relocator, s.Capturer, s.Output = &Relocator{primary: s, guest: guest}, &Capturer{primary: s, guest: guest, host: host}, &OutputBuffer{primary: s}
+func NewPrimary(host *PrimaryDeps, guest *state.Guest) *Primary {
+	s := &Primary{Pacer: MigrationPacer{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
+	s.Relocator, s.Capturer, s.Output = &DiskRelocator{primary: s, guest: guest}, &SnapshotCapturer{primary: s, guest: guest, host: host}, &OutputBuffer{primary: s}
 	return s
 }
 
@@ -150,8 +150,8 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		}
 		stopErr := ctx.Err()
 		if stopErr == nil {
-			if s.guest.State().Phase() == state.Synced { // a migration must not rely on mirrors that are being stopped
-				s.guest.MarkOutdated("its protection is being changed")
+			if s.guest.State().ReplicationPhase() == state.Synced { // a migration must not rely on mirrors that are being stopped
+				s.guest.MarkReplicaOutdated("its protection is being changed")
 			}
 			s.reportPendingReconfig()
 			stopErr = s.stopMirror(ctx)
@@ -190,13 +190,13 @@ func (s *Primary) level() string {
 // and blocks until ctx is canceled.
 func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 	s.guest.MarkUnreplicated()
-	if len(s.guest.State().Local().Sizes) > 0 && ctx.Err() == nil { // clear the sizes, so that the next agent does not look for mirrors
+	if len(s.guest.State().LocalState().Sizes) > 0 && ctx.Err() == nil { // clear the sizes, so that the next agent does not look for mirrors
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Sizes = nil }); err != nil {
 			s.guest.Log.Warn("cannot record that the guest has no disk mirrors", "error", err)
 		}
 	}
 	if m.Adopted {
-		if err := m.EndStalePause(ctx); err != nil {
+		if err := m.EndPreviousAgentPause(ctx); err != nil {
 			s.guest.Log.Warn("cannot resume the guest that this agent adopted", "error", err)
 		}
 	}
@@ -212,7 +212,7 @@ func (s *Primary) CloseProtector() {
 	}
 	s.guest.SetProtector(nil)
 	s.onReplicaRepaired(nil)
-	s.quiesced = protector.Quiesced()
+	s.quiesced = protector.HasSwitchedOver()
 	if err := protector.Close(); err != nil {
 		s.guest.Log.Warn("cannot stop the protection cleanly", "error", err)
 	}
@@ -250,7 +250,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		}
 		// An exited QEMU has written nothing since its last acknowledged write, so the replica is
 		// still valid. Marking it outdated now would prevent a switchover.
-		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsExitError(ctx, err) {
+		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsCausedByExit(ctx, err) {
 			<-ctx.Done()
 		}
 		if ctx.Err() != nil {
@@ -277,7 +277,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 
 // markOutdated durably marks the peer's replica as outdated.
 func (s *Primary) markOutdated(ctx context.Context) error {
-	return s.guest.Detach(ctx, s.host.Runner.Core)
+	return s.guest.DetachReplica(ctx, s.host.Runner.Core)
 }
 
 func (s *Primary) onReplicationLost(err error) {
@@ -286,7 +286,7 @@ func (s *Primary) onReplicationLost(err error) {
 		reason = events.OneLine(err.Error())
 	}
 	before := s.setStopReason(reason)
-	s.guest.MarkOutdated(reason)
+	s.guest.MarkReplicaOutdated(reason)
 	if withoutNumbers(before) != withoutNumbers(reason) {
 		s.host.Journal.Record(events.Warning, "replication-lost", s.guest.Name(), "replication to the peer has stopped: "+reason)
 	}
@@ -310,7 +310,7 @@ func (s *Primary) lastStopReason() string {
 // beginAttempt sets the replication phase for a new attempt to connect and resync. It clears the
 // failure reason of the previous attempt unless the peer is still unreachable. Other reasons, such
 // as a disk resize, stay because they explain why the replica is outdated.
-func (s *Primary) beginAttempt(phase state.Phase) {
+func (s *Primary) beginAttempt(phase state.ReplicationPhase) {
 	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peer.IsReachable()
 	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
 }
@@ -358,59 +358,59 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 			fail(err)
 		}
 	})()
-	dial := func(purpose string) checkpoint.Dial {
-		return func(ctx context.Context) (checkpoint.Stream, mirror.PeerInfo, error) {
+	dial := func(purpose string) checkpoint.DialFunc {
+		return func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
 			if purpose == records.PurposeCheckpoint || !p.HasCheckpoints() {
 				<-bootFilesSent
 			}
 			if err := context.Cause(ctx); err != nil {
-				return nil, mirror.PeerInfo{}, err
+				return nil, mirror.ReplicaInfo{}, err
 			}
 			return s.openReplication(ctx, m, purpose)
 		}
 	}
 	s.beginAttempt(state.Resync)
-	return p.Protect(ctx, dial(records.PurposeDisks), dial(records.PurposeCheckpoint), s.interval)
+	return p.ReplicateOverLink(ctx, dial(records.PurposeDisks), dial(records.PurposeCheckpoint), s.interval)
 }
 
 // openReplication opens one stream to the peer's replica.
-func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string) (checkpoint.Stream, mirror.PeerInfo, error) {
+func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string) (checkpoint.Stream, mirror.ReplicaInfo, error) {
 	conn, err := s.dial(ctx, purpose, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
-		return nil, mirror.PeerInfo{}, err
+		return nil, mirror.ReplicaInfo{}, err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenRequest{Epoch: m.Epoch, Disks: s.disks, From: now.Local().From, Spec: now.Record().Revision()})
+	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision()})
 	if err != nil {
-		return nil, mirror.PeerInfo{}, err
+		return nil, mirror.ReplicaInfo{}, err
 	}
 	return conn, mirrorPeerFrom(answer), nil
 }
 
-func mirrorPeerFrom(answer records.OpenResponse) mirror.PeerInfo {
-	return mirror.PeerInfo{Replica: answer.Replica, SupportsHold: answer.Holds, SupportsHoles: answer.Holes, Ledger: answer.Ledger}
+func mirrorPeerFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
+	return mirror.ReplicaInfo{Replica: answer.Replica, SupportsHold: answer.Holds, SupportsHoles: answer.Holes, Ledger: answer.Ledger}
 }
 
-func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.Interval() }
+func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }
 
-// Pacer controls how fast a guest's disks and memory are copied to the peer.
-type Pacer struct{ guest *state.Guest }
+// MigrationPacer controls how fast a guest's disks and memory are copied to the peer.
+type MigrationPacer struct{ guest *state.Guest }
 
-func (p Pacer) current() checkpoint.MigrationPace {
-	if pace := p.guest.State().Pace(); pace != nil {
+func (p MigrationPacer) current() checkpoint.MigrationPace {
+	if pace := p.guest.State().MigrationPace(); pace != nil {
 		return *pace
 	}
 	return checkpoint.MigrationPace{}
 }
 
-// Change modifies the pace of the guest's migration. It does nothing if no migration is running.
-func (p Pacer) Change(change func(*checkpoint.MigrationPace)) {
-	p.guest.ChangePace(change)
+// ChangePace modifies the pace of the guest's migration. It does nothing if no migration is running.
+func (p MigrationPacer) ChangePace(change func(*checkpoint.MigrationPace)) {
+	p.guest.ChangeMigrationPace(change)
 }
 
 // diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
 // limit.
-func (p Pacer) diskRate() int64 {
+func (p MigrationPacer) diskRate() int64 {
 	resyncRate, migrationRate := int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate
 	if resyncRate == 0 || migrationRate == 0 {
 		return max(resyncRate, migrationRate)
@@ -418,20 +418,20 @@ func (p Pacer) diskRate() int64 {
 	return min(resyncRate, migrationRate)
 }
 
-// ListenForMirrors starts serving the disk mirrors that a previous agent set up in an adopted QEMU.
+// ServeAdoptedMirrors starts serving the disk mirrors that a previous agent set up in an adopted QEMU.
 // Call it before the first QMP command, because QEMU may hang until its mirrors are served.
-func (s *Primary) ListenForMirrors(m *state.Machine) error {
-	if err := s.guest.Ledger().Adopt(); err != nil {
+func (s *Primary) ServeAdoptedMirrors(m *state.Machine) error {
+	if err := s.guest.Ledger().AdoptGuestRun(); err != nil {
 		return err
 	}
 	now := s.guest.State()
-	if m.PostCopy != nil || len(now.Local().Sizes) != len(now.Record().Spec.Disks) {
+	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.Disks) {
 		return nil
 	}
-	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.Local().Sizes) == 0 { // an unprotected guest may still have mirrors if disk sizes are recorded
+	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 { // an unprotected guest may still have mirrors if disk sizes are recorded
 		return nil
 	}
-	s.disks = now.Local().Sizes
+	s.disks = now.LocalState().Sizes
 	protector, err := s.newProtector(m)
 	if err == nil {
 		s.guest.SetProtector(protector)
@@ -463,37 +463,39 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 // isOutdatedIn reports whether the peer's replica is durably marked outdated in the given epoch.
 func (s *Primary) isOutdatedIn(epoch uint64) bool {
 	now := s.guest.State()
-	return now.Detached() && now.Epoch() == epoch
+	return now.IsReplicaDetached() && now.Epoch() == epoch
 }
 
 // newProtector creates a protector for the machine. The protector starts listening immediately.
 func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
 	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().PID()
 	s.mode = replicationMode(spec.Protection.Level)
-	target, export := run.MirrorSocket(layout), run.ExportSocket(layout)
+	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
 	config := checkpoint.ProtectorConfig{
 		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), CounterPath: filepath.Join(layout.State, "sequence"),
-		Map:        mirror.DirtyMapOptions{Path: run.DirtyMapFile(layout), Instance: fmt.Sprintf("%s %d", vm.BootID(), pid), Load: m.Adopted},
+		Map:        mirror.DirtyMapOptions{Path: run.DirtyMapFile(layout), Instance: fmt.Sprintf("%s %d", vm.HostBootID(), pid), Load: m.Adopted},
 		ResyncRate: s.Pacer.diskRate,
 		Mirror:     m.DiskMirror(target, export), TargetSocket: target, NBDSocket: export, Machine: m,
 		SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) },
 		Outdated:    s.isOutdatedIn(m.Epoch), IsOutdated: func() bool { return s.isOutdatedIn(m.Epoch) }, Degrade: s.markOutdated, Synced: s.onSynced,
 		Share: s.host.Share, Pace: s.Pacer.current, Pauses: s.host.Turns, PID: pid, Log: s.guest.Log,
 		DiskFiles: s.diskFiles,
-		Activity: &checkpoint.ActivityConfig{
+		Activity: &checkpoint.ActivityLogConfig{
 			Ledger: s.guest.Ledger(), Tracking: s.diskTracking(m),
-			Watch:  func(ctx context.Context) (io.Closer, error) { return guard.ConnectSentinel(ctx, layout.Sentinel()) },
-			HotSet: func() int64 { return s.guest.Spec().Protection.HotSetLimit() },
+			Watch: func(ctx context.Context) (io.Closer, error) {
+				return guard.ConnectActivityLogSentinel(ctx, layout.ActivityLogWatchSocket())
+			},
+			HotSet: func() int64 { return s.guest.Spec().Protection.ActivityLogHotSetBytes() },
 		},
 	}
 	for _, d := range s.disks {
-		config.Disks = append(config.Disks, checkpoint.Disk{Name: d.Name, Size: d.Size})
+		config.Disks = append(config.Disks, checkpoint.MirroredDisk{Name: d.Name, Size: d.Size})
 	}
-	if spec.Protection.Resumes() {
-		config.RAM, config.RAMSize = layout.RAM(), int64(spec.MemoryFileSize())
+	if spec.Protection.ResumesOnFailover() {
+		config.RAM, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
 		config.Output, config.Budget = s.Output, s.Output.budget
-		config.ClockLag = m.LostTime
-		config.Connections = func() []byte { return m.Connections.Load().List() } // m.Connections is set before the first checkpoint
+		config.ClockLag = m.ClockLag
+		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
 		config.Dirty, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
 	}
 	return checkpoint.NewProtector(config)
@@ -501,19 +503,19 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 
 // onSynced is called when a resync has completed. It marks the replica as in sync.
 func (s *Primary) onSynced(ctx context.Context) error {
-	if err := s.guest.Attach(ctx, s.host.Runner.Core); err != nil {
+	if err := s.guest.AttachReplica(ctx, s.host.Runner.Core); err != nil {
 		return err
 	}
 	s.setStopReason("")
-	s.guest.MarkSynced()
+	s.guest.MarkReplicaSynced()
 	name := s.guest.Name()
 	s.host.Alarms.Set(alarmResync, name, false, "")
 	protector := s.guest.State().Protector()
 	s.onReplicaRepaired(protector)
 	text := fmt.Sprintf("the replica of %s is complete", name)
 	if protector != nil {
-		text += ": " + resyncText(protector.Disks())
-		if protector.Disks().Full {
+		text += ": " + resyncText(protector.MirrorState())
+		if protector.MirrorState().Full {
 			s.markLedgerVerified()
 		}
 	}
@@ -528,7 +530,7 @@ func (s *Primary) InvalidateCheckpoints(ctx context.Context, reason string) {
 	if p == nil {
 		return
 	}
-	if err := p.Invalidate(ctx, reason); err != nil {
+	if err := p.InvalidateCheckpoints(ctx, reason); err != nil {
 		s.guest.Log.Info("cannot invalidate the checkpoints; they are not used, because the guest must stay stopped", "error", err)
 	}
 }

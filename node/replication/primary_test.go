@@ -43,9 +43,9 @@ type testPrimary struct {
 
 func newTestPrimary(t *testing.T) *testPrimary {
 	t.Helper()
-	g, peer := statetest.New(t, "a"), &silentPeer{}
-	host := &PrimaryHost{
-		Runner: &run.Runner{Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler)},
+	g, peer := statetest.NewGuest(t, "a"), &silentPeer{}
+	host := &PrimaryDeps{
+		Runner: &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler)},
 		DB:     g.Host.DB, Journal: g.Desk.Journal, Alarms: g.Desk.Alarms, Peer: peer, IsShuttingDown: func() bool { return false },
 	}
 	return &testPrimary{NewPrimary(host, g.Guest), g, peer}
@@ -86,8 +86,8 @@ func TestResyncAlarm(t *testing.T) {
 	for range 5 {
 		fail(resyncAlarmDelay)
 	}
-	if len(d.Kinds()) != 0 || f.count != 0 {
-		t.Errorf("%+v without a peer: %q", f, d.Kinds())
+	if len(d.ActiveAlarmKinds()) != 0 || f.count != 0 {
+		t.Errorf("%+v without a peer: %q", f, d.ActiveAlarmKinds())
 	}
 	s.peer.reachable = true
 	for range 2 * maxResyncFailures { // enough failures, but within too short a time
@@ -96,27 +96,27 @@ func TestResyncAlarm(t *testing.T) {
 	s.setStopReason("") // the replica was in sync for a while, then the lease core marked it outdated
 	fail(resyncAlarmDelay)
 	fail(resyncAlarmDelay)
-	if len(d.Kinds()) != 0 {
-		t.Errorf("too early: %q, %+v", d.Kinds(), f)
+	if len(d.ActiveAlarmKinds()) != 0 {
+		t.Errorf("too early: %q, %+v", d.ActiveAlarmKinds(), f)
 	}
 	unreachable = true // the link was cut, and the peer is back by the time the attempt fails
 	fail(time.Second)
 	unreachable = false
 	fail(time.Second)
 	fail(resyncAlarmDelay)
-	if len(d.Kinds()) != 0 {
-		t.Errorf("after a cut: %q, %+v", d.Kinds(), f)
+	if len(d.ActiveAlarmKinds()) != 0 {
+		t.Errorf("after a cut: %q, %+v", d.ActiveAlarmKinds(), f)
 	}
 	fail(time.Second)
-	if got := fmt.Sprint(d.Kinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
+	if got := fmt.Sprint(d.ActiveAlarmKinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
 		t.Errorf("after %+v: %s", f, got)
 	}
 	if got := s.guest.State().ResyncFailure(); got != errDisk.Error() { // a migration aborts when it sees this failure
 		t.Errorf("it fails because %q", got)
 	}
 	s.clearAlarms(alarmResync)
-	if len(d.Kinds()) != 0 {
-		t.Errorf("after its end: %q", d.Kinds())
+	if len(d.ActiveAlarmKinds()) != 0 {
+		t.Errorf("after its end: %q", d.ActiveAlarmKinds())
 	}
 }
 
@@ -126,8 +126,8 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 	s := newTestPrimary(t)
 	want := func(step, reason string) {
 		t.Helper()
-		if now := s.guest.State(); now.Reason() != reason {
-			t.Errorf("%s: %s: %q", step, now.Phase(), now.Reason())
+		if now := s.guest.State(); now.ReplicationReason() != reason {
+			t.Errorf("%s: %s: %q", step, now.ReplicationPhase(), now.ReplicationReason())
 		}
 	}
 	s.onReplicationLost(errDisk)
@@ -139,7 +139,7 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 	s.onReplicationLost(errDisk)
 	s.beginAttempt(state.Resync)
 	want("the resync has begun", "")
-	statetest.Set(s.guest, func(s *statetest.Fields) { s.Reason = "disk0 is made larger" })
+	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Reason = "disk0 is made larger" })
 	s.beginAttempt(state.Resync)
 	want("a disk has grown", "disk0 is made larger")
 }
@@ -147,7 +147,7 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 // TestUnreachablePeerIsNotSynced checks that the replica of an unreachable peer is not shown as
 // synced.
 func TestUnreachablePeerIsNotSynced(t *testing.T) {
-	now := statetest.Fields{Phase: state.Synced}.State()
+	now := statetest.StateFields{Phase: state.Synced}.State()
 	if v := ReplicaStatus(now, true); v.State != "synced" {
 		t.Errorf("heard: %+v", v)
 	}
@@ -175,14 +175,14 @@ func TestRecordSwitchover(t *testing.T) {
 	s := newTestPrimary(t)
 	disk := vm.Disk{Name: "d0", Format: vm.FormatRaw}
 	s.test.SetDisks(disk)
-	path := s.guest.Layout.Disk(disk, false).Path
-	if err := errors.Join(os.MkdirAll(s.guest.Layout.Disks(), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
+	path := s.guest.Layout.DiskFile(disk, false).Path
+	if err := errors.Join(os.MkdirAll(s.guest.Layout.DisksDir(), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	left := func(place records.LocalState, sequence uint64) *records.SwitchoverPoint {
 		s.test.SetLocal(place)
 		s.RecordSwitchover(records.SwitchoverPoint{Epoch: 3, Sequence: sequence})
-		return s.guest.State().Local().Left
+		return s.guest.State().LocalState().Left
 	}
 	if at := left(records.LocalState{Epoch: 3}, 78); at == nil || *at != (records.SwitchoverPoint{Epoch: 3, Sequence: 78}) {
 		t.Errorf("left at %+v", at)

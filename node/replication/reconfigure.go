@@ -35,7 +35,7 @@ func (w *reconfigSlot) compareAndSwap(old, next *reconfiguration) bool {
 	if !w.pending.CompareAndSwap(old, next) {
 		return false
 	}
-	w.guest.Wake() // wakes goroutines that wait for a request
+	w.guest.WakeWaiters() // wakes goroutines that wait for a request
 	return true
 }
 
@@ -74,7 +74,7 @@ func (s *Primary) reportPendingReconfig() {
 	if request == nil || spec.Protection.Level == vm.ProtectNone {
 		return
 	}
-	s.guest.MarkOutdated(request.reason)
+	s.guest.MarkReplicaOutdated(request.reason)
 }
 
 // applyPendingReconfig applies the pending reconfiguration, if any. If stopErr is not nil, the

@@ -23,8 +23,8 @@ import (
 // After a crash the next agent continues from the recorded step. The replica stays in sync
 // throughout, because the mirrors keep running and the disk's content does not change.
 
-// Relocation describes moving one of the guest's disks to another file on the same host.
-type Relocation struct {
+// DiskRelocation describes moving one of the guest's disks to another file on the same host.
+type DiskRelocation struct {
 	Disk          int // index in the spec
 	To            vm.DiskFile
 	Size          int64 // virtual size in bytes
@@ -45,10 +45,10 @@ const (
 	copyProgressInterval = 200 * time.Millisecond // between progress reports
 )
 
-// Relocator moves the disks of one guest to other files on the same host, one at a time. A
-// relocation first reserves the guest's disks with TryBegin. Snapshots and restores do the same, so
+// DiskRelocator moves the disks of one guest to other files on the same host, one at a time. A
+// relocation first reserves the guest's disks with TryReserveDisks. Snapshots and restores do the same, so
 // that they do not overlap with a relocation.
-type Relocator struct {
+type DiskRelocator struct {
 	primary *Primary
 	guest   *state.Guest
 
@@ -61,10 +61,10 @@ type Relocator struct {
 	background *backgroundJob // the current relocation, if it is preemptible
 }
 
-// TryBegin cancels any background relocation and tries to reserve the guest's disks. If it returns
+// TryReserveDisks cancels any background relocation and tries to reserve the guest's disks. If it returns
 // true, the caller must release the reservation.
-func (s *Relocator) TryBegin() (reserved bool) {
-	s.Preempt()
+func (s *DiskRelocator) TryReserveDisks() (reserved bool) {
+	s.CancelBackground()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	free := !s.busy
@@ -72,8 +72,8 @@ func (s *Relocator) TryBegin() (reserved bool) {
 	return free
 }
 
-// End releases the reservation taken by TryBegin or TryBeginBackground.
-func (s *Relocator) End() {
+// ReleaseDisks releases the reservation taken by TryReserveDisks or TryReserveForBackground.
+func (s *DiskRelocator) ReleaseDisks() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.background != nil {
@@ -82,8 +82,8 @@ func (s *Relocator) End() {
 	s.busy, s.background = false, nil
 }
 
-// IsBusy reports whether the guest's disks are reserved.
-func (s *Relocator) IsBusy() bool {
+// AreDisksReserved reports whether the guest's disks are reserved.
+func (s *DiskRelocator) AreDisksReserved() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.busy
@@ -92,7 +92,7 @@ func (s *Relocator) IsBusy() bool {
 // RelocateLive moves a disk of the running guest to another file. The switch is one durable step
 // after the copy is complete. If QEMU, the agent or the host dies before that step, the disk stays
 // in its old file.
-func (s *Relocator) RelocateLive(ctx context.Context, m *state.Machine, r Relocation) error {
+func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r DiskRelocation) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
 	if err := s.settle(ctx, m); err != nil { // clean up after an earlier relocation
@@ -100,16 +100,16 @@ func (s *Relocator) RelocateLive(ctx context.Context, m *state.Machine, r Reloca
 	}
 	err := s.create(ctx, r, "")
 	if err == nil {
-		err = m.CopyDisk(ctx, r.Disk, r.To, r.OnProgress)
+		err = m.StartRelocation(ctx, r.Disk, r.To, r.OnProgress)
 	}
 	if err == nil {
 		err = s.pivot(ctx, m, r)
 	}
-	exited := m.IsExitError(ctx, err)
+	exited := m.IsCausedByExit(ctx, err)
 	if !exited {
-		exited = m.IsExitError(ctx, s.settle(context.WithoutCancel(ctx), m))
+		exited = m.IsCausedByExit(ctx, s.settle(context.WithoutCancel(ctx), m))
 	}
-	current := s.guest.Disk(s.guest.Spec().Disks[r.Disk])
+	current := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk])
 	switch {
 	case current == r.To:
 		return s.reseal(r)
@@ -126,7 +126,7 @@ func (s *Relocator) RelocateLive(ctx context.Context, m *state.Machine, r Reloca
 // pivot pauses the guest, as for a checkpoint, and switches the disk to the new file. The guest
 // resumes only once QEMU uses the file that the stored state names. Otherwise an agent crash in
 // between could leave one of the two files without the latest writes.
-func (s *Relocator) pivot(ctx context.Context, m *state.Machine, r Relocation) error {
+func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskRelocation) error {
 	return m.Exclusive(ctx, func(ctx context.Context) (err error) {
 		status, err := m.QueryStatus(ctx)
 		if err != nil {
@@ -148,7 +148,7 @@ func (s *Relocator) pivot(ctx context.Context, m *state.Machine, r Relocation) e
 		if err := m.StopCPUs(timeoutCtx); err != nil {
 			return err
 		}
-		if err := m.FinishDiskCopy(timeoutCtx, r.Disk); err != nil {
+		if err := m.FinishRelocationCopy(timeoutCtx, r.Disk); err != nil {
 			return err
 		}
 		checkSameMachine := func(now state.State) error { // if this QEMU is gone, the files may have become a replica
@@ -163,7 +163,7 @@ func (s *Relocator) pivot(ctx context.Context, m *state.Machine, r Relocation) e
 
 // create creates the destination file and, if image is not empty, copies image into it. The file is
 // first recorded as unused, so that it is deleted after a crash.
-func (s *Relocator) create(ctx context.Context, r Relocation, image string) (err error) {
+func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, image string) (err error) {
 	path := r.To.Path
 	if r.ToUserFile {
 		if path, err = renameOutdated(path); err != nil {
@@ -175,13 +175,13 @@ func (s *Relocator) create(ctx context.Context, r Relocation, image string) (err
 	}
 	d := s.guest.Spec().Disks[r.Disk]
 	if image != "" {
-		if err := s.primary.host.Runner.CheckDisk(s.guest, d); err != nil {
+		if err := s.primary.host.Runner.CheckDiskReferences(s.guest, d); err != nil {
 			return err
 		}
 	}
-	err = disk.Tool{Path: s.primary.host.Runner.Host.QEMUImg}.Create(ctx, disk.CreateOptions{
+	err = disk.QEMUImg{Path: s.primary.host.Runner.Host.QEMUImg}.Create(ctx, disk.CreateOptions{
 		Path: path, Format: r.To.Format, Size: r.Size, Preallocate: d.Preallocate,
-		Image: image, ImageFormat: s.guest.Disk(d).Format, ImageShared: true,
+		Image: image, ImageFormat: s.guest.DiskFile(d).Format, ImageShared: true,
 	})
 	if err != nil || !r.ToUserFile {
 		return err
@@ -191,19 +191,19 @@ func (s *Relocator) create(ctx context.Context, r Relocation, image string) (err
 
 // commitFunc returns the state update that switches the disk to the new file. The old file is
 // marked for deletion unless it is the user's own path= file.
-func (s *Relocator) commitFunc(r Relocation) func(*records.LocalState) {
+func (s *DiskRelocator) commitFunc(r DiskRelocation) func(*records.LocalState) {
 	d := s.guest.Spec().Disks[r.Disk]
-	from := s.guest.Disk(d)
+	from := s.guest.DiskFile(d)
 	return func(p *records.LocalState) {
 		to := r.To
-		if to == s.guest.Layout.Disk(d, p.Replica) { // back at its default path
+		if to == s.guest.Layout.DiskFile(d, p.Replica) { // back at its default path
 			to = vm.DiskFile{}
 		}
 		p.SetDiskFile(d.Name, to)
 		if r.ToUserFile {
 			useUserFile(p, d)
 			if !r.KeepOutdated {
-				p.Unused = append(p.Unused, disk.LinkTarget(d.Path)+state.OutdatedSuffix)
+				p.Unused = append(p.Unused, disk.FollowSymlinks(d.Path)+state.OutdatedSuffix)
 			}
 		}
 		if from.Path != d.Path {
@@ -213,8 +213,8 @@ func (s *Relocator) commitFunc(r Relocation) func(*records.LocalState) {
 }
 
 // recoverInterrupted cleans up a relocation that a previous agent left unfinished.
-func (s *Relocator) recoverInterrupted(ctx context.Context, m *state.Machine) {
-	if len(s.guest.State().Local().Unused) == 0 || !s.opMu.TryLock() { // a running relocation holds opMu and has already cleaned up
+func (s *DiskRelocator) recoverInterrupted(ctx context.Context, m *state.Machine) {
+	if len(s.guest.State().LocalState().Unused) == 0 || !s.opMu.TryLock() { // a running relocation holds opMu and has already cleaned up
 		return
 	}
 	defer s.opMu.Unlock()
@@ -232,8 +232,8 @@ func (s *Relocator) recoverInterrupted(ctx context.Context, m *state.Machine) {
 
 // settle completes or rolls back an unfinished relocation of the running guest's disks. It resumes
 // the guest if the relocation paused it, and deletes the unused files.
-func (s *Relocator) settle(ctx context.Context, m *state.Machine) error {
-	if len(s.guest.State().Local().Unused) == 0 {
+func (s *DiskRelocator) settle(ctx context.Context, m *state.Machine) error {
+	if len(s.guest.State().LocalState().Unused) == 0 {
 		return nil
 	}
 	var all []int
@@ -256,7 +256,7 @@ func (s *Relocator) settle(ctx context.Context, m *state.Machine) error {
 // settleAndResume makes QEMU use the files that the stored state names for the given disks, then
 // resumes the guest if a relocation paused it. It retries until QEMU complies or exits. An error
 // does not imply a failed switch: QEMU may merely have failed to close a leftover file.
-func (s *Relocator) settleAndResume(ctx context.Context, m *state.Machine, disks ...int) (cleanupErr error) {
+func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, disks ...int) (cleanupErr error) {
 	for _, i := range disks {
 		for {
 			settled, err := s.settleDisk(ctx, m, i)
@@ -272,7 +272,7 @@ func (s *Relocator) settleAndResume(ctx context.Context, m *state.Machine, disks
 		}
 	}
 	now := s.guest.State()
-	if !now.Local().Standing {
+	if !now.LocalState().Standing {
 		return cleanupErr
 	}
 	if now.Record().Paused == nil || !*now.Record().Paused {
@@ -285,12 +285,12 @@ func (s *Relocator) settleAndResume(ctx context.Context, m *state.Machine, disks
 
 // settleDisk makes the stored state and QEMU agree on the file of disk i, and reports whether they
 // do.
-func (s *Relocator) settleDisk(ctx context.Context, m *state.Machine, i int) (settled bool, err error) {
+func (s *DiskRelocator) settleDisk(ctx context.Context, m *state.Machine, i int) (settled bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, releaseFileTimeout)
 	defer cancel()
 	d, name := s.guest.Spec().Disks[i], s.guest.Name()
-	recorded := s.guest.Disk(d)
-	actual, err := m.SettleRelocation(ctx, i, recorded.Path)
+	recorded := s.guest.DiskFile(d)
+	actual, err := m.CommitOrAbortRelocation(ctx, i, recorded.Path)
 	if actual.Path == "" || actual.Path == recorded.Path {
 		return actual.Path != "", err
 	}
@@ -308,14 +308,14 @@ func (s *Relocator) settleDisk(ctx context.Context, m *state.Machine, i int) (se
 	return writeErr == nil, errors.Join(err, writeErr)
 }
 
-func (s *Relocator) sweep() {
-	if err := s.guest.SweepUnused(); err != nil {
+func (s *DiskRelocator) sweep() {
+	if err := s.guest.DeleteUnusedDiskFiles(); err != nil {
 		s.guest.Log.Warn("cannot delete the files left over from a disk move; will retry", "error", err)
 	}
 }
 
-// Sweep deletes the files left over from relocations of a stopped guest, unless a copy is running.
-func (s *Relocator) Sweep() {
+// RemoveLeftoverFiles deletes the files left over from relocations of a stopped guest, unless a copy is running.
+func (s *DiskRelocator) RemoveLeftoverFiles() {
 	s.mu.Lock()
 	copying := s.copying
 	s.mu.Unlock()
@@ -331,7 +331,7 @@ var ErrStarted = errors.New("the guest was started or migrated to the other node
 // and not about to start.
 func checkStillStopped(now state.State) error {
 	startDue := now.ShouldRun() && time.Until(now.NoStartBefore()) <= 0
-	if startDue || now.IsRunning() || now.Starting() || !now.IsOwner() || now.Failover() != nil || now.Removed() {
+	if startDue || now.IsRunning() || now.Starting() || !now.IsOwner() || now.PendingFailover() != nil || now.Removed() {
 		return ErrStarted
 	}
 	return nil
@@ -339,7 +339,7 @@ func checkStillStopped(now state.State) error {
 
 // RelocateOffline moves a disk of a stopped guest to another file. It does not block a start of the
 // guest: the relocation then fails with ErrStarted and the disk stays in its old file.
-func (s *Relocator) RelocateOffline(ctx context.Context, r Relocation) error {
+func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) error {
 	s.setCopying(true)
 	defer s.sweep()
 	defer s.setCopying(false)
@@ -350,13 +350,13 @@ func (s *Relocator) RelocateOffline(ctx context.Context, r Relocation) error {
 			cancel(ErrStarted)
 		}
 	})()
-	from := s.guest.Disk(s.guest.Spec().Disks[r.Disk]).Path
+	from := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk]).Path
 	allocated, err := disk.AllocatedBytes(from)
 	if err != nil {
 		return err
 	}
 	stopProgress := task.Start(ctx, func(ctx context.Context) {
-		task.Every(ctx, copyProgressInterval, func() { r.OnProgress(min(disk.PartialBytes(r.To.Path), allocated), allocated) })
+		task.Every(ctx, copyProgressInterval, func() { r.OnProgress(min(disk.CreationProgressBytes(r.To.Path), allocated), allocated) })
 	})
 	err = s.create(ctx, r, from)
 	stopProgress()
@@ -367,7 +367,7 @@ func (s *Relocator) RelocateOffline(ctx context.Context, r Relocation) error {
 		return err
 	}
 	r.OnProgress(allocated, allocated)
-	s.guest.Ledger().CheckSeals()
+	s.guest.Ledger().CheckImageSeals()
 	if err := s.guest.UpdateLocalIf(checkStillStopped, s.commitFunc(r)); err != nil {
 		return err
 	}
@@ -375,14 +375,14 @@ func (s *Relocator) RelocateOffline(ctx context.Context, r Relocation) error {
 }
 
 // reseal tells the ledger that the new file of a disk has the content of the old one.
-func (s *Relocator) reseal(r Relocation) error {
-	return s.guest.Ledger().Reseal(s.guest.Spec().Disks[r.Disk].Name)
+func (s *DiskRelocator) reseal(r DiskRelocation) error {
+	return s.guest.Ledger().ResealImage(s.guest.Spec().Disks[r.Disk].Name)
 }
 
-// StageFiles calls a function that writes new disk files of the guest, which may be running or
+// StageDiskFiles calls a function that writes new disk files of the guest, which may be running or
 // stopped. That function must also record the files as disks. Afterwards any of paths that is
 // neither a disk nor recorded as a future disk is deleted.
-func (s *Relocator) StageFiles(ctx context.Context, paths []string, fill func(context.Context) error) error {
+func (s *DiskRelocator) StageDiskFiles(ctx context.Context, paths []string, writeFiles func(context.Context) error) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
 	s.setCopying(true)
@@ -391,10 +391,10 @@ func (s *Relocator) StageFiles(ctx context.Context, paths []string, fill func(co
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], paths...) }); err != nil {
 		return err
 	}
-	return fill(ctx)
+	return writeFiles(ctx)
 }
 
-func (s *Relocator) setCopying(copying bool) {
+func (s *DiskRelocator) setCopying(copying bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.copying = copying

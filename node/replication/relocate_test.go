@@ -27,28 +27,28 @@ func newStoppedGuest(t *testing.T) *stoppedGuest {
 	s := &stoppedGuest{testPrimary: newTestPrimary(t), dir: t.TempDir()}
 	d := vm.Disk{Name: "disk0", Size: 8 * vm.MiB, Format: vm.FormatRaw}
 	s.test.SetDisks(d)
-	s.from = s.guest.Disk(d).Path
+	s.from = s.guest.DiskFile(d).Path
 	content := make([]byte, 8<<20)
 	copy(content[3<<20:], bytes.Repeat([]byte("vmctl"), 1000))
-	if err := errors.Join(os.MkdirAll(s.guest.Layout.Disks(), 0o700), os.WriteFile(s.from, content, 0o600)); err != nil {
+	if err := errors.Join(os.MkdirAll(s.guest.Layout.DisksDir(), 0o700), os.WriteFile(s.from, content, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	return s
 }
 
-func (s *stoppedGuest) relocation(format string) Relocation {
+func (s *stoppedGuest) relocation(format string) DiskRelocation {
 	to := vm.DiskFile{Path: filepath.Join(s.dir, "web-disk0."+format), Format: format}
-	return Relocation{To: to, Size: 8 << 20, OnProgress: func(int64, int64) {}, OnDowntime: func(time.Duration) {}}
+	return DiskRelocation{To: to, Size: 8 << 20, OnProgress: func(int64, int64) {}, OnDowntime: func(time.Duration) {}}
 }
 
 // wantOnlyFile checks that want is the disk's recorded file and that no other file exists.
 func (s *stoppedGuest) wantOnlyFile(t *testing.T, want string) {
 	t.Helper()
-	if got := s.guest.Disk(s.guest.Spec().Disks[0]).Path; got != want {
+	if got := s.guest.DiskFile(s.guest.Spec().Disks[0]).Path; got != want {
 		t.Errorf("the disk is in %s, not in %s", got, want)
 	}
 	var files []string
-	for _, dir := range []string{s.dir, s.guest.Layout.Disks()} {
+	for _, dir := range []string{s.dir, s.guest.Layout.DisksDir()} {
 		entries, err := os.ReadDir(dir)
 		if err != nil {
 			t.Fatal(err)
@@ -57,8 +57,8 @@ func (s *stoppedGuest) wantOnlyFile(t *testing.T, want string) {
 			files = append(files, filepath.Join(dir, e.Name()))
 		}
 	}
-	if len(files) != 1 || files[0] != want || len(s.guest.State().Local().Unused) != 0 {
-		t.Errorf("there are %v, on record are %v", files, s.guest.State().Local().Unused)
+	if len(files) != 1 || files[0] != want || len(s.guest.State().LocalState().Unused) != 0 {
+		t.Errorf("there are %v, on record are %v", files, s.guest.State().LocalState().Unused)
 	}
 }
 
@@ -84,8 +84,8 @@ func TestRelocateOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.wantOnlyFile(t, s.from)
-	if after, err := os.ReadFile(s.from); err != nil || !bytes.Equal(before, after) || len(s.guest.State().Local().Moved) != 0 {
-		t.Errorf("the disk has other content: %v; moved are %v", err, s.guest.State().Local().Moved)
+	if after, err := os.ReadFile(s.from); err != nil || !bytes.Equal(before, after) || len(s.guest.State().LocalState().Moved) != 0 {
+		t.Errorf("the disk has other content: %v; moved are %v", err, s.guest.State().LocalState().Moved)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestRelocateOfflineFails(t *testing.T) {
 		t.Errorf("broken off: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
-	statetest.Set(s.guest, func(s *statetest.Fields) { s.Record.Run = true })
+	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Run = true })
 	if err := s.Relocator.RelocateOffline(t.Context(), s.relocation(vm.FormatRaw)); !errors.Is(err, ErrStarted) {
 		t.Errorf("started meanwhile: %v", err)
 	}
@@ -129,12 +129,12 @@ func TestSweep(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Relocator.setCopying(true)
-	s.Relocator.Sweep()
+	s.Relocator.RemoveLeftoverFiles()
 	if _, err := os.Stat(dest); err != nil {
 		t.Errorf("while a disk is copied: %v", err)
 	}
 	s.Relocator.setCopying(false)
-	s.Relocator.Sweep()
+	s.Relocator.RemoveLeftoverFiles()
 	s.wantOnlyFile(t, s.from)
 }
 

@@ -23,13 +23,13 @@ import (
 	"vmctl/vm/guard"
 )
 
-// SecondaryHost holds the node-wide dependencies that all secondaries share, and serves the other
+// SecondaryService holds the node-wide dependencies that all secondaries share, and serves the other
 // node's replication connections.
-type SecondaryHost struct {
+type SecondaryService struct {
 	Runner  *run.Runner
 	Journal *events.Journal
 	RAMDir  string
-	Compat  *CompatLoader
+	Compat  *CompatStateLoader
 	// PartnerOf returns the name of the other node of a guest: its owner or the holder of its
 	// replica.
 	PartnerOf func(guest string) string
@@ -51,7 +51,7 @@ type SecondaryHost struct {
 	// and "" otherwise.
 	Unmounted func(path string) string
 	// Inspect runs a query in the lease core.
-	Inspect func(ctx context.Context, query func(*ha.Core)) error
+	Inspect func(ctx context.Context, query func(*ha.LeaseCore)) error
 	// Find returns the secondary of a guest, or nil if the guest is unknown.
 	Find func(id string) *Secondary
 }
@@ -60,7 +60,7 @@ type SecondaryHost struct {
 // on failover.
 type Secondary struct {
 	guest     *state.Guest
-	host      *SecondaryHost
+	host      *SecondaryService
 	replicaMu sync.Mutex   // held while the replica is opened, closed or prepared
 	standby   *standbyQEMU // used only by maintainStandby while that runs, else by the guest's goroutine
 	incoming  incomingSlot
@@ -73,7 +73,7 @@ type Secondary struct {
 }
 
 // NewSecondary returns the secondary for a guest. It does not open the replica.
-func NewSecondary(host *SecondaryHost, guest *state.Guest) *Secondary {
+func NewSecondary(host *SecondaryService, guest *state.Guest) *Secondary {
 	return &Secondary{guest: guest, host: host, firstCheckpoint: make(chan struct{}, 1)}
 }
 
@@ -109,7 +109,7 @@ func (s *Secondary) Run(ctx context.Context) {
 		}
 		s.refreshFallback(ctx)
 		s.discardUnneededCopy()
-		if pending := s.releaseImage(ctx, &last); !pending && (current.Replica() == nil || current.IsDormant()) {
+		if pending := s.releaseImage(ctx, &last); !pending && (current.Replica() == nil || current.IsStoppedAndIdle()) {
 			awaitChange(ctx, changed, nil)
 		}
 		select {
@@ -150,21 +150,21 @@ func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
 	if err != nil {
 		return candidate
 	}
-	s.ages.observe(status.Time, guard.Now())
-	rebooted := now.Local().BootID != vm.BootID()
-	if memoryLost := rebooted && !status.Complete; memoryLost != now.MemoryLost() {
-		s.guest.SetMemoryLost(memoryLost)
+	s.ages.observe(status.Time, guard.BoottimeNS())
+	rebooted := now.LocalState().BootID != vm.HostBootID()
+	if memoryLost := rebooted && !status.Complete; memoryLost != now.ReplicaMemoryLost() {
+		s.guest.SetReplicaMemoryLost(memoryLost)
 	}
 	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Complete {
 		// Without a checkpoint, the guest would boot from the replica's disks. That applies to
 		// protection level restart, and to any level after a reboot of this host, which loses the
 		// memory image. The owner's outdated flag determines whether the disks are in sync. After a
 		// reboot, the disks must also have been durable when this host went down.
-		candidate.Ready, candidate.Epoch = now.Local().Prepared != 0 && (!rebooted || now.Replica().Content().Consistent), now.Local().Prepared
+		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
 		return candidate
 	}
 	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Complete, status.Epoch, status.Sequence
-	s.guest.SetCheckpoint(status.Sequence, status.Bytes)
+	s.guest.SetReplicaCheckpoint(status.Sequence, status.Bytes)
 	return candidate
 }
 
@@ -183,7 +183,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	if now.Replica() != nil {
 		return now.Replica(), nil
 	}
-	place := now.Local()
+	place := now.LocalState()
 	if place.Prepared == 0 {
 		return nil, errNoReplica
 	}
@@ -195,7 +195,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	}
 	config := checkpoint.ReplicaConfig{
 		UUID: s.guest.ID, Epoch: place.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
-		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) }, BootID: vm.BootID(), Log: s.guest.Log,
+		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }, SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) }, BootID: vm.HostBootID(), Log: s.guest.Log,
 		OwnerSilentSince: s.host.PeerSilentAt, OwnerLastSeen: s.host.PeerLastSeen, OnEvent: s.warn, Ledger: s.guest.Ledger(), Retention: s.retention(place),
 	}
 	for i, d := range place.Disks {
@@ -205,7 +205,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 		}
 		config.Disks = append(config.Disks, image)
 	}
-	if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil { // may not exist if all disks are relocated
+	if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil { // may not exist if all disks are relocated
 		return nil, fmt.Errorf("open the replica: %w", err)
 	}
 	rep, err := checkpoint.OpenReplica(ctx, config)
@@ -228,7 +228,7 @@ func (s *Secondary) warn(kind, text string) {
 func (s *Secondary) replicaDir() string { return filepath.Join(s.guest.Layout.State, "replica") }
 
 func (s *Secondary) replicaDisk(name string) string {
-	return s.guest.DiskLayout().Disk(vm.Disk{Name: name}, true).Path
+	return s.guest.DiskLayout().DiskFile(vm.Disk{Name: name}, true).Path
 }
 
 // Close closes the replica, which ends its streams.
@@ -249,11 +249,11 @@ func (s *Secondary) closeLocked() {
 	s.guest.SetReplica(nil)
 }
 
-// OnOwnership stops the standby, closes the replica and deletes its undo logs once this node owns
+// OnBecameOwner stops the standby, closes the replica and deletes its undo logs once this node owns
 // the guest. It does nothing while a failover is pending, because the failover needs all three.
-func (s *Secondary) OnOwnership() {
-	if s.guest.State().Failover() == nil {
-		s.StopStandby("this node owns the guest")
+func (s *Secondary) OnBecameOwner() {
+	if s.guest.State().PendingFailover() == nil {
+		s.StopStandbyQEMU("this node owns the guest")
 		s.Close()
 		s.discardUndo()
 	}
@@ -262,7 +262,7 @@ func (s *Secondary) OnOwnership() {
 // CleanUpAfterFailover waits until the failover of the guest to this node is complete, then deletes
 // the replica's undo logs.
 func (s *Secondary) CleanUpAfterFailover(ctx context.Context) {
-	if s.guest.Await(ctx, func(s *state.State) bool { return s.Failover() == nil }) == nil {
+	if s.guest.Await(ctx, func(s *state.State) bool { return s.PendingFailover() == nil }) == nil {
 		s.discardUndo()
 	}
 }
@@ -273,11 +273,11 @@ func (s *Secondary) discardUndo() {
 	s.replicaMu.Lock() // the disks become a replica again as soon as the owner changes
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()
-	if !now.IsOwner() || now.Failover() != nil || now.Local().Prepared != 0 || now.Replica() != nil {
+	if !now.IsOwner() || now.PendingFailover() != nil || now.LocalState().Prepared != 0 || now.Replica() != nil {
 		return
 	}
 	for _, d := range now.Record().Spec.Disks {
-		if err := checkpoint.DiscardUndo(s.replicaDisk(d.Name)); err != nil {
+		if err := checkpoint.DiscardUndoLogs(s.replicaDisk(d.Name)); err != nil {
 			s.guest.Log.Warn("cannot delete the undo logs of the guest's former replica", "error", err)
 		}
 	}
@@ -299,8 +299,8 @@ func (s *Secondary) IsFailoverIncomplete(ctx context.Context) (bool, error) {
 
 // StandbyStatus returns the state of the local standby, as reported to the guest's owner. ok
 // is false if this node owns the guest or has no state to report.
-func StandbyStatus(s *state.State) (standby records.Standby, ok bool) {
-	return s.Standby(), !s.IsOwner() && s.Standby().State != ""
+func StandbyStatus(guestState *state.State) (standby records.StandbyStatus, ok bool) {
+	return guestState.StandbyStatus(), !guestState.IsOwner() && guestState.StandbyStatus().State != ""
 }
 
 // RemoveReplica deletes the replica's metadata and memory image, but not its disk images.

@@ -23,7 +23,7 @@ const (
 )
 
 // serveBoot receives boot files from the guest's owner.
-func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(time.Minute, 10*time.Second)
 	var offered, missing []records.BootFile
 	var dir string
@@ -37,8 +37,8 @@ func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire
 		if now := s.guest.State(); now.IsOwner() || now.Record().Single || len(offered) > maxBootFiles {
 			return nil, refuse(model.Conflict, "this node does not need these boot files")
 		}
-		dir = s.guest.Layout.Boot()
-		var wanted records.BootWanted
+		dir = s.guest.Layout.BootFilesDir()
+		var wanted records.MissingBootFiles
 		var drives []vm.Drive
 		for _, f := range offered {
 			if drives = append(drives, vm.Drive{Copy: f.Name}); hasBootFile(dir, f) {
@@ -66,9 +66,9 @@ func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire
 
 func hasBootFile(dir string, f records.BootFile) bool {
 	if vm.IsISOCopyName(f.Name) {
-		return vm.Drive{Copy: f.Name}.PathIn(dir) != ""
+		return vm.Drive{Copy: f.Name}.ISOPathIn(dir) != ""
 	}
-	_, sum, err := records.SumFile(filepath.Join(dir, filepath.Base(f.Name)))
+	_, sum, err := records.FileSHA256(filepath.Join(dir, filepath.Base(f.Name)))
 	return err == nil && bytes.Equal(sum, f.Sum)
 }
 

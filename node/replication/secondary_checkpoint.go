@@ -12,17 +12,17 @@ import (
 	"vmctl/vm"
 )
 
-// CheckpointOptions are the options of OpenCheckpoint.
-type CheckpointOptions struct {
+// CheckpointViewOptions are the options of OpenCheckpointView.
+type CheckpointViewOptions struct {
 	checkpoint.ViewOptions
 	After time.Time // a checkpoint taken before this time, by the owner's clock, is an error
 }
 
-// OpenCheckpoint returns a read-only view of the replica's last checkpoint, and the spec that
+// OpenCheckpointView returns a read-only view of the replica's last checkpoint, and the spec that
 // matches it. Replication continues while the view is open. The caller must close the view.
-func (s *Secondary) OpenCheckpoint(ctx context.Context, opts CheckpointOptions) (view checkpoint.ReplicaView, spec vm.Spec, err error) {
+func (s *Secondary) OpenCheckpointView(ctx context.Context, opts CheckpointViewOptions) (view checkpoint.ReplicaView, spec vm.Spec, err error) {
 	now := s.guest.State()
-	if now.Replica() == nil || now.IsOwner() || now.Local().Prepared != now.Epoch() {
+	if now.Replica() == nil || now.IsOwner() || now.LocalState().Prepared != now.Epoch() {
 		return view, spec, errNoReplica
 	}
 	if view, err = now.Replica().OpenView(ctx, opts.ViewOptions); err != nil {

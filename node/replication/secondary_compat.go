@@ -13,25 +13,25 @@ import (
 	"vmctl/vm"
 )
 
-// CompatLoader performs the secondary's half of compatibility checks by loading the owner's test
+// CompatStateLoader performs the secondary's half of compatibility checks by loading the owner's test
 // state into a local QEMU. It loads one state at a time, because each load costs half a CPU second.
-type CompatLoader struct {
-	place     vm.CompatEnv
+type CompatStateLoader struct {
+	place     vm.CompatCheckEnv
 	installed *vm.InstalledQEMU
 	loading   chan struct{} // semaphore of capacity 1
 }
 
-// NewCompatLoader returns a CompatLoader that runs the installed QEMU in the given environment.
-func NewCompatLoader(place vm.CompatEnv, installed *vm.InstalledQEMU) *CompatLoader {
-	return &CompatLoader{place: place, installed: installed, loading: make(chan struct{}, 1)}
+// NewCompatStateLoader returns a CompatStateLoader that runs the installed QEMU in the given environment.
+func NewCompatStateLoader(env vm.CompatCheckEnv, installed *vm.InstalledQEMU) *CompatStateLoader {
+	return &CompatStateLoader{place: env, installed: installed, loading: make(chan struct{}, 1)}
 }
 
 // serveCompatCheck loads the owner's test state the way this node would load the guest's state, and
 // returns the verdict to the owner.
-func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(2*vm.CompatCheckTimeout, 10*time.Second)
 	var id string
-	var question records.CompatRequest
+	var question records.CompatCheckRequest
 	err := transport.ServeCall(conn, &question, func() (any, error) {
 		s, err := h.lookup(hello)
 		if err != nil {
@@ -44,24 +44,24 @@ func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, h
 				return nil, err
 			}
 		}
-		id, err = h.Compat.installed.Identity()
-		return records.CompatIdentity{QEMU: id}, err
+		id, err = h.Compat.installed.CompatFingerprint()
+		return records.QEMUIdentity{QEMU: id}, err
 	})
 	if err != nil {
 		h.Runner.Log.Info("cannot answer the owner's compatibility check", "error", err)
 		return
 	}
-	var state vm.CompatState
+	var state vm.CompatCheckState
 	err = transport.ServeCall(conn, &state, func() (any, error) {
 		s := h.Find(hello.Guest)
 		if s == nil {
 			return nil, refuse(model.NotFound, "this node does not know the guest any more")
 		}
-		err := h.Compat.load(ctx, vm.HardwareShape(s.guest.Spec()), state)
+		err := h.Compat.load(ctx, vm.HardwareOnlySpec(s.guest.Spec()), state)
 		if err != nil && !errors.Is(err, vm.ErrIncompatible) {
 			return nil, err
 		}
-		verdict := records.CompatResult{QEMU: id, Loads: err == nil}
+		verdict := records.CompatCheckResult{QEMU: id, Loads: err == nil}
 		if err != nil {
 			verdict.Reason = events.OneLine(err.Error())
 		}
@@ -72,7 +72,7 @@ func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, h
 	}
 }
 
-func (t *CompatLoader) load(ctx context.Context, shape vm.Spec, state vm.CompatState) error {
+func (t *CompatStateLoader) load(ctx context.Context, shape vm.Spec, state vm.CompatCheckState) error {
 	select {
 	case t.loading <- struct{}{}:
 		defer func() { <-t.loading }()

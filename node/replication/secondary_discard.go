@@ -22,14 +22,14 @@ func (s *Secondary) discardUnneededCopy() {
 		return
 	}
 	now := s.guest.State()
-	if now.Standby().State == model.StandbyReady || now.Standby().State == model.StandbyStarting {
+	if now.StandbyStatus().State == model.StandbyReady || now.StandbyStatus().State == model.StandbyStarting {
 		return // maintainStandby has to stop the standby first
 	}
 	s.closeLocked()
-	err := os.RemoveAll(s.guest.Layout.Boot())
-	if now.Local().HasDisks() {
+	err := os.RemoveAll(s.guest.Layout.BootFilesDir())
+	if now.LocalState().HasDisks() {
 		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
-			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.Local()), os.RemoveAll(s.guest.Layout.Disks()))
+			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.LocalState()), os.RemoveAll(s.guest.Layout.DisksDir()))
 		}
 		if err == nil {
 			err = s.forgetReplica()
@@ -50,10 +50,10 @@ func (s *Secondary) isCopyUnneeded() bool {
 	if !now.Record().Single || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}
-	place := now.Local()
+	place := now.LocalState()
 	if place.HasDisks() {
-		return place.Prepared != 0 || place.Left != nil || s.guest.EndedInSync(place.Epoch)
+		return place.Prepared != 0 || place.Left != nil || s.guest.EpochEndedInSync(place.Epoch)
 	}
-	_, err := os.Stat(s.guest.Layout.Boot())
+	_, err := os.Stat(s.guest.Layout.BootFilesDir())
 	return err == nil
 }

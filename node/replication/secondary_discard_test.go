@@ -16,7 +16,7 @@ func TestDiscardBootFilesOfAbortedMigration(t *testing.T) {
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { *p = records.LocalState{} }); err != nil {
 		t.Fatal(err)
 	}
-	boot := s.guest.Layout.Boot()
+	boot := s.guest.Layout.BootFilesDir()
 	if err := os.MkdirAll(boot, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func TestDiscardBootFilesOfAbortedMigration(t *testing.T) {
 		{"a standby starts", true, model.StandbyStarting, true},
 		{"the move has ended", true, model.StandbyOff, false},
 	} {
-		statetest.Set(s.guest, func(s *statetest.Fields) {
+		statetest.SetState(s.guest, func(s *statetest.StateFields) {
 			s.Record.Single, s.Record.Epoch, s.Standby.State = step.single, s.Epoch, step.standby
 		})
 		s.discardUnneededCopy()

@@ -31,8 +31,8 @@ const (
 	relocatedInfix    = ".moved."
 )
 
-// ListDiverged returns the guest's diverged disks on this node, newest epoch first.
-func (s *Secondary) ListDiverged() ([]records.DivergedDisks, error) {
+// ListDivergedDisks returns the guest's diverged disks on this node, newest epoch first.
+func (s *Secondary) ListDivergedDisks() ([]records.DivergedDisks, error) {
 	entries, err := os.ReadDir(s.guest.Layout.State)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("list the diverged disks: %w", err)
@@ -48,7 +48,7 @@ func (s *Secondary) ListDiverged() ([]records.DivergedDisks, error) {
 		if err := statDiverged(&k); err != nil {
 			return nil, fmt.Errorf("read the diverged disks: %w", err)
 		}
-		retained := s.guest.State().Local().Retained
+		retained := s.guest.State().LocalState().Retained
 		k.Inexact = k.Blocks && (retained == nil || retained.Epoch != epoch)
 		list = append(list, k)
 	}
@@ -83,20 +83,20 @@ func statDiverged(k *records.DivergedDisks) error {
 // clearForReplica removes the old replica state and preserves a former owner's disks as diverged,
 // because they may hold writes that exist nowhere else. The disks listed in reused stay in place
 // and become the replica. If switchedOver is set, all disks do.
-func (s *Secondary) clearForReplica(place records.LocalState, request records.OpenRequest, switchedOver bool, reused []records.DiskSize) error {
+func (s *Secondary) clearForReplica(place records.LocalState, request records.OpenReplicaRequest, switchedOver bool, reused []records.DiskSize) error {
 	s.closeLocked()
 	if err := s.RemoveReplica(); err != nil {
 		return err
 	}
 	for _, d := range request.Disks {
-		if err := checkpoint.DiscardUndo(s.replicaDisk(d.Name)); err != nil {
+		if err := checkpoint.DiscardUndoLogs(s.replicaDisk(d.Name)); err != nil {
 			return err
 		}
 	}
 	if place.Epoch == 0 || switchedOver {
 		return nil
 	}
-	disks, name, dir := s.guest.Layout.Disks(), s.guest.Name(), s.divergedDir(place.Epoch)
+	disks, name, dir := s.guest.Layout.DisksDir(), s.guest.Name(), s.divergedDir(place.Epoch)
 	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
 		if disk.IsMissing(dir) {
 			return nil
@@ -106,14 +106,14 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkRelocated(notReused(place.Moved, reused))); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	if s.guest.EndedInSync(place.Epoch) {
+	if s.guest.EpochEndedInSync(place.Epoch) {
 		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), nil, 0o600); err != nil {
 			return fmt.Errorf("keep the former owner's disks: %w", err)
 		}
 	}
 	var err error
 	if len(reused) == 0 && disk.IsMissing(dir) {
-		err = disk.Rename(disks, dir)
+		err = disk.DurableRenameNoReplace(disks, dir)
 	} else {
 		err = s.preserveInPlace(dir, reused)
 	}
@@ -133,20 +133,20 @@ func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []recor
 	return slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return hasDisk(reused, d.Name) })
 }
 
-// RemoveDiverged deletes diverged disks, after logging an event that includes reason. If the agent
-// stops halfway, SweepDiverged completes the removal.
-func (s *Secondary) RemoveDiverged(k records.DivergedDisks, reason string) error {
+// RemoveDivergedDisks deletes diverged disks, after logging an event that includes reason. If the agent
+// stops halfway, FinishDivergedRemovals completes the removal.
+func (s *Secondary) RemoveDivergedDisks(diverged records.DivergedDisks, reason string) error {
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
-		name, k.Epoch, k.Path, k.Since.Format(time.DateTime), k.Bytes>>20, reason))
+		name, diverged.Epoch, diverged.Path, diverged.Since.Format(time.DateTime), diverged.Bytes>>20, reason))
 	s.host.Journal.Flush()
-	if now := s.guest.State(); now.Local().Retained != nil && now.Local().Retained.Epoch == k.Epoch {
+	if now := s.guest.State(); now.LocalState().Retained != nil && now.LocalState().Retained.Epoch == diverged.Epoch {
 		if err := s.stopRetaining(); err != nil {
 			return fmt.Errorf("remove the diverged disks: %w", err)
 		}
 	}
-	tombstone := k.Path + removedSuffix
-	if err := os.Rename(k.Path, tombstone); err != nil {
+	tombstone := diverged.Path + removedSuffix
+	if err := os.Rename(diverged.Path, tombstone); err != nil {
 		return fmt.Errorf("remove the diverged disks: %w", err)
 	}
 	if err := removeDivergedDir(tombstone); err != nil {
@@ -162,13 +162,13 @@ func (s *Secondary) stopRetaining() error {
 		return err
 	}
 	if replica := s.guest.State().Replica(); replica != nil {
-		replica.StopRetaining()
+		replica.StopRetainingDivergedBlocks()
 	}
 	return nil
 }
 
-// SweepDiverged completes interrupted removals of diverged disks.
-func (s *Secondary) SweepDiverged() {
+// FinishDivergedRemovals completes interrupted removals of diverged disks.
+func (s *Secondary) FinishDivergedRemovals() {
 	leftovers, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"+removedSuffix))
 	for _, path := range leftovers {
 		err = errors.Join(err, removeDivergedDir(path))

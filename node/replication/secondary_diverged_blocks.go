@@ -32,7 +32,7 @@ func (s *Secondary) divergedDir(epoch uint64) string {
 }
 
 // reusableDisks returns the former owner's disks that can become the replica in place.
-func (s *Secondary) reusableDisks(place records.LocalState, request records.OpenRequest) (disks []records.DiskSize) {
+func (s *Secondary) reusableDisks(place records.LocalState, request records.OpenReplicaRequest) (disks []records.DiskSize) {
 	for _, d := range request.Disks {
 		info, err := os.Lstat(s.replicaImage(d.Name))
 		if err != nil || info.Size() == 0 || info.Size() > d.Size {
@@ -50,7 +50,7 @@ func (s *Secondary) reusableDisks(place records.LocalState, request records.Open
 // inode and ctime (seal) that would reveal the change.
 func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records.DiskSize) error {
 	for _, d := range reused {
-		if _, isUserFile := place.UserFile(d.Name); isUserFile {
+		if _, isUserFile := place.UserDiskFile(d.Name); isUserFile {
 			return s.guest.Ledger().Invalidate(fmt.Sprintf("disk %s is a path= file that was not sealed when the guest left", d.Name))
 		}
 	}
@@ -63,12 +63,12 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 	if err := (durable.Files{}).MakeDir(dir); err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(s.guest.Layout.Disks())
+	entries, err := os.ReadDir(s.guest.Layout.DisksDir())
 	if err != nil {
 		return err
 	}
 	for _, entry := range entries {
-		path := filepath.Join(s.guest.Layout.Disks(), entry.Name())
+		path := filepath.Join(s.guest.Layout.DisksDir(), entry.Name())
 		if slices.ContainsFunc(reused, func(d records.DiskSize) bool { return s.replicaDisk(d.Name) == path }) {
 			continue
 		}
@@ -92,18 +92,18 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 				return err
 			}
 		}
-		if err := undo.CreateRetained(durable.Files{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size); err != nil {
+		if err := undo.CreateRetentionLog(durable.Files{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size); err != nil {
 			return err
 		}
 	}
-	return disk.SyncDirectory(s.guest.Layout.Disks())
+	return disk.SyncDirectory(s.guest.Layout.DisksDir())
 }
 
 // moveToDiverged moves a file into a directory of diverged disks. It tolerates an inSyncMarker or a
 // link to a relocated disk that is already there, because each attempt creates those files anew and
 // an interrupted attempt may have moved them.
 func moveToDiverged(from, to string) error {
-	err := disk.Rename(from, to)
+	err := disk.DurableRenameNoReplace(from, to)
 	sameLink := linkTarget(from) != "" && linkTarget(from) == linkTarget(to)
 	if errors.Is(err, os.ErrExist) && (sameLink || filepath.Base(from) == inSyncMarker) {
 		return os.Remove(from)
@@ -137,7 +137,7 @@ func (s *Secondary) hasUnreplicatedWrites(epoch uint64) bool {
 
 // retentionLimit returns the size at which a log of diverged blocks stops recording. It returns 0,
 // meaning no limit, until the resync has completed.
-func (s *Secondary) retentionLimit(r records.Retained, diskSize int64) int64 {
+func (s *Secondary) retentionLimit(r records.DivergedBlockLog, diskSize int64) int64 {
 	switch {
 	case !r.Resynced:
 		return 0
@@ -149,12 +149,12 @@ func (s *Secondary) retentionLimit(r records.Retained, diskSize int64) int64 {
 
 // retention returns the settings with which the replica retains the old content of its disks, or
 // nil if it retains nothing.
-func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
+func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBlockRetention {
 	if place.Retained == nil {
 		return nil
 	}
 	r := *place.Retained
-	return &checkpoint.Retention{
+	return &checkpoint.DivergedBlockRetention{
 		Log: func(name string) string {
 			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 				return "" // the log belongs to the image that rescueDiverged moved aside, not to the new replica
@@ -163,7 +163,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
 		},
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
 		Resynced: func(bytes int64) error {
-			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.BootID()
+			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.HostBootID()
 			return s.guest.UpdateLocal(func(p *records.LocalState) {
 				if p.Retained != nil {
 					p.Retained = new(r)
@@ -171,7 +171,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
 			})
 		},
 		Abandon: func(why error) error {
-			if now := s.guest.State().Local().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
+			if now := s.guest.State().LocalState().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
 				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}
 			return s.endRetention(events.OneLine(why.Error()))
@@ -185,20 +185,22 @@ func (s *Secondary) checkRetention(place records.LocalState, rep *checkpoint.Rep
 	if place.Retained == nil || !isFromEarlierBoot(*place.Retained) {
 		return nil
 	}
-	if !rep.Content().Consistent {
-		rep.StopRetaining()
+	if !rep.DiskConsistency().Consistent {
+		rep.StopRetainingDivergedBlocks()
 		return s.endRetention("this host lost power while the replica was written to")
 	}
 	r := *place.Retained
-	r.BootID = vm.BootID()
+	r.BootID = vm.HostBootID()
 	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = &r })
 }
 
-func isFromEarlierBoot(r records.Retained) bool { return r.Resynced && r.BootID != vm.BootID() }
+func isFromEarlierBoot(r records.DivergedBlockLog) bool {
+	return r.Resynced && r.BootID != vm.HostBootID()
+}
 
 // endRetention records that the logs of diverged blocks no longer track writes to the replica.
 func (s *Secondary) endRetention(why string) error {
-	was := s.guest.State().Local().Retained
+	was := s.guest.State().LocalState().Retained
 	if was == nil {
 		return nil
 	}
@@ -209,7 +211,7 @@ func (s *Secondary) endRetention(why string) error {
 	return nil
 }
 
-func (s *Secondary) reportRetentionEnded(was *records.Retained, why string) {
+func (s *Secondary) reportRetentionEnded(was *records.DivergedBlockLog, why string) {
 	if was == nil {
 		return
 	}
@@ -227,19 +229,19 @@ func (s *Secondary) reportRetentionEnded(was *records.Retained, why string) {
 // disks and the log of diverged blocks is applied to it, which restores the old disk. Otherwise the
 // logging of diverged blocks just stops.
 func (s *Secondary) rescueDiverged(name string) error {
-	place := s.guest.State().Local()
+	place := s.guest.State().LocalState()
 	log := s.divergedLog(place, name)
 	if log == "" {
 		return nil
 	}
 	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
-	_, isUserFile := place.UserFile(name)
+	_, isUserFile := place.UserDiskFile(name)
 	if disk.IsMissing(image) {
 		removed := "the replica of disk " + name + " was removed"
 		if !s.hasUnreplicatedWrites(place.Retained.Epoch) || isUserFile {
 			return s.endRetention(removed)
 		}
-		switch err := disk.Rename(s.replicaImage(name), image); {
+		switch err := disk.DurableRenameNoReplace(s.replicaImage(name), image); {
 		case err != nil && place.Retained.Resynced:
 			return s.endRetention(removed)
 		case err != nil: // the resync is incomplete, so diverged blocks that it has not reached exist only in the image
@@ -252,12 +254,12 @@ func (s *Secondary) rescueDiverged(name string) error {
 		return err
 	}
 	defer file.Close()
-	blocks, err := undo.OpenDiverged(log)
+	blocks, err := undo.OpenRetentionLog(log)
 	if err != nil {
 		return err
 	}
 	defer blocks.Close()
-	if err := errors.Join(blocks.Apply(file), file.Sync()); err != nil {
+	if err := errors.Join(blocks.RestoreOldBlocks(file), file.Sync()); err != nil {
 		return err
 	}
 	return os.Remove(log)
@@ -266,7 +268,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 // rescueBeforeRemoval calls rescueDiverged for each disk that is missing from wanted or smaller
 // there.
 func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
-	for _, d := range s.guest.State().Local().Disks {
+	for _, d := range s.guest.State().LocalState().Disks {
 		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
 			continue
 		}
@@ -277,10 +279,10 @@ func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
 	return nil
 }
 
-// ExportDiverged writes a raw image into dir for each diverged disk that is stored as a block log.
+// ExportDivergedDisks writes a raw image into dir for each diverged disk that is stored as a block log.
 // It returns the new files and whether they match the old disks exactly.
-func (s *Secondary) ExportDiverged(ctx context.Context, k records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
-	entries, err := os.ReadDir(k.Path)
+func (s *Secondary) ExportDivergedDisks(ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
+	entries, err := os.ReadDir(diverged.Path)
 	if err != nil {
 		return nil, false, err
 	}
@@ -290,16 +292,16 @@ func (s *Secondary) ExportDiverged(ctx context.Context, k records.DivergedDisks,
 		if !ok {
 			continue
 		}
-		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, k.Epoch, vm.FormatRaw))
-		base := s.exportBase(k, name)
+		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, diverged.Epoch, vm.FormatRaw))
+		base := s.exportBase(diverged, name)
 		exact = exact && base != ""
-		if err := s.exportDisk(ctx, filepath.Join(k.Path, entry.Name()), base, path, progress); err != nil {
+		if err := s.exportDisk(ctx, filepath.Join(diverged.Path, entry.Name()), base, path, progress); err != nil {
 			return files, false, fmt.Errorf("export disk %s to %s: %w", name, path, err)
 		}
 		files = append(files, path)
 	}
-	retained := s.guest.State().Local().Retained
-	return files, exact && retained != nil && retained.Epoch == k.Epoch && !isFromEarlierBoot(*retained), nil
+	retained := s.guest.State().LocalState().Retained
+	return files, exact && retained != nil && retained.Epoch == diverged.Epoch && !isFromEarlierBoot(*retained), nil
 }
 
 // exportBase returns the path of the raw image that supplies the blocks which did not diverge, or
@@ -308,11 +310,11 @@ func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
 	if rescued := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 		return rescued
 	}
-	if image := s.replicaImage(name); hasDisk(s.guest.State().Local().Disks, name) && !disk.IsMissing(image) {
+	if image := s.replicaImage(name); hasDisk(s.guest.State().LocalState().Disks, name) && !disk.IsMissing(image) {
 		return image
 	}
 	for _, d := range s.guest.Spec().Disks {
-		if file := s.guest.Disk(d); d.Name == name && file.Format == vm.FormatRaw && !disk.IsMissing(file.Path) {
+		if file := s.guest.DiskFile(d); d.Name == name && file.Format == vm.FormatRaw && !disk.IsMissing(file.Path) {
 			return file.Path
 		}
 	}
@@ -320,7 +322,7 @@ func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
 }
 
 func (s *Secondary) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
-	blocks, err := undo.OpenDiverged(log)
+	blocks, err := undo.OpenRetentionLog(log)
 	if err != nil {
 		return err
 	}
@@ -338,12 +340,12 @@ func (s *Secondary) exportDisk(ctx context.Context, log, base, path string, prog
 		}
 	}()
 	if base != "" {
-		if err := disk.CopyData(ctx, base, image, blocks.Size(), progress); err != nil {
+		if err := disk.CopySparse(ctx, base, image, blocks.OldDiskSize(), progress); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(blocks.Apply(image), image.Sync()); err != nil {
+	if err := errors.Join(blocks.RestoreOldBlocks(image), image.Sync()); err != nil {
 		return err
 	}
-	return disk.Rename(image.Name(), path)
+	return disk.DurableRenameNoReplace(image.Name(), path)
 }

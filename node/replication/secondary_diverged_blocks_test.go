@@ -24,7 +24,7 @@ func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	t.Helper()
 	s := newFormerOwner(t)
 	must(t, os.RemoveAll(s.divergedDir(3)))
-	_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)})
+	_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)})
 	must(t, err)
 	s.Close()
 	if !unreplicated {
@@ -32,7 +32,7 @@ func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	}
 	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
 	must(t, err)
-	must(t, replica.Retain(undo.Retention{Path: s.divergedLog(s.place(), "d1"), Abandon: func(why error) error { return why }}))
+	must(t, replica.RetainOverwrittenBlocks(undo.RetentionLogOptions{Path: s.divergedLog(s.place(), "d1"), Abandon: func(why error) error { return why }}))
 	_, err = replica.WriteAt(bytes.Repeat([]byte{9}, 4*kib), 4*kib)
 	must(t, errors.Join(err, replica.Close()))
 	return s
@@ -47,7 +47,7 @@ func must(t *testing.T, err error) {
 
 func (s *testSecondary) divergedOf(t *testing.T, epoch uint64) records.DivergedDisks {
 	t.Helper()
-	list, err := s.ListDiverged()
+	list, err := s.ListDivergedDisks()
 	must(t, err)
 	for _, k := range list {
 		if k.Epoch == epoch {
@@ -62,7 +62,7 @@ func TestAcknowledgedWritesOutliveTheirReplica(t *testing.T) {
 	for name, sizes := range map[string][]records.DiskSize{"removed": diskSizes(8 * kib), "smaller": diskSizes(8*kib, 8*kib)} {
 		t.Run(name, func(t *testing.T) {
 			s := newDivergedOwner(t, true)
-			_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: sizes})
+			_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: sizes})
 			must(t, err)
 			wantContent(t, filepath.Join(s.divergedDir(3), "d1.raw"), oldSecondDisk)
 		})
@@ -71,7 +71,7 @@ func TestAcknowledgedWritesOutliveTheirReplica(t *testing.T) {
 
 func TestRemovedReplicaMakesOtherDivergedBlocksInexact(t *testing.T) {
 	s := newDivergedOwner(t, false)
-	_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
+	_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
 	must(t, err)
 	if k := s.divergedOf(t, 3); !k.Blocks || !k.Inexact || !disk.IsMissing(filepath.Join(k.Path, "d1.raw")) {
 		t.Errorf("%+v has %v", k, dirNames(t, k.Path))
@@ -100,7 +100,7 @@ func TestExportDivergedOverwritesNothing(t *testing.T) {
 	dir := t.TempDir()
 	taken := filepath.Join(dir, s.guest.Name()+"-d0-epoch-3.raw")
 	must(t, os.WriteFile(taken, []byte("mine"), 0o600))
-	if _, _, err := s.ExportDiverged(t.Context(), s.divergedOf(t, 3), dir, func(_, _ int64) {}); !errors.Is(err, os.ErrExist) {
+	if _, _, err := s.ExportDivergedDisks(t.Context(), s.divergedOf(t, 3), dir, func(_, _ int64) {}); !errors.Is(err, os.ErrExist) {
 		t.Errorf("the export over a file returned %v", err)
 	}
 	wantContent(t, taken, []byte("mine"))
@@ -126,7 +126,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 				_, err := records.EpochEnds.Put(tx, statetest.ID, records.EpochEnd{Epoch: 3, Whole: c.inSync})
 				return err
 			}))
-			request := records.OpenRequest{Epoch: 4, Disks: c.interrupted}
+			request := records.OpenReplicaRequest{Epoch: 4, Disks: c.interrupted}
 			must(t, s.clearForReplica(s.place(), request, false, s.reusableDisks(s.place(), request)))
 			request.Disks = both
 			_, err := s.prepare(t.Context(), "b", request)
@@ -135,7 +135,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 			if old.Whole != c.inSync {
 				t.Errorf("the diverged disks are %+v", old)
 			}
-			if must(t, s.RemoveDiverged(old, "test")); disk.IsMissing(s.replicaDisk("d1")) {
+			if must(t, s.RemoveDivergedDisks(old, "test")); disk.IsMissing(s.replicaDisk("d1")) {
 				t.Error("the replica was deleted with the diverged disks")
 			}
 		})
@@ -145,7 +145,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 func TestDiskThatIsNoLongerReusedLosesItsLog(t *testing.T) {
 	s := newFormerOwner(t)
 	must(t, os.RemoveAll(s.divergedDir(3)))
-	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}
 	must(t, s.clearForReplica(s.place(), request, false, s.reusableDisks(s.place(), request)))
 	request.Disks = diskSizes(8*kib, 8*kib)
 	_, err := s.prepare(t.Context(), "b", request)

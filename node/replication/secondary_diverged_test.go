@@ -24,19 +24,19 @@ type testSecondary struct {
 	test *statetest.Guest
 }
 
-func (s *testSecondary) place() records.LocalState { return s.guest.State().Local() }
+func (s *testSecondary) place() records.LocalState { return s.guest.State().LocalState() }
 
 // put modifies the record of the local files, to simulate what a previous agent left behind.
 func (s *testSecondary) put(change func(*records.LocalState)) {
-	statetest.Set(s.guest, func(s *statetest.Fields) { change(&s.Local) })
+	statetest.SetState(s.guest, func(s *statetest.StateFields) { change(&s.Local) })
 }
 
 // newTestSecondary returns a secondary that has diverged disks of the epochs 3, 9 and 10.
 func newTestSecondary(t *testing.T, owner ha.NodeID) *testSecondary {
 	t.Helper()
-	g := statetest.New(t, owner)
-	host := &SecondaryHost{
-		Runner:  &run.Runner{Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler)},
+	g := statetest.NewGuest(t, owner)
+	host := &SecondaryService{
+		Runner:  &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler)},
 		Journal: g.Desk.Journal, RAMDir: t.TempDir(), NotifyPeer: func() {}, PeerSilentAt: func() time.Time { return time.Time{} },
 		PeerLastSeen: func() time.Time { return time.Time{} }, SpareMemory: func(*state.Guest) int64 { return 1 << 40 },
 	}
@@ -60,7 +60,7 @@ func newTestSecondary(t *testing.T, owner ha.NodeID) *testSecondary {
 
 func (s *testSecondary) divergedEpochs(t *testing.T) (epochs []uint64) {
 	t.Helper()
-	list, err := s.ListDiverged()
+	list, err := s.ListDivergedDisks()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,12 +82,12 @@ func TestDivergedPolicy(t *testing.T) {
 		list = append(list, records.DivergedDisks{Epoch: uint64(10 - i), Since: now.Add(-age)})
 	}
 	for _, c := range []struct {
-		policy DivergedPolicy
+		policy DivergedRetentionPolicy
 		want   string // epochs that may be pruned
 	}{
-		{DivergedPolicy{KeepNewest: 2, MinAge: 7 * day}, "[8 7 6]"}, {DivergedPolicy{KeepNewest: 4, MinAge: 7 * day}, "[6]"}, {DivergedPolicy{KeepNewest: 0, MinAge: 7 * day}, "[8 7 6]"},
-		{DivergedPolicy{KeepNewest: 0, MinAge: time.Minute}, "[10 9 8 7 6]"}, {DivergedPolicy{KeepNewest: 2, MinAge: 31 * day}, "[6]"},
-		{DivergedPolicy{KeepNewest: -1, MinAge: 7 * day}, "[]"}, {DivergedPolicy{KeepNewest: -1, MinAge: time.Minute}, "[]"},
+		{DivergedRetentionPolicy{KeepNewest: 2, MinAge: 7 * day}, "[8 7 6]"}, {DivergedRetentionPolicy{KeepNewest: 4, MinAge: 7 * day}, "[6]"}, {DivergedRetentionPolicy{KeepNewest: 0, MinAge: 7 * day}, "[8 7 6]"},
+		{DivergedRetentionPolicy{KeepNewest: 0, MinAge: time.Minute}, "[10 9 8 7 6]"}, {DivergedRetentionPolicy{KeepNewest: 2, MinAge: 31 * day}, "[6]"},
+		{DivergedRetentionPolicy{KeepNewest: -1, MinAge: 7 * day}, "[]"}, {DivergedRetentionPolicy{KeepNewest: -1, MinAge: time.Minute}, "[]"},
 	} {
 		got := []uint64{}
 		for _, k := range c.policy.removable(list, nil, now) {
@@ -116,7 +116,7 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 		any  bool
 		want string
 	}{{false, "[3] [2]"}, {true, "[] []"}} {
-		policy := DivergedPolicy{KeepNewest: 2, MinAge: 7 * 24 * time.Hour, MinAgeForAll: c.any}
+		policy := DivergedRetentionPolicy{KeepNewest: 2, MinAge: 7 * 24 * time.Hour, MinAgeForAll: c.any}
 		epochs := func(list []records.DivergedDisks) string {
 			all := []uint64{}
 			for _, k := range list {
@@ -136,24 +136,24 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 func TestPruneDiverged(t *testing.T) {
 	s := newTestSecondary(t, "a")
 	d, inSync, outdated := s.test.Desk, func() bool { return true }, func() bool { return false }
-	s.PruneDiverged(DivergedPolicy{KeepNewest: 1}, nil, outdated)
+	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1}, nil, outdated)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10, 9, 3}) {
 		t.Errorf("without a whole replica kept are %v", got)
 	}
-	s.PruneDiverged(DivergedPolicy{KeepNewest: 1, MinAge: time.Hour}, nil, inSync)
+	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1, MinAge: time.Hour}, nil, inSync)
 	if got := s.divergedEpochs(t); len(got) != 3 || len(d.Notified) != 0 {
 		t.Errorf("young ones: kept are %v, told %q", got, d.Notified)
 	}
-	s.PruneDiverged(DivergedPolicy{KeepNewest: 1}, nil, inSync)
+	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1}, nil, inSync)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10}) {
 		t.Errorf("kept are %v", got)
 	}
-	d.Want(t, "removal", nil, []string{"web/kept-removed", "web/kept-removed"})
+	d.WantAlarmsAndNotifications(t, "removal", nil, []string{"web/kept-removed", "web/kept-removed"})
 	page, err := d.Journal.EventsAfter(0)
 	if err != nil || len(page) != 2 || !strings.Contains(page[0].Message, "epoch 9") || !strings.Contains(page[0].Message, divergedDirPrefix+"9") || !strings.Contains(page[0].Message, "1 MiB") {
 		t.Errorf("%+v, %v", page, err)
 	}
-	s.SweepDiverged()
+	s.FinishDivergedRemovals()
 	if _, err := os.Stat(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"2"+removedSuffix)); !os.IsNotExist(err) {
 		t.Errorf("a removal that was begun: %v", err)
 	}
@@ -182,13 +182,13 @@ func TestDivergedDisksRecordReplicaState(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil {
+		if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.clearForReplica(records.LocalState{Epoch: c.epoch}, records.OpenRequest{}, false, nil); err != nil {
+		if err := s.clearForReplica(records.LocalState{Epoch: c.epoch}, records.OpenReplicaRequest{}, false, nil); err != nil {
 			t.Fatal(err)
 		}
-		list, err := s.ListDiverged()
+		list, err := s.ListDivergedDisks()
 		if err != nil || list[0].Epoch != c.epoch || list[0].Whole != c.want {
 			t.Errorf("epoch %d, %+v: %+v, %v", c.epoch, c.end, list, err)
 		}

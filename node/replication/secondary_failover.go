@@ -39,17 +39,17 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Star
 	began, name := time.Now(), s.guest.Name()
 	var how string
 	var failure error
-	s.guest.Ledger().Promote()
-	defer func(was *records.Retained) {
-		if s.guest.State().Local().Retained == nil {
+	s.guest.Ledger().PromoteReplica()
+	defer func(was *records.DivergedBlockLog) {
+		if s.guest.State().LocalState().Retained == nil {
 			s.reportRetentionEnded(was, "this node owns the guest again")
 		}
-	}(s.guest.State().Local().Retained)
+	}(s.guest.State().LocalState().Retained)
 	if mode != StayStopped {
-		if m, err = s.PostCopy().resumeIncoming(ctx, failover); m != nil {
-			how = "ahead of its memory, which follows from node " + s.guest.State().Local().Arriving.From
+		if m, err = s.PostCopyEndpoint().resumeIncoming(ctx, failover); m != nil {
+			how = "ahead of its memory, which follows from node " + s.guest.State().LocalState().Arriving.From
 		} else if err != nil && ctx.Err() == nil {
-			s.PostCopy().reportMemoryLost(err)
+			s.PostCopyEndpoint().reportMemoryLost(err)
 		}
 	}
 	if m == nil && mode == ResumeFromCheckpoint {
@@ -62,13 +62,13 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Star
 		return nil, failure // the checkpoint is not at fault and is retained
 	}
 	if m == nil {
-		s.StopStandby("cannot resume the guest")
+		s.StopStandbyQEMU("cannot resume the guest")
 		if err := s.promoteDisks(ctx, failover.Epoch); err != nil {
 			return nil, err
 		}
 	}
 	if mode == StayStopped { // store the ledger now: once the migration returns, the user may edit the disks
-		if err := s.guest.Ledger().SealPromoted(); err != nil {
+		if err := s.guest.Ledger().SealPromotedImages(); err != nil {
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
 	}
@@ -127,7 +127,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 	if err != nil {
 		return nil, "", err
 	}
-	s.FinishResume()
+	s.CloseResumedReplica()
 	return m, how, nil
 }
 
@@ -139,7 +139,7 @@ func momentOf(c replica.Checkpoint) *records.SwitchoverPoint {
 // guest has not touched yet. QEMU dies if it writes to such a page while loading its state, and the
 // previous checkpoint would fail the same way.
 func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
-	allocated, err := memory.Allocated(from.RAMPath)
+	allocated, err := memory.AllocatedBytes(from.RAMPath)
 	if err != nil {
 		return nil
 	}
@@ -150,10 +150,10 @@ func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
 	return nil
 }
 
-// FinishResume closes the replica after the guest has resumed from it, and records that the
+// CloseResumedReplica closes the replica after the guest has resumed from it, and records that the
 // failover is complete. If the agent dies before the record is stored, the next agent has to check
 // IsFailoverIncomplete.
-func (s *Secondary) FinishResume() {
+func (s *Secondary) CloseResumedReplica() {
 	s.Close()
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {
 		s.guest.Log.Warn("cannot record that the guest was resumed; the next agent will detect it", "error", err)
@@ -188,7 +188,7 @@ func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last
 // disks are rolled back only after a successful load, so a fallback to booting uses the newest
 // disks.
 func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica, loadErr error) (m *state.Machine, how string, err error) {
-	if err := rep.RevertToPrevious(ctx); err != nil {
+	if err := rep.RevertToPreviousCheckpoint(ctx); err != nil {
 		return nil, "", errors.Join(loadErr, err)
 	}
 	previous, err := rep.Promote(ctx, epoch)
@@ -209,14 +209,14 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 // promoteDisks makes the replica's disks the guest's own, including the last replicated write. The
 // extra functions modify the stored state in the same update.
 func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...func(*records.LocalState)) error {
-	if place := s.guest.State().Local(); place.Prepared == 0 && place.Epoch == epoch {
+	if place := s.guest.State().LocalState(); place.Prepared == 0 && place.Epoch == epoch {
 		return nil // a previous agent promoted the disks and died before the lease core stored the failover
 	}
 	rep, err := s.open(ctx)
 	if err != nil {
 		return err
 	}
-	consistent := rep.Content().Consistent
+	consistent := rep.DiskConsistency().Consistent
 	if err := rep.PromoteDisks(ctx, epoch); err != nil && !errors.Is(err, replica.ErrPromoted) {
 		return err
 	}
@@ -236,7 +236,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 // warnIfUnflushed logs a warning if this host has rebooted since the replica was last written. The
 // replica is flushed once a second, so a power loss may have dropped the last writes.
 func (s *Secondary) warnIfUnflushed() {
-	if place := s.guest.State().Local(); place.BootID == "" || place.BootID == vm.BootID() {
+	if place := s.guest.State().LocalState(); place.BootID == "" || place.BootID == vm.HostBootID() {
 		return
 	}
 	s.warn("disks-unflushed", fmt.Sprintf(

@@ -14,7 +14,7 @@ import (
 // undoLogs returns the paths of the replica's undo logs.
 func (s *testSecondary) undoLogs(t *testing.T) []string {
 	t.Helper()
-	logs, err := filepath.Glob(filepath.Join(s.guest.Layout.Disks(), "*.undo"))
+	logs, err := filepath.Glob(filepath.Join(s.guest.Layout.DisksDir(), "*.undo"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 	}
 	failover := ha.TakeOver{Guest: ha.GuestID(s.guest.ID), Epoch: 5}
 	s.guest.TakeOver(failover)
-	s.OnOwnership()
+	s.OnBecameOwner()
 	s.discardUndo()
 	if logs := s.undoLogs(t); len(logs) != 2 {
 		t.Errorf("a replica that is about to be resumed has %v", logs)
@@ -44,7 +44,7 @@ func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 	}
 	// The undo logs are also deleted for a running guest, and for a guest that a previous agent
 	// promoted.
-	for name, end := range map[string]func(){"runs": func() { s.CleanUpAfterFailover(t.Context()) }, "is found": s.OnOwnership} {
+	for name, end := range map[string]func(){"runs": func() { s.CleanUpAfterFailover(t.Context()) }, "is found": s.OnBecameOwner} {
 		for _, d := range []string{"d0", "d1"} {
 			if err := os.Mkdir(s.replicaDisk(d)+".undo", 0o700); err != nil {
 				t.Fatal(err)
@@ -55,8 +55,8 @@ func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 		}
 	}
 	// The undo logs stay once the same disks are a replica again.
-	statetest.Set(s.guest, func(s *statetest.Fields) { s.Owner, s.Epoch = "b", 6 })
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 6, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
+	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Owner, s.Epoch = "b", 6 })
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 6, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
 	if s.CleanUpAfterFailover(t.Context()); len(s.undoLogs(t)) != 2 {

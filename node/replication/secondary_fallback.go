@@ -12,43 +12,43 @@ import (
 )
 
 // computeFallback returns the last consistent state that the local replica can be rolled back to.
-func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.Fallback {
-	content := replica.Content()
-	if spec.Protection.Resumes() {
+func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.ReplicaFallback {
+	content := replica.DiskConsistency()
+	if spec.Protection.ResumesOnFailover() {
 		if status, err := replica.Status(ctx); err == nil && status.Complete {
-			return records.Fallback{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.Bytes}
+			return records.ReplicaFallback{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.Bytes}
 		}
 	}
 	switch {
 	case len(spec.Disks) == 0, content.Consistent && content.Replicating:
-		return records.Fallback{}
+		return records.ReplicaFallback{}
 	case content.Consistent, content.Held, content.Unflushed:
-		return records.Fallback{To: model.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
+		return records.ReplicaFallback{To: model.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
 	}
-	return records.Fallback{To: model.FallbackNothing}
+	return records.ReplicaFallback{To: model.FallbackNothing}
 }
 
 // refreshFallback stores in the guest's state what a failover to the local replica would fall back
 // to: a checkpoint, the disks or nothing. It notifies the owner of significant changes, because the
 // owner displays the fallback too.
 func (s *Secondary) refreshFallback(ctx context.Context) {
-	var fallback records.Fallback
+	var fallback records.ReplicaFallback
 	current := s.guest.State()
 	if current.Replica() != nil {
 		fallback = computeFallback(ctx, current.Record().Spec, current.Replica())
 	}
-	previous := current.Fallback()
+	previous := current.ReplicaFallback()
 	if fallback == previous {
 		return
 	}
-	s.guest.SetFallback(fallback)
+	s.guest.SetReplicaFallback(fallback)
 	if fallback.To != previous.To || fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time) {
 		s.host.NotifyPeer()
 	}
 }
 
-// Fallback returns the last consistent state that the local replica can be rolled back to. ok
+// LastConsistentState returns the last consistent state that the local replica can be rolled back to. ok
 // is false if this node owns the guest or there is no fallback to report.
-func Fallback(s *state.State) (fallback records.Fallback, ok bool) {
-	return s.Fallback(), !s.IsOwner() && s.Fallback().To != ""
+func LastConsistentState(guestState *state.State) (fallback records.ReplicaFallback, ok bool) {
+	return guestState.ReplicaFallback(), !guestState.IsOwner() && guestState.ReplicaFallback().To != ""
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // isGrowth reports whether request names the existing replica and only enlarges its disks.
-func isGrowth(place records.LocalState, request records.OpenRequest) bool {
+func isGrowth(place records.LocalState, request records.OpenReplicaRequest) bool {
 	if place.Prepared == 0 || place.Prepared != request.Epoch || place.Epoch != 0 || slices.Equal(place.Disks, request.Disks) {
 		return false
 	}
@@ -25,7 +25,7 @@ func isGrowth(place records.LocalState, request records.OpenRequest) bool {
 // grow enlarges the replica's disks and preserves their content and their last consistent state.
 // Only the owner marks the replica in sync again, after a resync. The new sizes are recorded before
 // any image is resized, so opening the replica after a crash completes the resize.
-func (s *Secondary) grow(ctx context.Context, place records.LocalState, request records.OpenRequest) (*checkpoint.Replica, error) {
+func (s *Secondary) grow(ctx context.Context, place records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
 	if place.Was != nil { // finish an interrupted resize first
 		if _, err := s.openLocked(ctx); err != nil {
 			return nil, err
@@ -37,7 +37,7 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 	err := s.guest.UpdateLocal(func(p *records.LocalState) {
 		p.Was, p.Disks = p.Disks, request.Disks
 		if !request.Grow {
-			p.BootID = vm.BootID()
+			p.BootID = vm.HostBootID()
 		}
 	})
 	if err != nil {
@@ -58,7 +58,7 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 
 // finishGrowth records that all images have reached their new sizes.
 func (s *Secondary) finishGrowth() {
-	if s.guest.State().Local().Was == nil {
+	if s.guest.State().LocalState().Was == nil {
 		return
 	}
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Was = nil }); err != nil {

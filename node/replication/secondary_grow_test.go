@@ -65,7 +65,7 @@ func sameSizes(a, b []records.DiskSize) bool { return fmt.Sprint(a) == fmt.Sprin
 func TestReplicaGrows(t *testing.T) {
 	s := newWithReplica(t)
 	ctx := t.Context()
-	grow := records.OpenRequest{Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true}
+	grow := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true}
 	if _, err := s.prepare(ctx, "b", grow); err != nil {
 		t.Fatal(err)
 	}
@@ -76,15 +76,15 @@ func TestReplicaGrows(t *testing.T) {
 	if _, err := s.prepare(ctx, "b", grow); err != nil || s.place().BootID != "before" {
 		t.Errorf("again: %v, boot %q", err, s.place().BootID)
 	}
-	replica, err := s.prepare(ctx, "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(12*kib, 32*kib)})
+	replica, err := s.prepare(ctx, "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(12*kib, 32*kib)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.wantGrownDisks(t, "grown and joined", 12*kib, 32*kib)
-	if s.place().BootID != vm.BootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.State().Replica() {
+	if s.place().BootID != vm.HostBootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.State().Replica() {
 		t.Errorf("the place is %+v", s.place())
 	}
-	for what, request := range map[string]records.OpenRequest{
+	for what, request := range map[string]records.OpenReplicaRequest{
 		"a smaller disk": {Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true},
 		"another disk":   {Epoch: 4, Disks: []records.DiskSize{{Name: "d0", Size: 64 * kib}, {Name: "x", Size: 64 * kib}}, Grow: true},
 		"one disk":       {Epoch: 4, Disks: diskSizes(64 * kib), Grow: true},
@@ -93,7 +93,7 @@ func TestReplicaGrows(t *testing.T) {
 		if what == "no replica" {
 			s.put(func(p *records.LocalState) { p.Prepared = 3 })
 		}
-		var refused *wire.Refused
+		var refused *wire.RefusedError
 		if _, err := s.prepare(ctx, "b", request); !errors.As(err, &refused) {
 			t.Errorf("%s: %v", what, err)
 		}

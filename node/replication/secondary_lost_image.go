@@ -41,7 +41,7 @@ func (s *Secondary) recordOpenedImages(place records.LocalState) error {
 // lostImages returns the paths of the images that were deleted or replaced after the replica opened
 // them. The caller must hold s.replicaMu.
 func (s *Secondary) lostImages() (lost []string) {
-	place := s.guest.State().Local()
+	place := s.guest.State().LocalState()
 	if place.Prepared == 0 {
 		return nil
 	}
@@ -74,13 +74,13 @@ func (s *Secondary) closeIfImageLost() {
 
 // releaseLost prepares the rebuild of a replica whose image file was deleted or replaced. The
 // rebuild creates a deleted file again. A file that has replaced a path= file is never overwritten,
-// because its records.UserFile.Fingerprint is left empty.
+// because its records.UserDiskFile.Fingerprint is left empty.
 func (s *Secondary) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
 		err := errors.Join(s.RemoveReplica(), s.endRetention(lost[0]+" was deleted or replaced"))
 		for _, path := range lost {
-			err = errors.Join(err, checkpoint.DiscardUndo(path))
+			err = errors.Join(err, checkpoint.DiscardUndoLogs(path))
 		}
 		if err != nil {
 			return err

@@ -11,7 +11,7 @@ import (
 // created for a leftover and deletes it.
 func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	s, _, _ := newWithUserFile(t)
-	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 	first, err := s.prepare(t.Context(), "b", request)
 	if err != nil {
 		t.Fatal(err)
@@ -32,14 +32,14 @@ func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := os.Stat(path); err != nil || second == first || second.Content().Consistent {
+	if _, err := os.Stat(path); err != nil || second == first || second.DiskConsistency().Consistent {
 		t.Errorf("the replica was not rebuilt: %v", err)
 	}
 }
 
 func TestUserFileReplacedWithoutAgentIsLeftAlone(t *testing.T) {
 	s, path, _ := newWithUserFile(t)
-	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)
 	}

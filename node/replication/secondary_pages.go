@@ -18,12 +18,14 @@ import (
 // in learning that ownership was transferred.
 const commitWaitTimeout = 3 * time.Second
 
-func (h *SecondaryHost) postCopyStore() postcopy.Store { return postcopy.Store{Dir: h.RAMDir} }
+func (h *SecondaryService) postCopyStore() postcopy.MemoryStore {
+	return postcopy.MemoryStore{Dir: h.RAMDir}
+}
 
 // servePages serves a migrated guest's memory to the node that now runs the guest.
-func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *SecondaryService) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, 10*time.Second)
-	var request records.PagesRequest
+	var request records.PostCopyPagesRequest
 	var memory *os.File
 	err := transport.ServeCall(conn, &request, func() (_ any, err error) {
 		if request.Arrived {
@@ -40,7 +42,7 @@ func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello w
 		if err == nil {
 			sent, rate := func(int) {}, func() int64 { return 0 }
 			if s := h.Find(hello.Guest); s != nil {
-				sent, rate = func(bytes int) { s.servedBytes.Add(int64(bytes)) }, s.PostCopy().rateLimit
+				sent, rate = func(bytes int) { s.servedBytes.Add(int64(bytes)) }, s.PostCopyEndpoint().rateLimit
 			}
 			err = h.postCopyStore().Serve(ctx, conn, memory, sent, rate)
 		}
@@ -53,14 +55,14 @@ func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello w
 // rateLimit returns the bandwidth limit for serving the guest's memory, or 0 for no limit. There is
 // no limit while this node still owns the guest, because the guest is then paused until its video
 // memory has been sent.
-func (s PostCopy) rateLimit() int64 {
-	if now := s.guest.State(); now.Pace() != nil && !now.IsOwner() {
-		return now.Pace().Rate
+func (s PostCopyEndpoint) rateLimit() int64 {
+	if now := s.guest.State(); now.MigrationPace() != nil && !now.IsOwner() {
+		return now.MigrationPace().Rate
 	}
 	return 0
 }
 
-func (h *SecondaryHost) openPages(ctx context.Context, guest string, request records.PagesRequest) (*os.File, error) {
+func (h *SecondaryService) openPages(ctx context.Context, guest string, request records.PostCopyPagesRequest) (*os.File, error) {
 	for until := time.Now().Add(commitWaitTimeout); ; {
 		memory, err := h.postCopyStore().Open(guest, request.Token, request.Given)
 		if !errors.Is(err, postcopy.ErrGone) || !request.Given || time.Now().After(until) || ctx.Err() != nil {
@@ -75,9 +77,9 @@ func (h *SecondaryHost) openPages(ctx context.Context, guest string, request rec
 	}
 }
 
-// WaitForPostCopy blocks until the other node has pulled all guest memory that it needs from this
+// WaitUntilPostCopyServed blocks until the other node has pulled all guest memory that it needs from this
 // node, or ctx is canceled.
-func (h *SecondaryHost) WaitForPostCopy(ctx context.Context) {
+func (h *SecondaryService) WaitUntilPostCopyServed(ctx context.Context) {
 	for h.postCopyStore().InUse() && ctx.Err() == nil {
 		task.Sleep(ctx, replicaPollInterval)
 	}
@@ -85,7 +87,7 @@ func (h *SecondaryHost) WaitForPostCopy(ctx context.Context) {
 
 // PrunePostCopyMemory periodically deletes the memory of migrated guests that is no longer
 // requested. It runs until ctx is canceled.
-func (h *SecondaryHost) PrunePostCopyMemory(ctx context.Context) {
+func (h *SecondaryService) PrunePostCopyMemory(ctx context.Context) {
 	err := h.postCopyStore().RemoveUncommitted()
 	for {
 		if err != nil {
@@ -94,6 +96,6 @@ func (h *SecondaryHost) PrunePostCopyMemory(ctx context.Context) {
 		if task.Sleep(ctx, time.Minute); ctx.Err() != nil {
 			return
 		}
-		err = h.postCopyStore().Prune()
+		err = h.postCopyStore().PruneExpired()
 	}
 }

@@ -44,7 +44,7 @@ const (
 
 // incomingMigration is the destination's state of one post-copy migration.
 type incomingMigration struct {
-	memory      records.IncomingMemory
+	memory      records.IncomingPostCopy
 	ready       chan error    // receives the result of starting the incoming QEMU; capacity 1
 	requestDone chan struct{} // closed when the source's request has ended
 
@@ -77,32 +77,32 @@ func (a *incomingSlot) take() *incomingMigration {
 	return next
 }
 
-// PostCopy groups a Secondary's operations for post-copy migration, as destination and as source.
-type PostCopy struct{ *Secondary }
+// PostCopyEndpoint groups a Secondary's operations for post-copy migration, as destination and as source.
+type PostCopyEndpoint struct{ *Secondary }
 
-// PostCopy returns the guest's post-copy operations.
-func (s *Secondary) PostCopy() PostCopy { return PostCopy{s} }
+// PostCopyEndpoint returns the guest's post-copy operations.
+func (s *Secondary) PostCopyEndpoint() PostCopyEndpoint { return PostCopyEndpoint{s} }
 
 // servePostCopy handles the owner's request to migrate a guest to this node with post-copy.
-func (h *SecondaryHost) servePostCopy(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *SecondaryService) servePostCopy(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(2*incomingTimeout, 10*time.Second)
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var request records.PostCopyRequest
-	var s PostCopy
+	var s PostCopyEndpoint
 	var a *incomingMigration
 	err := transport.ServeCall(conn, &request, func() (_ any, err error) {
 		secondary, err := h.lookup(hello)
 		if err != nil {
 			return nil, err
 		}
-		s = secondary.PostCopy()
+		s = secondary.PostCopyEndpoint()
 		a, err = s.prepareIncoming(ctx, hello.Node, request)
 		return struct{}{}, err
 	})
 	if a != nil {
 		defer close(a.requestDone)
 	}
-	var deviceState records.PostCopyState
+	var deviceState records.PostCopyDeviceState
 	if err == nil {
 		err = transport.ServeCall(conn, &deviceState, func() (any, error) { return struct{}{}, s.loadDevices(ctx, a, deviceState) })
 	}
@@ -120,12 +120,12 @@ func (h *SecondaryHost) servePostCopy(ctx context.Context, conn *wire.Conn, hell
 }
 
 // prepareIncoming has maintainStandby start an incoming QEMU, and waits until that QEMU is ready.
-func (s PostCopy) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
+func (s PostCopyEndpoint) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
 	now := s.guest.State()
-	if now.Owner() != ha.NodeID(from) || now.Epoch() != request.Epoch || now.Local().Prepared != request.Epoch {
+	if now.Owner() != ha.NodeID(from) || now.Epoch() != request.Epoch || now.LocalState().Prepared != request.Epoch {
 		return nil, refuse(model.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
 	}
-	a := &incomingMigration{memory: records.IncomingMemory{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), requestDone: make(chan struct{})}
+	a := &incomingMigration{memory: records.IncomingPostCopy{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), requestDone: make(chan struct{})}
 	s.incoming.put(a)
 	ctx, cancel := context.WithTimeout(ctx, incomingTimeout)
 	defer cancel()
@@ -142,8 +142,8 @@ func (s PostCopy) prepareIncoming(ctx context.Context, from string, request reco
 
 // runIncoming starts the incoming QEMU and supervises it until this node owns the guest or the
 // migration is aborted. It runs on the goroutine of maintainStandby.
-func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
-	s.StopStandby("a post-copy migration is starting")
+func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration) {
+	s.StopStandbyQEMU("a post-copy migration is starting")
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = &a.memory }); err != nil {
 		a.ready <- err
 		return
@@ -173,15 +173,15 @@ func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
 			<-ctx.Done() // this node now owns the guest, so ctx is about to be canceled
 			return
 		}
-		s.StopStandby("the post-copy migration was aborted")
+		s.StopStandbyQEMU("the post-copy migration was aborted")
 	case <-m.Done():
-		s.StopStandby("the incoming QEMU exited")
+		s.StopStandbyQEMU("the incoming QEMU exited")
 	}
 }
 
-func (s PostCopy) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
-	prepared := s.guest.State().Local().Prepared
-	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Postcopy: true, Replica: true, Disconnected: true})
+func (s PostCopyEndpoint) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
+	prepared := s.guest.State().LocalState().Prepared
+	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.Forever, vm.StartOptions{Incoming: true, Postcopy: true, Replica: true, Disconnected: true})
 	machine, err := vm.Start(ctx, s.host.Runner.Platform, request)
 	if err != nil {
 		return nil, err
@@ -191,7 +191,7 @@ func (s PostCopy) startIncomingQEMU(ctx context.Context) (*state.Machine, error)
 		m.KillNow()
 		<-m.Done()
 		m.Close()
-		s.host.Runner.Sweep(s.guest)
+		s.host.Runner.CleanUpAfterExit(s.guest)
 		return nil, err
 	}
 	return m, nil
@@ -199,7 +199,7 @@ func (s PostCopy) startIncomingQEMU(ctx context.Context) (*state.Machine, error)
 
 // loadDevices loads the device state into the incoming QEMU and serves the page faults that this
 // causes.
-func (s PostCopy) loadDevices(ctx context.Context, a *incomingMigration, deviceState records.PostCopyState) error {
+func (s PostCopyEndpoint) loadDevices(ctx context.Context, a *incomingMigration, deviceState records.PostCopyDeviceState) error {
 	ctx, cancel := context.WithTimeout(ctx, incomingTimeout)
 	defer cancel()
 	a.mu.Lock()
@@ -218,8 +218,8 @@ func (s PostCopy) loadDevices(ctx context.Context, a *incomingMigration, deviceS
 		p.Close()
 		return errors.New("the incoming QEMU exited")
 	}
-	p.StartBackground() // prefetch: pages that arrive now will not stall the guest
-	if err := m.AwaitLoaded(ctx); err != nil {
+	p.StartBackgroundFetch() // prefetch: pages that arrive now will not stall the guest
+	if err := m.AwaitPostcopyLoaded(ctx); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -251,32 +251,32 @@ func (a *incomingMigration) abort() {
 
 // fetchVideoMemory reads the guest's video memory from the source. It returns nil if the guest has
 // none.
-func (s PostCopy) fetchVideoMemory(ctx context.Context, a *incomingMigration) ([]byte, error) {
+func (s PostCopyEndpoint) fetchVideoMemory(ctx context.Context, a *incomingMigration) ([]byte, error) {
 	spec := s.guest.Spec()
 	if spec.VideoMemory() == 0 {
 		return nil, nil
 	}
-	conn, err := s.dialPages(ctx, records.PagesRequest{Token: a.memory.Token})
+	conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: a.memory.Token})
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	return postcopy.Read(conn, int64(spec.RAM()), int(spec.VideoMemory()))
+	return postcopy.FetchRange(conn, int64(spec.RAMSize()), int(spec.VideoMemory()))
 }
 
 // newPull creates the postcopy.Pull that fetches the guest's memory from the source.
-func (s PostCopy) newPull(feed postcopy.GuestMemory, memory records.IncomingMemory) *postcopy.Pull {
-	return postcopy.Start(postcopy.Config{
-		Memory: feed, Size: int64(s.guest.Spec().RAM()), ReconnectTimeout: postCopyStallTimeout, Log: s.guest.Log,
+func (s PostCopyEndpoint) newPull(feed postcopy.GuestMemory, memory records.IncomingPostCopy) *postcopy.Pull {
+	return postcopy.StartPull(postcopy.PullConfig{
+		Memory: feed, Size: int64(s.guest.Spec().RAMSize()), ReconnectTimeout: postCopyStallTimeout, Log: s.guest.Log,
 		Dial: func(ctx context.Context) (*wire.Conn, error) {
-			return s.dialPages(ctx, records.PagesRequest{Token: memory.Token})
+			return s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token})
 		},
 	})
 }
 
 // dialPages connects to the node that holds the guest's memory. The error wraps postcopy.ErrGone if
 // that node no longer has the memory.
-func (s PostCopy) dialPages(ctx context.Context, request records.PagesRequest) (*wire.Conn, error) {
+func (s PostCopyEndpoint) dialPages(ctx context.Context, request records.PostCopyPagesRequest) (*wire.Conn, error) {
 	conn, err := s.host.Dial(ctx, s.host.PartnerOf(s.guest.ID), records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout})
 	if err != nil {
 		return nil, err
@@ -290,7 +290,7 @@ func (s PostCopy) dialPages(ctx context.Context, request records.PagesRequest) (
 		return conn, nil
 	}
 	conn.Close()
-	if refused := new(wire.Refused); errors.As(err, &refused) && refused.Code == string(model.NotFound) {
+	if refused := new(wire.RefusedError); errors.As(err, &refused) && refused.Code == string(model.NotFound) {
 		return nil, fmt.Errorf("%w: %w", postcopy.ErrGone, err)
 	}
 	return nil, err
@@ -299,7 +299,7 @@ func (s PostCopy) dialPages(ctx context.Context, request records.PagesRequest) (
 // resumeIncoming resumes a guest that was migrated here with post-copy. It returns nil, nil if
 // there is no such guest. After an error the guest's memory is lost, but its disks are as the guest
 // left them.
-func (s PostCopy) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*state.Machine, error) {
+func (s PostCopyEndpoint) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*state.Machine, error) {
 	if s.standby == nil || s.standby.incoming == nil {
 		s.reportMissedSwitchover(ctx, failover)
 		return nil, nil
@@ -307,7 +307,7 @@ func (s PostCopy) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*st
 	a, m := s.standby.incoming, s.standby.Machine
 	err := s.activateIncoming(ctx, failover, a, m)
 	if err != nil {
-		s.StopStandby(err.Error())
+		s.StopStandbyQEMU(err.Error())
 		return nil, fmt.Errorf("resume the guest after the post-copy switchover: %w", err)
 	}
 	s.standby = nil
@@ -317,23 +317,23 @@ func (s PostCopy) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*st
 
 // reportMissedSwitchover logs an event if a post-copy switchover was committed while no agent was
 // running here to resume the guest.
-func (s PostCopy) reportMissedSwitchover(ctx context.Context, failover ha.TakeOver) {
-	memory := s.guest.State().Local().Arriving
+func (s PostCopyEndpoint) reportMissedSwitchover(ctx context.Context, failover ha.TakeOver) {
+	memory := s.guest.State().LocalState().Arriving
 	if memory == nil || memory.Epoch+1 != failover.Epoch {
 		return
 	}
-	if conn, err := s.dialPages(ctx, records.PagesRequest{Token: memory.Token, Given: true}); err == nil {
+	if conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token, Given: true}); err == nil {
 		conn.Close()
 		s.reportMemoryLost(errors.New("the agent of this node stopped during the switchover"))
 	}
 }
 
-func (s PostCopy) reportMemoryLost(why error) {
+func (s PostCopyEndpoint) reportMemoryLost(why error) {
 	name := s.guest.Name()
 	s.warn("memory-lost", fmt.Sprintf("%s cannot resume with the memory that it had before its migration: %s", name, events.OneLine(why.Error())))
 }
 
-func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a *incomingMigration, m *state.Machine) error {
+func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.TakeOver, a *incomingMigration, m *state.Machine) error {
 	a.mu.Lock()
 	loaded, wasRunning, p := a.loaded, a.wasRunning, a.pull
 	a.mu.Unlock()
@@ -346,7 +346,7 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 	if err := m.ConnectNICs(); err != nil { // early, because a bridge takes a moment to start forwarding
 		return err
 	}
-	if err := run.BlockOutput(ctx, s.guest, m); err != nil {
+	if err := run.BlockOutputIfRequired(ctx, s.guest, m); err != nil {
 		return err
 	}
 	targetState := s.runStateAfterResume(replica.Checkpoint{RunState: string(runStateFor(wasRunning))})
@@ -354,7 +354,7 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 		p.Resuming, p.Arriving = targetState, &a.memory
 	})
 	if err == nil {
-		err = s.guest.Ledger().BeginRun()
+		err = s.guest.Ledger().BeginGuestRun()
 	}
 	if err != nil {
 		return err
@@ -364,7 +364,7 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 		return errors.New("the lease expired during the switchover")
 	}
 	m.Epoch, m.PostCopy = failover.Epoch, p
-	if err := m.Guard().Claim(ctx, failover.Epoch, now.Deadline()); err != nil {
+	if err := m.Guard().Claim(ctx, failover.Epoch, now.LeaseDeadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
 	m.StopLease = s.host.Runner.ForwardLease(s.guest, m.Guard(), failover.Epoch)
@@ -373,7 +373,7 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 			return fmt.Errorf("resume the guest: %w", err)
 		}
 	}
-	if err := m.Announce(ctx); err != nil {
+	if err := m.AnnounceSelf(ctx); err != nil {
 		s.guest.Log.Info("cannot announce the guest's new location on the network", "error", err)
 	}
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
@@ -384,9 +384,9 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 
 // confirmSwitchover asks the source whether it committed the switchover with this memory. It
 // retries, because the source's agent may be restarting.
-func (s PostCopy) confirmSwitchover(ctx context.Context, a *incomingMigration) error {
+func (s PostCopyEndpoint) confirmSwitchover(ctx context.Context, a *incomingMigration) error {
 	for until := time.Now().Add(confirmTimeout); ; task.Sleep(ctx, replicaPollInterval) {
-		conn, err := s.dialPages(ctx, records.PagesRequest{Token: a.memory.Token, Given: true})
+		conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: a.memory.Token, Given: true})
 		if err == nil {
 			return conn.Close()
 		}
@@ -403,40 +403,42 @@ func runStateFor(running bool) vm.RunState {
 	return vm.StatePaused
 }
 
-// ResumePull continues pulling the memory of a guest whose post-copy migration began under a
+// ResumeMemoryPull continues pulling the memory of a guest whose post-copy migration began under a
 // previous agent. It returns nil if all memory is already here. It does not need a responsive QEMU
 // monitor.
-func (s PostCopy) ResumePull(ctx context.Context, pid int) (*postcopy.Pull, error) {
+func (s PostCopyEndpoint) ResumeMemoryPull(ctx context.Context, qemuPID int) (*postcopy.Pull, error) {
 	now := s.guest.State()
-	if now.Local().Arriving == nil {
+	if now.LocalState().Arriving == nil {
 		return nil, nil
 	}
-	feed, err := vm.FindPostcopyFeed(ctx, pid, s.guest.Layout, now.Record().Spec.RAM())
+	feed, err := vm.ReattachPostcopy(ctx, qemuPID, s.guest.Layout, now.Record().Spec.RAMSize())
 	if err != nil {
 		return nil, err
 	}
-	p := s.newPull(feed, *now.Local().Arriving)
-	p.StartBackground()
+	p := s.newPull(feed, *now.LocalState().Arriving)
+	p.StartBackgroundFetch()
 	return p, nil
 }
 
-// IsServing reports whether this node still holds memory of the guest for the other node to pull.
-func (s PostCopy) IsServing() bool { return s.host.postCopyStore().HasCommitted(s.guest.ID) }
+// IsServingMemory reports whether this node still holds memory of the guest for the other node to pull.
+func (s PostCopyEndpoint) IsServingMemory() bool {
+	return s.host.postCopyStore().HasCommittedMemory(s.guest.ID)
+}
 
 // ServedBytes returns how many bytes of the guest's memory this node has served, summed over all
 // post-copy migrations.
-func (s PostCopy) ServedBytes() int64 { return s.servedBytes.Load() }
+func (s PostCopyEndpoint) ServedBytes() int64 { return s.servedBytes.Load() }
 
-// Finish tells the source to free the guest's memory, all of which has arrived, and records that
+// FinishIncoming tells the source to free the guest's memory, all of which has arrived, and records that
 // the migration is complete. It retries an unreachable source for a while. That delays nothing,
 // because replication to that node could not start either.
-func (s PostCopy) Finish(ctx context.Context) error {
-	memory := s.guest.State().Local().Arriving
+func (s PostCopyEndpoint) FinishIncoming(ctx context.Context) error {
+	memory := s.guest.State().LocalState().Arriving
 	if memory == nil {
 		return nil
 	}
 	for until := time.Now().Add(postCopyStallTimeout / 2); ctx.Err() == nil; task.Sleep(ctx, replicaPollInterval) {
-		conn, err := s.dialPages(ctx, records.PagesRequest{Token: memory.Token, Arrived: true})
+		conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token, Arrived: true})
 		if err == nil {
 			conn.Close()
 			break

@@ -20,7 +20,7 @@ func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.host.Runner.UsedDisks = func(string) []string { return nil }
-		s.host.Runner.Platform = vm.Platform{Launch: func(context.Context, guard.Launch) (vm.Guard, error) {
+		s.host.Runner.Platform = vm.Platform{Launch: func(context.Context, guard.LaunchConfig) (vm.Guard, error) {
 			started = true
 			return nil, errors.New("no QEMU")
 		}}
@@ -29,12 +29,12 @@ func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		a := &incomingMigration{memory: records.IncomingMemory{Epoch: 1}, ready: make(chan error, 1), requestDone: make(chan struct{})}
-		s.PostCopy().runIncoming(t.Context(), a)
+		a := &incomingMigration{memory: records.IncomingPostCopy{Epoch: 1}, ready: make(chan error, 1), requestDone: make(chan struct{})}
+		s.PostCopyEndpoint().runIncoming(t.Context(), a)
 		if err := <-a.ready; err == nil || started != stored {
 			t.Errorf("can be stored: %v; a QEMU was started: %v, %v", stored, started, err)
 		}
-		if s.guest.State().Local().Arriving != nil {
+		if s.guest.State().LocalState().Arriving != nil {
 			t.Error("a guest that does not come is on record")
 		}
 	}

@@ -21,17 +21,17 @@ const hostCheckInterval = 2 * time.Second
 func (s *Secondary) watchPrerequisites(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := s.guest.Watch()
-		s.CheckPrerequisites()
-		if now := s.guest.State(); now.IsDormant() && now.MissingPrerequisites() == "" {
+		s.RefreshMissingPrerequisites()
+		if now := s.guest.State(); now.IsStoppedAndIdle() && now.MissingPrerequisites() == "" {
 			awaitChange(ctx, changed, nil)
 		}
 		task.Sleep(ctx, hostCheckInterval)
 	}
 }
 
-// CheckPrerequisites determines what this host is missing to run the guest with its current spec.
+// RefreshMissingPrerequisites determines what this host is missing to run the guest with its current spec.
 // It stores the result in the guest's state and notifies the owner of a change.
-func (s *Secondary) CheckPrerequisites() {
+func (s *Secondary) RefreshMissingPrerequisites() {
 	spec, missing := s.guest.Spec(), ""
 	if err := s.host.Runner.Platform.CheckPrerequisites(spec); err != nil {
 		// Strip the prefix: the text is shown on the other node, where "this host" would mislead.
@@ -40,7 +40,7 @@ func (s *Secondary) CheckPrerequisites() {
 		missing = unmounted
 	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {
 		if localUplinked, err := network.BridgesWithUplink(); err == nil {
-			firewalled, _ := network.BlockedBridges() // an unreadable firewall is not reported as a problem
+			firewalled, _ := network.BridgesBlockedByFirewall() // an unreadable firewall is not reported as a problem
 			missing = findIsolatedNIC(spec, s.host.PeerUplinkedBridges(), localUplinked, firewalled)
 		}
 	}
@@ -61,7 +61,7 @@ func findIsolatedNIC(spec vm.Spec, ownerUplinked, localUplinked, firewalled []st
 		case slices.Contains(ownerUplinked, nic.Bridge) && !slices.Contains(localUplinked, nic.Bridge):
 			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the bridge %s has no uplink: %s", i, nic.Bridge, network.BridgeAdvice)
 		case slices.Contains(firewalled, nic.Bridge):
-			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the firewall of that host drops traffic across the bridge %s: %s", i, nic.Bridge, network.FirewallAdvice(nic.Bridge))
+			return fmt.Sprintf("nic %d: the guest would be unreachable there, because the firewall of that host drops traffic across the bridge %s: %s", i, nic.Bridge, network.FirewallUnblockAdvice(nic.Bridge))
 		}
 	}
 	return ""

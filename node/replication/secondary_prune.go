@@ -9,9 +9,9 @@ import (
 	"vmctl/node/records"
 )
 
-// DivergedPolicy decides which diverged disks may be pruned. Each removal is logged as an event
+// DivergedRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as an event
 // first.
-type DivergedPolicy struct {
+type DivergedRetentionPolicy struct {
 	// KeepNewest is how many of a guest's newest sets of diverged disks, one per epoch, are always
 	// retained, counted across both nodes. A negative value retains all.
 	KeepNewest int
@@ -23,7 +23,7 @@ type DivergedPolicy struct {
 
 // removable returns the entries of list that may be pruned. onPeer lists the other node's diverged
 // disks.
-func (p DivergedPolicy) removable(list, onPeer []records.DivergedDisks, now time.Time) (expired []records.DivergedDisks) {
+func (p DivergedRetentionPolicy) removable(list, onPeer []records.DivergedDisks, now time.Time) (expired []records.DivergedDisks) {
 	for _, k := range list {
 		newer := 0
 		for _, other := range slices.Concat(list, onPeer) {
@@ -38,10 +38,10 @@ func (p DivergedPolicy) removable(list, onPeer []records.DivergedDisks, now time
 	return expired
 }
 
-// PruneDiverged removes the diverged disks that the policy allows, but only if isInSync reports
+// PruneDivergedDisks removes the diverged disks that the policy allows, but only if isInSync reports
 // that the guest's replica is in sync. Until then the diverged disks may be the only other copy.
-func (s *Secondary) PruneDiverged(policy DivergedPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
-	list, err := s.ListDiverged()
+func (s *Secondary) PruneDivergedDisks(policy DivergedRetentionPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
+	list, err := s.ListDivergedDisks()
 	if err != nil {
 		s.guest.Log.Warn("cannot read the diverged disks", "error", err)
 		return
@@ -55,7 +55,7 @@ func (s *Secondary) PruneDiverged(policy DivergedPolicy, onPeer []records.Diverg
 		if k.Whole && !policy.MinAgeForAll {
 			why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the new owner had every acknowledged write at the failover", policy.KeepNewest)
 		}
-		if err := s.RemoveDiverged(k, why); err != nil {
+		if err := s.RemoveDivergedDisks(k, why); err != nil {
 			s.host.Journal.Record(events.Warning, "kept-stays", s.guest.Name(), err.Error())
 		}
 	}

@@ -23,8 +23,8 @@ import (
 // same or have only grown. Every other replica is rebuilt, and so is one whose files contradict its
 // record. That is safe because an owner marks the replica outdated before it opens a stream. A Grow
 // request comes without that mark, so it never rebuilds.
-func (s *Secondary) reconcile(ctx context.Context, request records.OpenRequest) (replica *checkpoint.Replica, err error) {
-	switch place := s.guest.State().Local(); {
+func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRequest) (replica *checkpoint.Replica, err error) {
+	switch place := s.guest.State().LocalState(); {
 	case request.Grow && len(s.lostImages()) > 0:
 		return nil, refuse(model.Conflict, "a file of the replica was deleted or replaced")
 	case len(s.detachedUserFiles(request))+len(s.lostImages()) > 0 && !request.Grow:
@@ -38,7 +38,7 @@ func (s *Secondary) reconcile(ctx context.Context, request records.OpenRequest) 
 	default:
 		return s.rebuild(ctx, request)
 	}
-	if request.Grow || !checkpoint.IsDamaged(err) {
+	if request.Grow || !checkpoint.IsReplicaDamaged(err) {
 		return replica, err
 	}
 	s.warn("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.OneLine(err.Error())))
@@ -51,14 +51,14 @@ func (s *Secondary) reconcile(ctx context.Context, request records.OpenRequest) 
 // unseal closes the replica, and tells the ledger that vmctl is about to change its images.
 func (s *Secondary) unseal() error {
 	s.closeLocked()
-	_, err := s.guest.Ledger().BeginReceive()
+	_, err := s.guest.Ledger().BeginReplicaWrites()
 	return err
 }
 
 // rejoin opens a replica that already has the requested disks.
-func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, request records.OpenRequest) (*checkpoint.Replica, error) {
-	if place.BootID != vm.BootID() && !request.Grow {
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.BootID = vm.BootID() }); err != nil {
+func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
+	if place.BootID != vm.HostBootID() && !request.Grow {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.BootID = vm.HostBootID() }); err != nil {
 			return nil, err
 		}
 	}
@@ -68,12 +68,12 @@ func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, reques
 // rebuild creates a replica with a new identity and no checkpoint. Existing images keep their
 // content and their ledger, which tells the owner what to compare. Each step inspects the files
 // rather than the record, so an interrupted rebuild can be repeated.
-func (s *Secondary) rebuild(ctx context.Context, request records.OpenRequest) (*checkpoint.Replica, error) {
+func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
 	if err := s.unseal(); err != nil {
 		return nil, err
 	}
 	// Delete the leftovers of a disk relocation, so that they are not mistaken for a disk later.
-	if err := s.guest.SweepUnused(); err != nil {
+	if err := s.guest.DeleteUnusedDiskFiles(); err != nil {
 		return nil, err
 	}
 	if err := s.rescueBeforeRemoval(request.Disks); err != nil {
@@ -85,12 +85,12 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenRequest) (*
 	if err := s.releaseLost(); err != nil {
 		return nil, err
 	}
-	place := s.guest.State().Local()
+	place := s.guest.State().LocalState()
 	left := s.switchoverMoment(place, request)
 	retained, reused := place.Retained, []records.DiskSize(nil)
 	if place.Epoch != 0 && left == nil {
 		if retained, reused = nil, s.reusableDisks(place, request); len(reused) > 0 {
-			retained = &records.Retained{Epoch: place.Epoch}
+			retained = &records.DivergedBlockLog{Epoch: place.Epoch}
 		}
 	}
 	if err := s.distrustUserFiles(place, reused); err != nil {
@@ -112,7 +112,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenRequest) (*
 	}
 	moved = s.nonDefaultImages(s.withUserFiles(moved, place, files), request.Disks)
 	err = s.guest.UpdateLocal(func(p *records.LocalState) {
-		*p = records.LocalState{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.BootID(), Moved: moved, UserFiles: files, Retained: retained}
+		*p = records.LocalState{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.HostBootID(), Moved: moved, UserFiles: files, Retained: retained}
 	})
 	if err == nil {
 		err = s.createUserFiles(place.Epoch)
@@ -145,27 +145,27 @@ func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.Disk
 	}
 	if switchedOver { // these files were the guest's own disks, so keep every disk that the spec still lists
 		for _, d := range s.guest.Spec().Disks {
-			needed[s.guest.Disk(d).Path] = true
+			needed[s.guest.DiskFile(d).Path] = true
 		}
 	}
 	var paths []string
 	for _, d := range place.Moved {
 		paths = append(paths, d.Path)
 	}
-	entries, err := os.ReadDir(s.guest.Layout.Disks())
+	entries, err := os.ReadDir(s.guest.Layout.DisksDir())
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("look for the replica's copies of removed disks: %w", err)
 	}
 	for _, entry := range entries {
 		if ext := filepath.Ext(entry.Name()); entry.Type().IsRegular() && (ext == "."+vm.FormatRaw || switchedOver && ext == "."+vm.FormatQcow2) {
-			paths = append(paths, filepath.Join(s.guest.Layout.Disks(), entry.Name()))
+			paths = append(paths, filepath.Join(s.guest.Layout.DisksDir(), entry.Name()))
 		}
 	}
 	for _, path := range paths {
 		if needed[path] {
 			continue
 		}
-		if err := errors.Join(checkpoint.DiscardUndo(path), disk.Remove(path)); err != nil {
+		if err := errors.Join(checkpoint.DiscardUndoLogs(path), disk.Remove(path)); err != nil {
 			return err
 		}
 	}
@@ -187,10 +187,10 @@ func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []rec
 	for _, d := range wanted {
 		// Another disk may occupy this disk's default path. For example, a restore may have put the
 		// disk "data" into data-2.raw, the default path of "data-2".
-		path := s.guest.Layout.Disk(vm.Disk{Name: d.Name}, true).Path
+		path := s.guest.Layout.DiskFile(vm.Disk{Name: d.Name}, true).Path
 		placed := slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Name == d.Name })
 		if !placed && slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Path == path }) {
-			images = append(images, records.RelocatedDisk{Name: d.Name, Path: vm.NewDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw), Format: vm.FormatRaw})
+			images = append(images, records.RelocatedDisk{Name: d.Name, Path: vm.UnusedDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw), Format: vm.FormatRaw})
 		}
 	}
 	return images

@@ -56,7 +56,7 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 			t.Run(state+"/"+layout, func(t *testing.T) {
 				s := newWithReplica(t)
 				leave(t, s)
-				_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: disks})
+				_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: disks})
 				must(t, err)
 				s.Close()
 				_, err = s.open(t.Context()) // as the next agent does
@@ -71,7 +71,7 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 					}
 				}
 				slices.Sort(paths)
-				if found, err := filepath.Glob(filepath.Join(s.guest.Layout.Disks(), "*.raw")); err != nil || fmt.Sprint(found) != fmt.Sprint(paths) {
+				if found, err := filepath.Glob(filepath.Join(s.guest.Layout.DisksDir(), "*.raw")); err != nil || fmt.Sprint(found) != fmt.Sprint(paths) {
 					t.Errorf("the images are %v, want %v: %v", found, paths, err)
 				}
 			})
@@ -86,7 +86,7 @@ func TestGrowRequestNeverRebuilds(t *testing.T) {
 	if err := os.Truncate(s.replicaDisk("d0"), 4*kib); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true}); err == nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true}); err == nil {
 		t.Error("the truncated image was accepted")
 	}
 	if _, err := s.open(t.Context()); err == nil {

@@ -23,7 +23,7 @@ type lastCheckpoint struct {
 // affected. pending is true while there is an image to release.
 func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
 	now := s.guest.State()
-	if now.Replica() == nil || !now.IsDormant() {
+	if now.Replica() == nil || !now.IsStoppedAndIdle() {
 		*last = lastCheckpoint{}
 		return false
 	}
@@ -40,12 +40,12 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 	// Ask the lease core whether the guest is stopped. The guest's record may be stale, and the
 	// lease core decides whether a failover resumes the guest.
 	stopped := false
-	err = s.host.Inspect(ctx, func(c *ha.Core) {
-		known := c.StatusOf(ha.GuestID(s.guest.ID)).Guests
+	err = s.host.Inspect(ctx, func(c *ha.LeaseCore) {
+		known := c.StatusForGuest(ha.GuestID(s.guest.ID)).Guests
 		stopped = len(known) == 1 && !known[0].Run
 	})
 	if err == nil && stopped {
-		err = now.Replica().Invalidate(ctx, status.Epoch, status.Sequence, "the guest was stopped")
+		err = now.Replica().InvalidateCheckpoints(ctx, status.Epoch, status.Sequence, "the guest was stopped")
 	}
 	if err != nil && ctx.Err() == nil {
 		s.guest.Log.Warn("cannot free the memory image of a stopped guest", "error", err)

@@ -22,17 +22,17 @@ import (
 
 // isExternal reports whether a disk is outside the guest's own disk directory.
 func (s *Secondary) isExternal(d records.RelocatedDisk) bool {
-	return filepath.Dir(d.Path) != s.guest.Layout.Disks()
+	return filepath.Dir(d.Path) != s.guest.Layout.DisksDir()
 }
 
 // unmountedDisk describes a disk whose file system is not mounted yet, or returns "". Creating a
 // new image there would fill the wrong file system, and the mount would later hide the image.
 func (s *Secondary) unmountedDisk() string {
-	place := s.guest.State().Local()
+	place := s.guest.State().LocalState()
 	disks := slices.Concat(place.Moved, place.Former)
 	for _, f := range place.UserFiles {
 		if !f.Outdated || !place.HasDisks() {
-			disks = append(disks, records.RelocatedDisk{Name: f.Name, Path: disk.LinkTarget(f.Path)})
+			disks = append(disks, records.RelocatedDisk{Name: f.Name, Path: disk.FollowSymlinks(f.Path)})
 		}
 	}
 	for _, d := range disks {
@@ -68,7 +68,7 @@ func (s *Secondary) newImagesNextTo(moved []records.RelocatedDisk) (images []rec
 		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.isExternal(d) {
 			continue
 		}
-		path := vm.NewDiskPath(dir, s.guest.Name()+"-"+d.Name, vm.FormatRaw)
+		path := vm.UnusedDiskPath(dir, s.guest.Name()+"-"+d.Name, vm.FormatRaw)
 		images = append(images, records.RelocatedDisk{Name: d.Name, Path: path, Format: vm.FormatRaw})
 	}
 	return images
@@ -81,7 +81,7 @@ func (s *Secondary) linkRelocated(moved []records.RelocatedDisk) error {
 		if !s.isExternal(d) {
 			continue
 		}
-		err := os.Symlink(d.Path, filepath.Join(s.guest.Layout.Disks(), d.Name+relocatedInfix+d.Format))
+		err := os.Symlink(d.Path, filepath.Join(s.guest.Layout.DisksDir(), d.Name+relocatedInfix+d.Format))
 		if err != nil && !errors.Is(err, os.ErrExist) { // an earlier attempt created the link
 			return err
 		}
@@ -109,7 +109,7 @@ func removeDivergedDir(dir string) error {
 		}
 		path, linkErr := os.Readlink(link)
 		if linkErr == nil {
-			linkErr = errors.Join(checkpoint.DiscardUndo(path), disk.Remove(path))
+			linkErr = errors.Join(checkpoint.DiscardUndoLogs(path), disk.Remove(path))
 		}
 		err = errors.Join(err, linkErr)
 	}
@@ -122,7 +122,7 @@ func removeDivergedDir(dir string) error {
 // removeRelocated deletes the relocated disks and the files left over from relocations.
 func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 	for _, d := range place.Moved {
-		err = errors.Join(err, checkpoint.DiscardUndo(d.Path), disk.Remove(d.Path))
+		err = errors.Join(err, checkpoint.DiscardUndoLogs(d.Path), disk.Remove(d.Path))
 	}
 	for _, path := range place.Unused {
 		err = errors.Join(err, disk.Remove(path))
@@ -130,12 +130,12 @@ func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 	return err
 }
 
-// RemoveExternalFiles deletes the guest's relocated disks and its diverged disks, which may be
+// RemoveRelocatedAndDivergedDisks deletes the guest's relocated disks and its diverged disks, which may be
 // outside the guest's directory.
-func (s *Secondary) RemoveExternalFiles() error {
+func (s *Secondary) RemoveRelocatedAndDivergedDisks() error {
 	list, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"))
 	for _, dir := range list {
 		err = errors.Join(err, removeDivergedDir(dir))
 	}
-	return errors.Join(err, s.removeRelocated(s.guest.State().Local()))
+	return errors.Join(err, s.removeRelocated(s.guest.State().LocalState()))
 }

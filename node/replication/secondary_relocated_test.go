@@ -43,7 +43,7 @@ func dirNames(t *testing.T, dir string) (list []string) {
 // switchover.
 func TestRelocatedDiskBecomesReplica(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
 		t.Fatal(err)
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, "web-d1.raw"))
@@ -63,13 +63,13 @@ func TestRelocatedDiskIsPreserved(t *testing.T) {
 	if err := os.WriteFile(old, bytes.Repeat([]byte{7}, 3<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
 	if now := s.replicaDisk("d1"); now != filepath.Join(dir, "web-d1.raw") {
 		t.Errorf("the replica's disk is %s", now)
 	}
-	list, err := s.ListDiverged()
+	list, err := s.ListDivergedDisks()
 	i := slices.IndexFunc(list, func(k records.DivergedDisks) bool { return k.Epoch == 3 })
 	if err != nil || i < 0 || list[i].Bytes < 3<<20 {
 		t.Fatalf("kept are %+v, %v", list, err)
@@ -77,7 +77,7 @@ func TestRelocatedDiskIsPreserved(t *testing.T) {
 	if raw, err := os.ReadFile(filepath.Join(list[i].Path, "d1.moved.qcow2")); err != nil || len(raw) != 3<<20 {
 		t.Errorf("among kept disks it has %d bytes, %v", len(raw), err)
 	}
-	if err := s.RemoveDiverged(list[i], "of the test"); err != nil {
+	if err := s.RemoveDivergedDisks(list[i], "of the test"); err != nil {
 		t.Fatal(err)
 	}
 	if files := dirNames(t, dir); slices.Contains(files, "web-d1.qcow2") || !slices.Contains(files, "web-d1.raw") {
@@ -94,7 +94,7 @@ func TestRelocationLeftoverIsDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.put(func(p *records.LocalState) { p.Unused = []string{leftover, filepath.Join(dir, "web-d1.raw")} })
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
 	if files := dirNames(t, dir); slices.Contains(files, "web-d0.raw") || !slices.Contains(files, "web-d1.raw") || len(s.place().Unused) != 0 {
@@ -109,10 +109,10 @@ func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
-	if want := filepath.Join(s.guest.Layout.Disks(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Moved) != 0 {
+	if want := filepath.Join(s.guest.Layout.DisksDir(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Moved) != 0 {
 		t.Errorf("the replica's disk is %s, moved are %v", s.replicaDisk("d1"), s.place().Moved)
 	}
 }
@@ -121,7 +121,7 @@ func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
 // and that an unrelated file in the same directory stays.
 func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
 	s.Close()
@@ -134,7 +134,7 @@ func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 	if files := dirNames(t, dir); len(files) < 5 {
 		t.Errorf("there are only %v", files)
 	}
-	if err := s.RemoveExternalFiles(); err != nil {
+	if err := s.RemoveRelocatedAndDivergedDisks(); err != nil {
 		t.Fatal(err)
 	}
 	if files := dirNames(t, dir); fmt.Sprint(files) != "[users.raw]" {
@@ -146,7 +146,7 @@ func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 // behind.
 func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	statetest.Set(s.guest, func(s *statetest.Fields) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
+	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
 	s.discardUnneededCopy()
 	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Moved) != 0 {
 		t.Errorf("left are %v, on record %+v", files, s.place())
@@ -157,7 +157,7 @@ func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 // not recreated in the empty mount point, either at agent start or at the owner's request.
 func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)
 	}

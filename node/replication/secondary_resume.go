@@ -26,7 +26,7 @@ var errNoStandby = errors.New("there was no standby")
 func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
 	w := s.standby
 	if w == nil {
-		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.State().Standby())
+		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.State().StandbyStatus())
 	}
 	ctx, cancel := context.WithTimeout(ctx, standbyResumeTimeout)
 	defer cancel()
@@ -35,11 +35,11 @@ func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from repl
 		err = fmt.Errorf("it stopped: %s", end)
 	} else if why := w.unfitReason(s.guest, from.RAMPath); why != "" {
 		err = errors.New(why)
-	} else if err = vm.WriteSeed(s.guest.Spec(), s.guest.Layout); err == nil { // the cloud-init seed may have changed since the standby started
+	} else if err = vm.WriteCloudInitSeed(s.guest.Spec(), s.guest.Layout); err == nil { // the cloud-init seed may have changed since the standby started
 		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, s.savedState(from, rep))
 	}
 	if err != nil {
-		s.StopStandby(err.Error())
+		s.StopStandbyQEMU(err.Error())
 		return nil, fmt.Errorf("resume it in its standby: %w", err)
 	}
 	s.standby = nil
@@ -50,7 +50,7 @@ func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from repl
 // resumeInNewQEMU loads a checkpoint into a new QEMU, and resumes the guest unless it is to stay
 // paused.
 func (s *Secondary) resumeInNewQEMU(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
-	return s.host.Runner.StartFrom(ctx, s.guest, epoch, s.savedState(from, rep), vm.Options{Replica: true})
+	return s.host.Runner.StartFromSavedState(ctx, s.guest, epoch, s.savedState(from, rep), vm.StartOptions{Replica: true})
 }
 
 // savedState describes a checkpoint for the runner to resume from. Its Final hook activates the
@@ -59,7 +59,7 @@ func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica)
 	return run.SavedState{
 		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections,
 		CapturedAt: func() time.Time {
-			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, guard.Now(), time.Now()))
+			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, guard.BoottimeNS(), time.Now()))
 		},
 		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) },
 		Commit:    func(ctx context.Context) error { _, err := rep.Activate(ctx); return err },

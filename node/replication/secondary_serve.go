@@ -15,10 +15,10 @@ import (
 )
 
 // Handlers returns the handlers for connections from the other node, keyed by purpose.
-func (h *SecondaryHost) Handlers() map[string]transport.Handler {
-	return map[string]transport.Handler{
-		records.PurposeDisks:       h.streamHandler((*checkpoint.Replica).ServeDisks),
-		records.PurposeCheckpoint:  h.streamHandler((*checkpoint.Replica).ServeCheckpoints),
+func (h *SecondaryService) Handlers() map[string]transport.ConnHandler {
+	return map[string]transport.ConnHandler{
+		records.PurposeDisks:       h.streamHandler((*checkpoint.Replica).ReceiveDiskWrites),
+		records.PurposeCheckpoint:  h.streamHandler((*checkpoint.Replica).ReceiveCheckpoints),
 		records.PurposeBoot:        h.serveBoot,
 		records.PurposeCompatCheck: h.serveCompatCheck,
 		records.PurposePostCopy:    h.servePostCopy,
@@ -28,7 +28,7 @@ func (h *SecondaryHost) Handlers() map[string]transport.Handler {
 
 // lookup returns the secondary of the guest that hello names. For an unknown guest it schedules a
 // sync with the peer and refuses the connection.
-func (h *SecondaryHost) lookup(hello wire.Hello) (*Secondary, error) {
+func (h *SecondaryService) lookup(hello wire.Hello) (*Secondary, error) {
 	if s := h.Find(hello.Guest); s != nil {
 		return s, nil
 	}
@@ -37,15 +37,15 @@ func (h *SecondaryHost) lookup(hello wire.Hello) (*Secondary, error) {
 }
 
 func refuse(code model.Code, format string, args ...any) error {
-	return &wire.Refused{Code: string(code), Message: fmt.Sprintf(format, args...)}
+	return &wire.RefusedError{Code: string(code), Message: fmt.Sprintf(format, args...)}
 }
 
 // streamHandler returns a handler that prepares the replica and then calls serve to apply the
 // owner's disk writes or checkpoints.
-func (h *SecondaryHost) streamHandler(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.Handler {
+func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.ConnHandler {
 	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 		conn.SetTimeouts(0, 10*time.Second)
-		var request records.OpenRequest
+		var request records.OpenReplicaRequest
 		var replica *checkpoint.Replica
 		name := hello.Guest
 		err := transport.ServeCall(conn, &request, func() (any, error) {
@@ -61,10 +61,10 @@ func (h *SecondaryHost) streamHandler(serve func(*checkpoint.Replica, context.Co
 				s.expectFirstCheckpoint(ctx, replica)
 			}
 			if hello.Purpose != records.PurposeDisks || request.Grow {
-				return records.OpenResponse{}, nil
+				return records.OpenReplicaResponse{}, nil
 			}
-			info, err := replica.Describe()
-			return records.OpenResponse{Replica: info.Replica, Holds: info.SupportsHold, Holes: info.SupportsHoles, Ledger: info.Ledger}, err
+			info, err := replica.PrepareDiskHandshake()
+			return records.OpenReplicaResponse{Replica: info.Replica, Holds: info.SupportsHold, Holes: info.SupportsHoles, Ledger: info.Ledger}, err
 		})
 		if err == nil && !request.Grow {
 			err = serve(replica, ctx, conn)
@@ -75,10 +75,10 @@ func (h *SecondaryHost) streamHandler(serve func(*checkpoint.Replica, context.Co
 
 // awaitRevision waits until this node has the wanted revision of the guest's record. The record
 // arrives on another connection than the request that depends on it.
-func (s *Secondary) awaitRevision(ctx context.Context, want records.Revision) error {
+func (s *Secondary) awaitRevision(ctx context.Context, want records.GuestRevision) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record().IsAtLeast(want) }) != nil {
+	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record().IsAtLeastRevision(want) }) != nil {
 		return refuse(model.Conflict, "this node has not received the guest's current spec yet")
 	}
 	return nil
@@ -86,7 +86,7 @@ func (s *Secondary) awaitRevision(ctx context.Context, want records.Revision) er
 
 // prepare opens the replica for the owner's epoch. It refuses the request unless from owns the
 // guest in that epoch.
-func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records.OpenRequest) (*checkpoint.Replica, error) {
+func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	// The heartbeat that announces the new epoch may arrive slightly after the request.

@@ -52,7 +52,7 @@ func (s *Secondary) maintainStandby(ctx context.Context) {
 	for {
 		current, changed := s.guest.Watch()
 		if a := s.incoming.take(); a != nil && ctx.Err() == nil {
-			s.PostCopy().runIncoming(ctx, a)
+			s.PostCopyEndpoint().runIncoming(ctx, a)
 		}
 		if ctx.Err() != nil {
 			return
@@ -78,7 +78,7 @@ func (s *Secondary) maintainStandby(ctx context.Context) {
 				notBefore, backoff = time.Now().Add(backoff), min(2*backoff, maxStandbyBackoff)
 			}
 		}
-		if reason != "" && s.standby == nil && (current.Replica() == nil || current.IsDormant()) && awaitChange(ctx, changed, s.firstCheckpoint) {
+		if reason != "" && s.standby == nil && (current.Replica() == nil || current.IsStoppedAndIdle()) && awaitChange(ctx, changed, s.firstCheckpoint) {
 			continue
 		}
 		select {
@@ -89,7 +89,7 @@ func (s *Secondary) maintainStandby(ctx context.Context) {
 			if time.Since(s.standby.startedAt) > maxStandbyBackoff {
 				backoff = minStandbyBackoff
 			}
-			s.StopStandby("")
+			s.StopStandbyQEMU("")
 			s.reportStandbyFailure(fmt.Errorf("it stopped: %s", end))
 			notBefore, backoff = time.Now().Add(backoff), min(2*backoff, maxStandbyBackoff)
 		case <-ctx.Done():
@@ -108,7 +108,7 @@ func (s *Secondary) stopStandbyIfUnfit(ram, reason string) {
 		reason = s.standby.unfitReason(s.guest, ram)
 	}
 	if _, ended := s.standby.Exited(); reason != "" && !ended {
-		s.StopStandby(reason)
+		s.StopStandbyQEMU(reason)
 	}
 }
 
@@ -135,7 +135,7 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 	if why := now.Record().Spec.NoStandbyReason(); why != "" {
 		return "", why
 	}
-	if now.Replica() == nil || now.Local().Prepared == 0 {
+	if now.Replica() == nil || now.LocalState().Prepared == 0 {
 		return "", "this node has no replica"
 	}
 	status, err := now.Replica().Status(ctx)
@@ -144,7 +144,7 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 		return "", "the replica does not answer: " + err.Error()
 	case !status.Complete && status.IncomingRAMPath == "":
 		return "", "the replica has no checkpoint yet"
-	case len(now.Local().Disks) != len(now.Record().Spec.Disks):
+	case len(now.LocalState().Disks) != len(now.Record().Spec.Disks):
 		return "", "the guest's disks differ from those of its replica"
 	case now.MissingPrerequisites() != "":
 		return "", now.MissingPrerequisites()
@@ -164,8 +164,8 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 		s.setStandbyStatus(model.StandbyOff, why)
 		return nil
 	}
-	prepared := s.guest.State().Local().Prepared
-	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Replica: true, Disconnected: true})
+	prepared := s.guest.State().LocalState().Prepared
+	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.Forever, vm.StartOptions{Incoming: true, Replica: true, Disconnected: true})
 	request.Layout.RAMFile = ram
 	// Track the QEMU binary too, because the compatibility check only covers the version installed
 	// now.
@@ -173,7 +173,7 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	if err != nil {
 		return err
 	}
-	w.cds = vm.CDPaths(request.Spec, request.Layout)
+	w.cds = vm.CDImagePaths(request.Spec, request.Layout)
 	m := &state.Machine{Epoch: prepared}
 	if m.Machine, err = vm.Start(ctx, s.host.Runner.Platform, request); err != nil {
 		return err
@@ -202,7 +202,7 @@ func newStandbyQEMU(spec vm.Spec, files []string) (*standbyQEMU, error) {
 // unfitReason returns why the standby could not resume the guest with the memory image ram, or ""
 // if it could. Unlike mismatch, it also checks the CD drives.
 func (w *standbyQEMU) unfitReason(g *state.Guest, ram string) string {
-	if !slices.Equal(w.cds, vm.CDPaths(g.Spec(), g.Layout)) {
+	if !slices.Equal(w.cds, vm.CDImagePaths(g.Spec(), g.Layout)) {
 		return "the guest's CD has changed"
 	}
 	return w.mismatch(g.Spec(), ram)
@@ -226,12 +226,12 @@ func (w *standbyQEMU) mismatch(spec vm.Spec, ram string) string {
 	return ""
 }
 
-// HasStandby reports whether a standby exists.
-func (s *Secondary) HasStandby() bool { return s.standby != nil }
+// HasStandbyQEMU reports whether a standby exists.
+func (s *Secondary) HasStandbyQEMU() bool { return s.standby != nil }
 
-// StopStandby kills the standby, if any, and waits for it to exit. reason is logged and shown in
+// StopStandbyQEMU kills the standby, if any, and waits for it to exit. reason is logged and shown in
 // the standby's status.
-func (s *Secondary) StopStandby(reason string) {
+func (s *Secondary) StopStandbyQEMU(reason string) {
 	w := s.standby
 	if w == nil {
 		return
@@ -250,12 +250,12 @@ func (s *Secondary) StopStandby(reason string) {
 	case <-time.After(guardExitTimeout): // an unresponsive guard would block the next start
 		ctx, cancel := context.WithTimeout(context.Background(), guardExitTimeout)
 		defer cancel()
-		if err := guard.KillUnresponsive(ctx, s.guest.Layout.GuardConfig()); err != nil && !errors.Is(err, guard.ErrGone) {
+		if err := guard.KillUnresponsive(ctx, s.guest.Layout.GuardConfigPath()); err != nil && !errors.Is(err, guard.ErrGone) {
 			s.guest.Log.Warn("the guard of the guest's standby does not stop", "error", err)
 		}
 	}
 	w.Close()
-	s.host.Runner.Sweep(s.guest)
+	s.host.Runner.CleanUpAfterExit(s.guest)
 	s.setStandbyStatus(model.StandbyOff, reason)
 	s.guest.Log.Info("the guest's standby was stopped", "reason", reason)
 }
@@ -267,10 +267,10 @@ func (s *Secondary) reportStandbyFailure(err error) {
 }
 
 func (s *Secondary) setStandbyStatus(standbyState, reason string) {
-	status := records.Standby{State: standbyState, Reason: reason}
-	if s.guest.State().Standby() == status {
+	status := records.StandbyStatus{State: standbyState, Reason: reason}
+	if s.guest.State().StandbyStatus() == status {
 		return
 	}
-	s.guest.SetStandby(status)
+	s.guest.SetStandbyStatus(status)
 	s.host.NotifyPeer() // the owner displays the status
 }

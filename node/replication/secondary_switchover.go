@@ -18,7 +18,7 @@ import (
 
 // switchoverMoment returns the epoch and checkpoint at which this node transferred the guest, if
 // the local disks can become the replica unchanged. Otherwise it returns nil.
-func (s *Secondary) switchoverMoment(place records.LocalState, request records.OpenRequest) *records.SwitchoverPoint {
+func (s *Secondary) switchoverMoment(place records.LocalState, request records.OpenReplicaRequest) *records.SwitchoverPoint {
 	if place.Left == nil || request.From == nil || *place.Left != *request.From || place.Left.Epoch != place.Epoch {
 		return nil
 	}
@@ -39,7 +39,7 @@ func (s *Secondary) isUsableAsReplica(d records.DiskSize, replica bool) bool {
 	}
 	for _, specDisk := range s.guest.Spec().Disks {
 		if specDisk.Name == d.Name {
-			return s.guest.DiskLayout().Disk(specDisk, replica) == (vm.DiskFile{Path: s.replicaDisk(d.Name), Format: vm.FormatRaw})
+			return s.guest.DiskLayout().DiskFile(specDisk, replica) == (vm.DiskFile{Path: s.replicaDisk(d.Name), Format: vm.FormatRaw})
 		}
 	}
 	return false
@@ -56,7 +56,7 @@ func (s *Secondary) markSwitchoverDisksConsistent(place records.LocalState, repl
 	if leftAt.IsZero() { // older agents did not record the time
 		leftAt = time.Now()
 	}
-	if err := replica.MarkConsistent(leftAt); err != nil {
+	if err := replica.MarkDisksConsistent(leftAt); err != nil {
 		return fmt.Errorf("turn the disks that the guest left here into a replica: %w", err)
 	}
 	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })

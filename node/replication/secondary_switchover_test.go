@@ -43,22 +43,22 @@ func hasOldData(t *testing.T, dir string) bool {
 func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 	from, sizes := &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, diskSizes(8*kib, 16*kib)
 	for what, c := range map[string]struct {
-		change func(*statetest.Fields)
+		change func(*statetest.StateFields)
 		from   *records.SwitchoverPoint
 		sizes  []records.DiskSize
 		link   bool // replace the second disk with a symbolic link
 		keeps  bool
 	}{
 		"handed over":                            {from: from},
-		"again a replica's disks":                {from: from, change: func(s *statetest.Fields) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
+		"again a replica's disks":                {from: from, change: func(s *statetest.StateFields) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
 		"an owner of the version before":         {keeps: true},
 		"resumed from the checkpoint before":     {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 76}, keeps: true},
 		"booted, not resumed":                    {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 0}, keeps: true},
 		"taken over in another epoch":            {from: &records.SwitchoverPoint{Epoch: 2, Sequence: 77}, keeps: true},
-		"lost to a failover":                     {from: from, change: func(s *statetest.Fields) { s.Local.Left = nil }, keeps: true},
-		"run here since":                         {from: from, change: func(s *statetest.Fields) { s.Local.Epoch = 5 }, keeps: true},
-		"another format":                         {from: from, change: func(s *statetest.Fields) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
-		"a disk outside":                         {from: from, change: func(s *statetest.Fields) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
+		"lost to a failover":                     {from: from, change: func(s *statetest.StateFields) { s.Local.Left = nil }, keeps: true},
+		"run here since":                         {from: from, change: func(s *statetest.StateFields) { s.Local.Epoch = 5 }, keeps: true},
+		"another format":                         {from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
+		"a disk outside":                         {from: from, change: func(s *statetest.StateFields) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
 		"a disk that grew":                       {from: from, sizes: diskSizes(8*kib, 32*kib), keeps: true},
 		"a disk of another name":                 {from: from, sizes: []records.DiskSize{{Name: "d0", Size: 8 * kib}, {Name: "x", Size: 16 * kib}}, keeps: true},
 		"a disk whose place is another's":        {from: from, link: true, keeps: true},
@@ -67,7 +67,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			s := newFormerOwner(t)
 			if c.change != nil {
-				statetest.Set(s.guest, c.change)
+				statetest.SetState(s.guest, c.change)
 			}
 			if c.link {
 				s.replaceWithLink(t)
@@ -79,16 +79,16 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 			if err := os.RemoveAll(kept); err != nil {
 				t.Fatal(err)
 			}
-			replica, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: c.sizes, From: c.from})
+			replica, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: c.sizes, From: c.from})
 			if err != nil {
 				t.Fatal(err)
 			}
 			inPlace := s.divergedLog(s.place(), "d1") != ""
 			isKept := hasOldData(t, kept) || inPlace && bytes.Contains(s.exported(t, "d1"), []byte{7})
-			if isKept != c.keeps || hasOldData(t, s.guest.Layout.Disks()) != (inPlace || !c.keeps) {
-				t.Errorf("kept: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.Disks()))
+			if isKept != c.keeps || hasOldData(t, s.guest.Layout.DisksDir()) != (inPlace || !c.keeps) {
+				t.Errorf("kept: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.DisksDir()))
 			}
-			if content := replica.Content(); content.Consistent == c.keeps || content.Held || content.Consistent && !content.Time.Equal(switchoverTime) {
+			if content := replica.DiskConsistency(); content.Consistent == c.keeps || content.Held || content.Consistent && !content.Time.Equal(switchoverTime) {
 				t.Errorf("its content is %+v", content)
 			}
 			if s.place().Left != nil || s.place().Epoch != 0 || s.place().Prepared != 4 || s.place().From != nil {
@@ -102,7 +102,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 func (s *testSecondary) exported(t *testing.T, name string) []byte {
 	t.Helper()
 	epoch, dir := s.place().Retained.Epoch, t.TempDir()
-	_, exact, err := s.ExportDiverged(t.Context(), records.DivergedDisks{Epoch: epoch, Path: s.divergedDir(epoch)}, dir, func(_, _ int64) {})
+	_, exact, err := s.ExportDivergedDisks(t.Context(), records.DivergedDisks{Epoch: epoch, Path: s.divergedDir(epoch)}, dir, func(_, _ int64) {})
 	if err != nil || !exact {
 		t.Fatalf("the export is exact: %v: %v", exact, err)
 	}
@@ -127,14 +127,14 @@ func (s *testSecondary) replaceWithLink(t *testing.T) {
 // since.
 func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
 	s := newFormerOwner(t)
-	s.test.SetLocal(records.LocalState{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: switchoverTime, BootID: vm.BootID(), Disks: diskSizes(8*kib, 16*kib)})
+	s.test.SetLocal(records.LocalState{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib)})
 	for _, consistent := range []bool{true, false} {
 		replica, err := s.open(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if replica.Content().Consistent != consistent || s.place().Left != nil {
-			t.Errorf("whole: %t, want %t; the place is %+v", replica.Content().Consistent, consistent, s.place())
+		if replica.DiskConsistency().Consistent != consistent || s.place().Left != nil {
+			t.Errorf("whole: %t, want %t; the place is %+v", replica.DiskConsistency().Consistent, consistent, s.place())
 		}
 		s.Close()
 		if err := os.RemoveAll(s.replicaDir()); err != nil { // simulates a torn replica that has lost its metadata
@@ -177,7 +177,7 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 func TestNoUnflushedWarningWithoutReboot(t *testing.T) {
 	s := newWithReplica(t)
 	d := s.test.Desk
-	s.put(func(p *records.LocalState) { p.BootID = vm.BootID() })
+	s.put(func(p *records.LocalState) { p.BootID = vm.HostBootID() })
 	if err := s.promoteDisks(t.Context(), 5); err != nil {
 		t.Fatal(err)
 	}

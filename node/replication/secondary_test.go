@@ -18,7 +18,7 @@ func TestCandidateAfterHostReboot(t *testing.T) {
 			"written to": {false, false},
 		} {
 			s := newTestSecondary(t, "b")
-			statetest.Set(s.guest, func(g *statetest.Fields) { g.Record.Spec.Protection.Level = level })
+			statetest.SetState(s.guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = level })
 			s.put(func(p *records.LocalState) {
 				*p = records.LocalState{Replica: true, Prepared: 1, BootID: "an earlier one", Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
 			})
@@ -27,13 +27,13 @@ func TestCandidateAfterHostReboot(t *testing.T) {
 				t.Fatal(err)
 			}
 			if c.rested {
-				if err := rep.MarkConsistent(time.Now()); err != nil {
+				if err := rep.MarkDisksConsistent(time.Now()); err != nil {
 					t.Fatal(err)
 				}
 			}
 			got := s.candidate(t.Context())
-			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.State().MemoryLost() {
-				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.State().MemoryLost())
+			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.State().ReplicaMemoryLost() {
+				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.State().ReplicaMemoryLost())
 			}
 			s.Close()
 		}

@@ -24,8 +24,8 @@ import (
 // awaitSpec waits until this node has the version of the spec that a request is based on. The owner
 // may have detached a path= file and added another disk of the same name, whose replica must not
 // overwrite that file.
-func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenRequest) error {
-	place := s.guest.State().Local()
+func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenReplicaRequest) error {
+	place := s.guest.State().LocalState()
 	switch {
 	case len(place.UserFiles) == 0:
 	case request.Spec != nil:
@@ -37,26 +37,26 @@ func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenRequest) 
 }
 
 // detachedUserFiles returns the path= files that the owner has detached from the guest.
-func (s *Secondary) detachedUserFiles(request records.OpenRequest) []records.UserFile {
+func (s *Secondary) detachedUserFiles(request records.OpenReplicaRequest) []records.UserDiskFile {
 	now := s.guest.State()
-	return slices.DeleteFunc(slices.Clone(now.Local().UserFiles), func(f records.UserFile) bool {
-		return f.IsIn(now.Record().Spec) && hasDisk(request.Disks, f.Name)
+	return slices.DeleteFunc(slices.Clone(now.LocalState().UserFiles), func(f records.UserDiskFile) bool {
+		return f.IsInSpec(now.Record().Spec) && hasDisk(request.Disks, f.Name)
 	})
 }
 
 // releaseDetached stops using the path= files that the owner has detached from the guest. The files
 // are not deleted.
-func (s *Secondary) releaseDetached(request records.OpenRequest) error {
-	if err := s.guest.ReinstateUserFiles(); err != nil {
+func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
+	if err := s.guest.RestoreUserDiskFileNames(); err != nil {
 		return err
 	}
 	for _, f := range s.detachedUserFiles(request) {
 		s.closeLocked()
-		if err := errors.Join(s.RemoveReplica(), checkpoint.DiscardUndo(f.Path), s.restoreDivergedName(f)); err != nil {
+		if err := errors.Join(s.RemoveReplica(), checkpoint.DiscardUndoLogs(f.Path), s.restoreDivergedName(f)); err != nil {
 			return err
 		}
 		// Clearing Disks ensures that a rebuild interrupted here is repeated.
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.ForgetUserFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.ForgetUserDiskFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
 			return err
 		}
 		name := s.guest.Name()
@@ -67,47 +67,47 @@ func (s *Secondary) releaseDetached(request records.OpenRequest) error {
 
 // restoreDivergedName gives a path= file its name back if an interrupted rebuild has set the file
 // aside. Otherwise the file would be deleted with the diverged disks.
-func (s *Secondary) restoreDivergedName(f records.UserFile) error {
-	epoch := s.guest.State().Local().Epoch
-	target, preserved := disk.LinkTarget(f.Path), s.divergedPath(f, epoch)
+func (s *Secondary) restoreDivergedName(f records.UserDiskFile) error {
+	epoch := s.guest.State().LocalState().Epoch
+	target, preserved := disk.FollowSymlinks(f.Path), s.divergedPath(f, epoch)
 	if epoch == 0 || !disk.IsMissing(target) || disk.IsMissing(preserved) {
 		return nil
 	}
-	for _, parent := range []string{s.guest.Layout.Disks(), s.divergedDir(epoch)} {
+	for _, parent := range []string{s.guest.Layout.DisksDir(), s.divergedDir(epoch)} {
 		if link := filepath.Join(parent, f.Name+relocatedInfix+f.Format); linkTarget(link) == preserved {
 			if err := os.Remove(link); err != nil {
 				return err
 			}
 		}
 	}
-	return disk.Rename(preserved, target)
+	return disk.DurableRenameNoReplace(preserved, target)
 }
 
 // replicaImage is like replicaDisk, but resolves symbolic links for a path= file. Any other link
 // was not created by vmctl and is not followed.
 func (s *Secondary) replicaImage(name string) string {
 	path := s.replicaDisk(name)
-	if f, _ := s.guest.State().Local().UserFile(name); f.Path == path {
-		return disk.LinkTarget(path)
+	if f, _ := s.guest.State().LocalState().UserDiskFile(name); f.Path == path {
+		return disk.FollowSymlinks(path)
 	}
 	return path
 }
 
 // divergedPath returns the path under which the diverged content of a path= file is preserved.
-func (s *Secondary) divergedPath(f records.UserFile, epoch uint64) string {
-	return fmt.Sprintf("%s.%s%d-%.8s", disk.LinkTarget(f.Path), divergedDirPrefix, epoch, s.guest.ID)
+func (s *Secondary) divergedPath(f records.UserDiskFile, epoch uint64) string {
+	return fmt.Sprintf("%s.%s%d-%.8s", disk.FollowSymlinks(f.Path), divergedDirPrefix, epoch, s.guest.ID)
 }
 
 // replicaUserFiles returns the records of the path= files for a new replica. It first preserves the
 // diverged content of those files. It is idempotent until its result is stored.
-func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenRequest, reused []records.DiskSize) ([]records.UserFile, error) {
+func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserDiskFile, error) {
 	s.closeLocked()
 	switchedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
 	files := slices.Clone(place.UserFiles)
 	for i := range files {
 		f := &files[i]
 		if f.Outdated {
-			f.Outdated = f.Format != vm.FormatRaw || place.HasDisks() || !f.Overwritable()
+			f.Outdated = f.Format != vm.FormatRaw || place.HasDisks() || !f.IsSafeToOverwrite()
 			continue
 		}
 		if place.Epoch != 0 && !switchedOver && !hasDisk(reused, f.Name) {
@@ -120,16 +120,16 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 				continue
 			}
 		}
-		f.Fingerprint = disk.Fingerprint(f.Path)
-		f.Outdated = f.Format != vm.FormatRaw || !f.Overwritable()
+		f.Fingerprint = disk.SizeAndMtimeStamp(f.Path)
+		f.Outdated = f.Format != vm.FormatRaw || !f.IsSafeToOverwrite()
 	}
 	return files, nil
 }
 
 // retainDiverged adds the content of a path= file to the diverged disks of an epoch, without
 // copying it. It reports whether the file may be overwritten.
-func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, error) {
-	target, preserved := disk.LinkTarget(f.Path), s.divergedPath(f, epoch)
+func (s *Secondary) retainDiverged(f records.UserDiskFile, epoch uint64) (bool, error) {
+	target, preserved := disk.FollowSymlinks(f.Path), s.divergedPath(f, epoch)
 	if disk.IsMissing(preserved) {
 		if disk.IsMissing(target) {
 			return true, nil
@@ -137,7 +137,7 @@ func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, erro
 		// A qcow2 file never becomes the replica, so it is hard-linked and keeps its name. A raw
 		// file is renamed.
 		if f.Format == vm.FormatRaw || os.Link(target, preserved) != nil {
-			if err := disk.Rename(target, preserved); err != nil {
+			if err := disk.DurableRenameNoReplace(target, preserved); err != nil {
 				s.warn("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is not in %s, which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err))
 				return false, nil
 			}
@@ -145,7 +145,7 @@ func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, erro
 	}
 	dir := s.divergedDir(epoch)
 	if disk.IsMissing(dir) {
-		dir = s.guest.Layout.Disks() // this directory is about to be renamed to the directory of diverged disks
+		dir = s.guest.Layout.DisksDir() // this directory is about to be renamed to the directory of diverged disks
 	}
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
@@ -160,7 +160,7 @@ func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, erro
 // withUserFiles completes the list of a new replica's images. A disk that is replicated into its
 // path= file needs no other image. Any other disk without an image is placed in the directory that
 // the user chose for it.
-func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserFile) []records.RelocatedDisk {
+func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserDiskFile) []records.RelocatedDisk {
 	moved = slices.Clone(moved)
 	add := func(former records.RelocatedDisk) {
 		if !slices.ContainsFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == former.Name }) {
@@ -171,10 +171,10 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 		add(d)
 	}
 	for _, f := range files {
-		if before, _ := place.UserFile(f.Name); !f.Outdated {
+		if before, _ := place.UserDiskFile(f.Name); !f.Outdated {
 			moved = slices.DeleteFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == f.Name })
 		} else if !before.Outdated || !place.HasDisks() {
-			add(records.RelocatedDisk{Name: f.Name, Path: disk.LinkTarget(f.Path)})
+			add(records.RelocatedDisk{Name: f.Name, Path: disk.FollowSymlinks(f.Path)})
 		}
 	}
 	return moved
@@ -183,13 +183,13 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 // createUserFiles creates the path= files that a new replica is missing, with the owner and
 // permissions that they had in the given former epoch.
 func (s *Secondary) createUserFiles(epoch uint64) error {
-	for _, f := range s.guest.State().Local().UserFiles {
+	for _, f := range s.guest.State().LocalState().UserFiles {
 		if f.Outdated || !disk.IsMissing(f.Path) {
 			continue
 		}
 		err := os.WriteFile(f.Path, nil, 0o600)
 		if err == nil { // if the path is a symbolic link, the replica would not sync the target's directory
-			err = disk.SyncDirectory(filepath.Dir(disk.LinkTarget(f.Path)))
+			err = disk.SyncDirectory(filepath.Dir(disk.FollowSymlinks(f.Path)))
 		}
 		if err != nil {
 			return fmt.Errorf("create the replica of disk %s: %w", f.Name, err)
@@ -204,19 +204,19 @@ func (s *Secondary) createUserFiles(epoch uint64) error {
 // forgetReplica clears the record of a deleted replica. It retains the disk locations that the user
 // chose, in case the guest returns.
 func (s *Secondary) forgetReplica() error {
-	place := s.guest.State().Local()
+	place := s.guest.State().LocalState()
 	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
 	for i, f := range remaining.UserFiles {
 		if f.Outdated {
 			continue
 		}
-		if err := checkpoint.DiscardUndo(f.Path); err != nil {
+		if err := checkpoint.DiscardUndoLogs(f.Path); err != nil {
 			return err
 		}
-		remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, disk.Fingerprint(f.Path)
+		remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, disk.SizeAndMtimeStamp(f.Path)
 	}
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { *p = remaining }); err != nil {
 		return err
 	}
-	return s.guest.ReinstateUserFiles()
+	return s.guest.RestoreUserDiskFileNames()
 }

@@ -18,10 +18,10 @@ import (
 func newWithUserFile(t *testing.T) (s *testSecondary, path string, content []byte) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
 	d := vm.Disk{Name: "d1", Path: filepath.Join(dir, "web-d1.raw"), Format: vm.FormatRaw}
-	statetest.Set(s.guest, func(s *statetest.Fields) {
+	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.Epoch, s.Record.Spec.Disks = 4, []vm.Disk{s.Record.Spec.Disks[0], d}
 	})
-	s.put(func(p *records.LocalState) { p.UseUserFile(d) })
+	s.put(func(p *records.LocalState) { p.UseUserDiskFile(d) })
 	content, err := os.ReadFile(d.Path)
 	if err != nil {
 		t.Fatal(err)
@@ -42,7 +42,7 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 	for steps := range 3 {
 		t.Run(fmt.Sprint(steps, " steps"), func(t *testing.T) {
 			s, path, content := newWithUserFile(t)
-			request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}
+			request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}
 			if steps > 0 {
 				if _, err := s.replicaUserFiles(s.place(), request, nil); err != nil {
 					t.Fatal(err)
@@ -65,7 +65,7 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 				t.Error("the export lacks the content of the user's file")
 			}
 			s.Close()
-			if err := s.RemoveExternalFiles(); err != nil {
+			if err := s.RemoveRelocatedAndDivergedDisks(); err != nil {
 				t.Fatal(err)
 			}
 			if !slices.Contains(dirNames(t, filepath.Dir(path)), filepath.Base(path)) {
@@ -79,10 +79,10 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 // has replaced its disk by another disk of the same name and size.
 func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	statetest.Set(s.guest, func(s *statetest.Fields) {
+	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
 		t.Fatal(err)
 	}
 	if s.replicaDisk("d1") == path {
@@ -95,12 +95,12 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 // replication stream arrives before the updated spec.
 func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.State().Record().Revision()}
+	request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.State().Record().Revision()}
 	request.Spec.Version++
 	if _, err := s.prepare(t.Context(), "b", request); err == nil {
 		t.Fatal("the replica was opened before the spec arrived")
 	}
-	statetest.Set(s.guest, func(s *statetest.Fields) {
+	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.Version++
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
@@ -112,10 +112,10 @@ func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 
 func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
 		t.Fatal(err)
 	}
-	if kept, err := s.ListDiverged(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
+	if kept, err := s.ListDivergedDisks(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
 		t.Errorf("the replica is in %s; kept are %v, %v", s.replicaDisk("d1"), kept, err)
 	}
 	wantContent(t, path, content)
@@ -127,7 +127,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 	for name, other := range map[string][]byte{"deleted": nil, "replaced": []byte("another file of the user")} {
 		t.Run(name, func(t *testing.T) {
 			s, path, _ := newWithUserFile(t)
-			request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
+			request := records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 			first, err := s.prepare(t.Context(), "b", request)
 			if err != nil {
 				t.Fatal(err)
@@ -151,7 +151,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if second.Content().Consistent {
+			if second.DiskConsistency().Consistent {
 				t.Error("the new replica counts as complete")
 			}
 			if inPlace := s.replicaDisk("d1") == path; inPlace != (other == nil) || filepath.Dir(s.replicaDisk("d1")) != filepath.Dir(path) {
@@ -166,10 +166,10 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 
 func TestDetachedUserFileGetsItsNameBack(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	_, err := s.replicaUserFiles(s.place(), records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 8*kib)}, nil)
+	_, err := s.replicaUserFiles(s.place(), records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 8*kib)}, nil)
 	must(t, err)
-	_, err = s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
+	_, err = s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
 	must(t, err)
-	must(t, s.RemoveDiverged(s.divergedOf(t, 3), "test"))
+	must(t, s.RemoveDivergedDisks(s.divergedOf(t, 3), "test"))
 	wantContent(t, path, content)
 }

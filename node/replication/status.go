@@ -8,9 +8,9 @@ import (
 	"vmctl/snapshot/mirror"
 )
 
-// Status is the state of the peer's replica, as the primary knows it.
-type Status struct {
-	State            state.Phase
+// PeerReplicaStatus is the state of the peer's replica, as the primary knows it.
+type PeerReplicaStatus struct {
+	State            state.ReplicationPhase
 	Reason           string       // explains State
 	Disks            mirror.State // zero if the guest is not being replicated
 	Progress         float64      // resync progress, 0 to 1
@@ -19,17 +19,17 @@ type Status struct {
 
 // ReplicaStatus returns the status of the peer's replica. A synced replica is reported as
 // connecting while the peer is unreachable, because its real state is unknown.
-func ReplicaStatus(now state.State, peerReachable bool) Status {
-	status := Status{State: now.Phase(), Reason: now.Reason()}
-	if now.Phase() == state.Synced && !peerReachable {
+func ReplicaStatus(guestState state.State, peerReachable bool) PeerReplicaStatus {
+	status := PeerReplicaStatus{State: guestState.ReplicationPhase(), Reason: guestState.ReplicationReason()}
+	if guestState.ReplicationPhase() == state.Synced && !peerReachable {
 		status.State, status.Reason = state.Connecting, "the peer is unreachable"
 	}
-	if now.Protector() == nil {
+	if guestState.Protector() == nil {
 		return status
 	}
-	status.Disks = now.Protector().Disks()
-	if now.Phase() == state.Resync && status.Disks.Phase != mirror.Detached {
-		status.Progress, status.RemainingSeconds = status.Disks.Progress(), status.Disks.Remaining(time.Now()).Seconds()
+	status.Disks = guestState.Protector().MirrorState()
+	if guestState.ReplicationPhase() == state.Resync && status.Disks.Phase != mirror.Detached {
+		status.Progress, status.RemainingSeconds = status.Disks.ResyncProgress(), status.Disks.ResyncTimeLeft(time.Now()).Seconds()
 	}
 	return status
 }

@@ -12,12 +12,12 @@ import (
 // checkpoint at which the peer took the guest over. The new owner continues from the same content,
 // so the local disks can become its replica in place. Nothing is recorded if the new owner has
 // already turned them into a replica.
-func (s *Primary) RecordSwitchover(at records.SwitchoverPoint) {
-	err := s.SyncDisks()
+func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
+	err := s.FsyncDisks()
 	if err == nil {
 		err = s.guest.UpdateLocal(func(p *records.LocalState) {
-			if p.Epoch == at.Epoch {
-				p.Left, p.LeftAt = &at, time.Now()
+			if p.Epoch == point.Epoch {
+				p.Left, p.LeftAt = &point, time.Now()
 			}
 		})
 	}
@@ -26,18 +26,18 @@ func (s *Primary) RecordSwitchover(at records.SwitchoverPoint) {
 	}
 }
 
-// ClearSwitchover undoes RecordSwitchover when ownership was not transferred after all.
-func (s *Primary) ClearSwitchover() error {
-	if s.guest.State().Local().Left == nil {
+// ClearSwitchoverRecord undoes RecordSwitchover when ownership was not transferred after all.
+func (s *Primary) ClearSwitchoverRecord() error {
+	if s.guest.State().LocalState().Left == nil {
 		return nil
 	}
 	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })
 }
 
-// SyncDisks fsyncs the guest's disk files. They must be durable before a switchover is recorded.
-func (s *Primary) SyncDisks() (err error) {
+// FsyncDisks fsyncs the guest's disk files. They must be durable before a switchover is recorded.
+func (s *Primary) FsyncDisks() (err error) {
 	for _, d := range s.guest.Spec().Disks {
-		file, openErr := os.Open(s.guest.Disk(d).Path)
+		file, openErr := os.Open(s.guest.DiskFile(d).Path)
 		if openErr != nil {
 			err = errors.Join(err, openErr)
 			continue

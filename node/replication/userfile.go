@@ -20,9 +20,9 @@ type backgroundJob struct {
 	done   chan struct{}
 }
 
-// TryBeginBackground reserves the guest's disks for a background relocation, and reports whether
+// TryReserveForBackground reserves the guest's disks for a background relocation, and reports whether
 // they were free. cancel is called when a user's command needs the disks.
-func (s *Relocator) TryBeginBackground(cancel context.CancelFunc) (reserved bool) {
+func (s *DiskRelocator) TryReserveForBackground(cancel context.CancelFunc) (reserved bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.busy {
@@ -32,8 +32,8 @@ func (s *Relocator) TryBeginBackground(cancel context.CancelFunc) (reserved bool
 	return true
 }
 
-// Preempt cancels the background relocation, if there is one, and waits for it to end.
-func (s *Relocator) Preempt() {
+// CancelBackground cancels the background relocation, if there is one, and waits for it to end.
+func (s *DiskRelocator) CancelBackground() {
 	s.mu.Lock()
 	move := s.background
 	s.mu.Unlock()
@@ -46,22 +46,22 @@ func (s *Relocator) Preempt() {
 // renameOutdated renames the user's outdated file and returns the path at which to create its
 // successor.
 func renameOutdated(path string) (string, error) {
-	target := disk.LinkTarget(path)
+	target := disk.FollowSymlinks(path)
 	if disk.IsMissing(target) {
 		return target, nil
 	}
 	if outdated := target + state.OutdatedSuffix; !disk.IsMissing(outdated) { // move an older renamed file aside, because this relocation must not delete it
-		if err := disk.Rename(outdated, disk.UnusedPath(target+".old")); err != nil {
+		if err := disk.DurableRenameNoReplace(outdated, disk.UnusedPath(target+".old")); err != nil {
 			return "", err
 		}
 	}
-	return target, disk.Rename(target, target+state.OutdatedSuffix)
+	return target, disk.DurableRenameNoReplace(target, target+state.OutdatedSuffix)
 }
 
 // useUserFile records that a disk is in the user's path= file, and removes that file from the list
 // of files to delete.
 func useUserFile(p *records.LocalState, d vm.Disk) {
-	p.UseUserFile(d)
-	target := disk.LinkTarget(d.Path)
+	p.UseUserDiskFile(d)
+	target := disk.FollowSymlinks(d.Path)
 	p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == target })
 }

@@ -26,10 +26,10 @@ const verifyProgressInterval = 250 * time.Millisecond
 // in sync again.
 const alarmDiffers = "replica-differed"
 
-// Verify compares the guest's disks and memory with the replica, and waits until any differences
+// VerifyReplica compares the guest's disks and memory with the replica, and waits until any differences
 // are repaired. If inBackground is set, it idles half of the time to spare the disks and the link,
 // and a foreground verification preempts it.
-func (s *Primary) Verify(ctx context.Context, report func(model.Verification), inBackground bool) (model.Verification, error) {
+func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verification), inBackground bool) (model.Verification, error) {
 	now, name := s.guest.State(), s.guest.Name()
 	switch {
 	case now.Record().Spec.Protection.Level == vm.ProtectNone:
@@ -37,8 +37,8 @@ func (s *Primary) Verify(ctx context.Context, report func(model.Verification), i
 			WithHint("To protect it, use `vmctl vm set %s --protection resume`.", name)
 	case !now.IsRunning():
 		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
-	case now.Protector() == nil || now.Phase() != state.Synced:
-		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase()).
+	case now.Protector() == nil || now.ReplicationPhase() != state.Synced:
+		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.ReplicationPhase()).
 			WithHint("vmctl already compares such a replica. To wait for it, use `vmctl vm wait %s --state synced`.", name)
 	}
 	if inBackground {
@@ -54,13 +54,13 @@ func (s *Primary) Verify(ctx context.Context, report func(model.Verification), i
 	published := false
 	defer func() {
 		if published {
-			s.guest.SetVerifying(nil)
+			s.guest.SetActiveVerification(nil)
 		}
 	}()
 	return s.verify(ctx, now.Protector(), func(v model.Verification) {
 		published = true
-		s.guest.SetVerifying(&v)
-		report(v)
+		s.guest.SetActiveVerification(&v)
+		onProgress(v)
 	}, inBackground)
 }
 
@@ -69,7 +69,7 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 	v := model.Verification{VM: name, State: model.VerifyComparing, Time: model.Time{Time: began}}
 	var lastReport time.Time
 	step := began
-	found, err := p.Verify(ctx, func(now mirror.VerifyResult) {
+	found, err := p.VerifyDisks(ctx, func(now mirror.VerifyResult) {
 		if len(now.Differs) > 0 {
 			s.onReplicaDiffers(now.Differs)
 		} else if inBackground {
@@ -114,7 +114,7 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 // verifyMemory compares the guest's memory with the replica's and adds the result to v.
 func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *model.Verification, report func(model.Verification), inBackground bool) error {
 	lastReport, step := time.Now(), time.Now()
-	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerification) {
+	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerifyResult) {
 		if inBackground {
 			task.Sleep(ctx, min(time.Since(step), time.Second))
 			step = time.Now()
@@ -145,7 +145,7 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 	defer ticker.Stop()
 	for {
 		now := s.guest.State()
-		v.RepairedBytes, _ = p.Repaired()
+		v.RepairedBytes, _ = p.ResyncRepairs()
 		switch {
 		case now.Protector() != p:
 			return model.Errorf(model.Conflict, "verify the replica of %s: the guest stopped or moved before the repair was complete", v.VM).
@@ -164,7 +164,7 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 }
 
 // onReplicaDiffers raises the alarm for a replica that differs and is being repaired.
-func (s *Primary) onReplicaDiffers(ranges []mirror.Range) {
+func (s *Primary) onReplicaDiffers(ranges []mirror.DiskRange) {
 	name := s.guest.Name()
 	s.guest.MarkReplicaDiffers()
 	s.host.Alarms.Set(alarmDiffers, name, true, fmt.Sprintf(
@@ -179,14 +179,14 @@ func (s *Primary) onReplicaRepaired(p *checkpoint.Protector) {
 	}
 	name := s.guest.Name()
 	if p != nil {
-		sent, ranges := p.Repaired()
+		sent, ranges := p.ResyncRepairs()
 		s.host.Journal.Record(events.Warning, "replica-repaired", name, fmt.Sprintf("repaired %d bytes of the replica of %s: %s", sent, name, rangesText(ranges)))
 	}
 	s.host.Alarms.Set(alarmDiffers, name, false, "")
 }
 
 // rangesText formats the first few ranges for a message.
-func rangesText(ranges []mirror.Range) string {
+func rangesText(ranges []mirror.DiskRange) string {
 	const maxListed = 16
 	var parts []string
 	for i, r := range ranges {
@@ -200,7 +200,7 @@ func rangesText(ranges []mirror.Range) string {
 }
 
 func (s *Primary) storeVerification(v model.Verification) error {
-	record := records.Verification{Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes, Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes}
+	record := records.ReplicaVerification{Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes, Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes}
 	err := s.host.DB.Update(func(tx *store.Tx) error {
 		_, err := records.Verifications.Put(tx, s.guest.ID, record)
 		return err
@@ -211,9 +211,9 @@ func (s *Primary) storeVerification(v model.Verification) error {
 	return nil
 }
 
-// LastVerified returns the last verification completed on this node, or nil if there is none.
-func (s *Primary) LastVerified() *model.Verification {
-	var row store.Row[records.Verification]
+// LastVerification returns the last verification completed on this node, or nil if there is none.
+func (s *Primary) LastVerification() *model.Verification {
+	var row store.Row[records.ReplicaVerification]
 	err := s.host.DB.View(func(tx *store.Tx) (err error) {
 		row, err = records.Verifications.Get(tx, s.guest.ID)
 		return err

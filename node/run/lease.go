@@ -35,38 +35,38 @@ const frozenGuardTimeout = 10 * time.Second
 // ForwardLease sends every new lease deadline to the machine's guard. It must be called as soon as
 // the guard exists, because QEMU may take longer to start than a lease lasts. The returned function
 // stops the forwarding and waits for it to end.
-func (r *Runner) ForwardLease(g *state.Guest, client vm.Guard, epoch uint64) (stop func()) {
+func (r *Runner) ForwardLease(g *state.Guest, guardClient vm.Guard, epoch uint64) (stop func()) {
 	return task.Start(context.Background(), func(ctx context.Context) {
-		defer r.WatchGuard(client.Launch())()
+		defer r.WatchGuard(guardClient.Launch())()
 		var sent int64
-		enforced := client.Launch().DeadlineNS // the last deadline that the guard accepted; 0 once the freeze after it was checked
-		isolation := client.Launch().Isolation
+		enforced := guardClient.Launch().DeadlineNS // the last deadline that the guard accepted; 0 once the freeze after it was checked
+		isolation := guardClient.Launch().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
 		for {
 			s, changed := g.Watch()
-			if wanted := guard.Isolation(s.Record().Spec.Isolation); wanted != isolation {
+			if wanted := guard.IsolationPolicy(s.Record().Spec.Isolation); wanted != isolation {
 				isolation = wanted
-				updateIsolation(ctx, g, client, wanted)
+				updateIsolation(ctx, g, guardClient, wanted)
 			}
-			if s.Epoch() == epoch && s.Deadline() != sent && s.Deadline() > guard.Now() {
-				if err := r.renew(ctx, g, client, s, enforced); err == nil {
-					sent, enforced = s.Deadline(), s.Deadline()
+			if s.Epoch() == epoch && s.LeaseDeadline() != sent && s.LeaseDeadline() > guard.BoottimeNS() {
+				if err := r.renew(ctx, g, guardClient, s, enforced); err == nil {
+					sent, enforced = s.LeaseDeadline(), s.LeaseDeadline()
 				}
 			}
 			if enforced != 0 && enforced != guard.Forever {
-				expiry.Reset(time.Duration(max(enforced-guard.Now(), 0)) + guardGrace)
+				expiry.Reset(time.Duration(max(enforced-guard.BoottimeNS(), 0)) + guardGrace)
 			}
 			select {
 			case <-changed:
 			case <-expiry.C:
 				if enforced != 0 {
-					r.verifyFrozen(ctx, g, client)
+					r.verifyFrozen(ctx, g, guardClient)
 					sent, enforced = 0, 0
 				}
 			case <-ctx.Done():
 				return
-			case <-client.Done():
+			case <-guardClient.Done():
 				return
 			}
 		}
@@ -78,15 +78,15 @@ func (r *Runner) ForwardLease(g *state.Guest, client vm.Guard, epoch uint64) (st
 // otherwise prevent the guest from starting again.
 func (r *Runner) verifyFrozen(ctx context.Context, g *state.Guest, client vm.Guard) {
 	var err error
-	for begin := guard.Now(); ; {
+	for begin := guard.BoottimeNS(); ; {
 		var status guard.Status
 		if status, err = statusWithin(ctx, client, guardStatusTimeout); ctx.Err() != nil || errors.Is(err, guard.ErrGone) {
 			return
 		}
-		if err == nil && (status.Frozen || status.Deadline > guard.Now()) {
+		if err == nil && (status.Frozen || status.Deadline > guard.BoottimeNS()) {
 			return
 		}
-		if !errors.Is(err, context.DeadlineExceeded) || guard.Now()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.PID()) {
+		if !errors.Is(err, context.DeadlineExceeded) || guard.BoottimeNS()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.PID()) {
 			break
 		}
 	}
@@ -107,7 +107,7 @@ func statusWithin(ctx context.Context, client vm.Guard, timeout time.Duration) (
 
 // updateIsolation sends a changed isolation setting to a running guard. A guard started by an older
 // vmctl keeps its current setting.
-func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.Isolation) {
+func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.IsolationPolicy) {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	if err := client.SetIsolation(ctx, wanted); err != nil && ctx.Err() == nil {
@@ -120,17 +120,17 @@ func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wante
 // must check that the guest is frozen.
 func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s state.State, enforced int64) error {
 	timeout := renewTimeout
-	if left := enforced - guard.Now(); left > 0 {
+	if left := enforced - guard.BoottimeNS(); left > 0 {
 		timeout = min(timeout, time.Duration(min(left, int64(renewTimeout)))+guardGrace)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	if s.Arm() != 0 { // a guard accepts an earlier deadline only after Forever, and a new witness's lease may be shorter
+	if s.PendingArmRequest() != 0 { // a guard accepts an earlier deadline only after Forever, and a new witness's lease may be shorter
 		err = client.Renew(ctx, s.Epoch(), guard.Forever)
 	}
 	if err == nil {
-		err = client.Renew(ctx, s.Epoch(), s.Deadline())
+		err = client.Renew(ctx, s.Epoch(), s.LeaseDeadline())
 	}
 	if err != nil {
 		if ctx.Err() == nil {
@@ -138,9 +138,9 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 		}
 		return err
 	}
-	if s.Arm() != 0 {
-		g.ClearArm(s.Arm())
-		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.Arm()})
+	if s.PendingArmRequest() != 0 {
+		g.ClearArmRequest(s.PendingArmRequest())
+		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.PendingArmRequest()})
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-func TestMain(m *testing.M) { runtest.Main(m) }
+func TestMain(m *testing.M) { runtest.MainOrGuard(m) }
 
 // TestAgentBacksUpStoppedGuard checks that the agent kills a guest whose guard is stopped and
 // cannot freeze it, within the time that a failover allows. The agent also kills the guard, whose
@@ -30,25 +30,25 @@ func TestAgentBacksUpStoppedGuard(t *testing.T) {
 const leaseLeft = 3 * time.Second
 
 func stoppedGuard(t *testing.T, renewed bool) {
-	path := runtest.Dir(t)
-	client := runtest.Guard(t, guard.Launch{
-		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.Now() + int64(leaseLeft),
+	path := runtest.ShortTempDir(t)
+	client := runtest.StartGuard(t, guard.LaunchConfig{
+		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
 	})
 	status, err := client.Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.Launch) func() { return func() {} },
+		Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
 	stop := runner.ForwardLease(g.Guest, client, 3)
 	defer stop()
 	deadline := status.Deadline
 	if renewed {
-		deadline = guard.Now() + int64(leaseLeft)
-		g.Renew(ha.Renew{Epoch: 3, Deadline: ha.Time(deadline)})
+		deadline = guard.BoottimeNS() + int64(leaseLeft)
+		g.RenewLease(ha.Renew{Epoch: 3, Deadline: ha.Time(deadline)})
 		for s := status; s.Deadline != deadline; time.Sleep(time.Millisecond) {
 			if s, err = client.Status(t.Context()); err != nil {
 				t.Fatal(err)
@@ -64,8 +64,8 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	case <-time.After(10 * time.Second):
 		t.Fatal("a guest whose guard is stopped runs on beyond its lease")
 	}
-	t.Logf("killed %v after the deadline", time.Duration(guard.Now()-deadline))
-	if guard.Now() < deadline {
+	t.Logf("killed %v after the deadline", time.Duration(guard.BoottimeNS()-deadline))
+	if guard.BoottimeNS() < deadline {
 		t.Error("killed before the deadline")
 	}
 	stop() // waits until the guard has been killed too
@@ -74,25 +74,25 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	if _, err := guard.Attach(attachCtx, path("json")); !errors.Is(err, guard.ErrGone) {
 		t.Errorf("the stopped guard is still there: %v", err)
 	}
-	g.Desk.Want(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
+	g.Desk.WantAlarmsAndNotifications(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
 }
 
 // TestLateGuardKeepsFrozenGuest checks that a frozen guest is not killed when its guard answers
 // late, as on an overloaded host.
 func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	t.Parallel()
-	path := runtest.Dir(t)
-	client := runtest.Guard(t, guard.Launch{
-		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.Now() + int64(leaseLeft),
+	path := runtest.ShortTempDir(t)
+	client := runtest.StartGuard(t, guard.LaunchConfig{
+		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.BoottimeNS() + int64(leaseLeft),
 	})
 	status, err := client.Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.Launch) func() { return func() {} },
+		Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
 	defer runner.ForwardLease(g.Guest, client, 3)()
 	for _, pid := range []int{status.GuardPID, client.PID()} {
@@ -100,7 +100,7 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	late := time.Duration(status.Deadline-guard.Now()) + guardGrace + 5*guardStatusTimeout
+	late := time.Duration(status.Deadline-guard.BoottimeNS()) + guardGrace + 5*guardStatusTimeout
 	select {
 	case <-client.Dead():
 		t.Error("a frozen guest was killed, because its guard answered late")
@@ -112,7 +112,7 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	if s, err := client.Status(t.Context()); err != nil || !s.Frozen {
 		t.Errorf("%+v, %v; want a frozen guest", s, err)
 	}
-	g.Desk.Want(t, "a late guard", nil, nil)
+	g.Desk.WantAlarmsAndNotifications(t, "a late guard", nil, nil)
 }
 
 // TestArmedLeaseIsShorter checks that the first lease from a new witness can shorten the deadline
@@ -120,15 +120,15 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 // that applied in between.
 func TestArmedLeaseIsShorter(t *testing.T) {
 	t.Parallel()
-	path, short, long := runtest.Dir(t), guard.Now()+int64(time.Minute), guard.Now()+int64(time.Hour)
-	client := runtest.Guard(t, guard.Launch{ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: long})
-	g := statetest.New(t, "a")
-	runner := &Runner{Core: &statetest.Core{}, Log: slog.New(slog.DiscardHandler)}
+	path, short, long := runtest.ShortTempDir(t), guard.BoottimeNS()+int64(time.Minute), guard.BoottimeNS()+int64(time.Hour)
+	client := runtest.StartGuard(t, guard.LaunchConfig{ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: long})
+	g := statetest.NewGuest(t, "a")
+	runner := &Runner{Core: &statetest.FakeLeaseCore{}, Log: slog.New(slog.DiscardHandler)}
 	for _, c := range []struct {
 		arm  uint64
 		want int64
 	}{{0, long}, {1, short}} {
-		if err := runner.renew(t.Context(), g.Guest, client, statetest.Fields{Epoch: 3, Deadline: short, Arm: c.arm}.State(), long); err != nil {
+		if err := runner.renew(t.Context(), g.Guest, client, statetest.StateFields{Epoch: 3, Deadline: short, Arm: c.arm}.State(), long); err != nil {
 			t.Fatal(err)
 		}
 		if s, err := client.Status(t.Context()); err != nil || s.Deadline != c.want {

@@ -28,16 +28,16 @@ type SavedState struct {
 	Commit func(context.Context) error
 }
 
-// StartFrom resumes the guest from saved in a new QEMU process. options describes the guest's
+// StartFromSavedState resumes the guest from saved in a new QEMU process. options describes the guest's
 // disks.
-func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, saved SavedState, options vm.Options) (*state.Machine, error) {
+func (r *Runner) StartFromSavedState(ctx context.Context, g *state.Guest, epoch uint64, saved SavedState, options vm.StartOptions) (*state.Machine, error) {
 	if st := g.State(); !st.HasLease() {
 		return nil, ErrNoLease
 	}
 	options.Incoming = true
 	// An unlimited lease deadline is safe here: until Resume puts the process under the real lease,
 	// QEMU only waits for its state and executes no guest code.
-	request := r.Request(g, epoch-1, guard.Forever, options)
+	request := r.NewStartRequest(g, epoch-1, guard.Forever, options)
 	request.Layout.RAMFile = saved.RAM
 	m := &state.Machine{Epoch: epoch}
 	waitFill := saved.startFill(ctx)
@@ -88,10 +88,10 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 	if err := m.ConnectNICs(); err != nil {
 		return err
 	}
-	if err := m.LoadDevices(ctx, saved.Devices, saved.RAM); err != nil {
+	if err := m.LoadDeviceState(ctx, saved.Devices, saved.RAM); err != nil {
 		return err
 	}
-	if err := BlockOutput(ctx, g, m); err != nil {
+	if err := BlockOutputIfRequired(ctx, g, m); err != nil {
 		return err
 	}
 	st := g.State()
@@ -102,14 +102,14 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 		m.CapturedAt = saved.CapturedAt()
 	}
 	m.Epoch, m.ResumedConnections = epoch, append([]byte{}, saved.Connections...)
-	if err := m.Guard().Claim(ctx, epoch, st.Deadline()); err != nil {
+	if err := m.Guard().Claim(ctx, epoch, st.LeaseDeadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
 	m.StopLease = r.ForwardLease(g, m.Guard(), epoch)
 	if err := saved.Commit(ctx); err != nil {
 		return err
 	}
-	if err := g.Ledger().BeginRun(); err != nil {
+	if err := g.Ledger().BeginGuestRun(); err != nil {
 		return err
 	}
 	if saved.ShouldRun() {
@@ -117,7 +117,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 			return fmt.Errorf("continue the guest: %w", err)
 		}
 	}
-	if err := m.Announce(ctx); err != nil {
+	if err := m.AnnounceSelf(ctx); err != nil {
 		g.Log.Info("cannot announce the guest's new location to the network", "error", err)
 	}
 	return nil
@@ -129,11 +129,11 @@ func mustBlockOutput(g *state.Guest) bool {
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// BlockOutput blocks the guest's NICs if the guest may send nothing while it is unprotected, as at
-// level ft with degraded=hold. Such a guest must not run if BlockOutput fails. The error wraps
+// BlockOutputIfRequired blocks the guest's NICs if the guest may send nothing while it is unprotected, as at
+// level ft with degraded=hold. Such a guest must not run if BlockOutputIfRequired fails. The error wraps
 // vm.ErrMissingPrerequisite, so the failure is blamed on the host and the guest's saved state is
 // retained.
-func BlockOutput(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
+func BlockOutputIfRequired(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !mustBlockOutput(g) {
 		return nil
 	}

@@ -21,8 +21,8 @@ import (
 // fakeGuard is a guard that accepts every request.
 type fakeGuard struct{ vm.Guard }
 
-func (fakeGuard) PID() int                 { return 1 }
-func (fakeGuard) Launch() (l guard.Launch) { return l }
+func (fakeGuard) PID() int                       { return 1 }
+func (fakeGuard) Launch() (l guard.LaunchConfig) { return l }
 func (fakeGuard) Status(context.Context) (guard.Status, error) {
 	return guard.Status{Deadline: guard.Forever}, nil
 }
@@ -38,8 +38,8 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 	for name, degraded := range map[string]string{"hold": vm.DegradedHold, "run": vm.DegradedRun, "refused": vm.DegradedHold} {
 		t.Run(name, func(t *testing.T) {
 			want, refused, committed := degraded == vm.DegradedHold, name == "refused", false
-			server := qmptest.StartMachine(t, qmp.StateInMigrate)
-			server.Return("qom-list", []any{})
+			server := qmptest.StartFakeMachine(t, qmp.StateInMigrate)
+			server.SetReply("qom-list", []any{})
 			server.Handle("chardev-add", func(call *qmptest.Call) (any, error) {
 				var args struct {
 					Backend struct {
@@ -48,7 +48,7 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 						}
 					}
 				}
-				if err := call.Decode(&args); err != nil {
+				if err := call.DecodeArgs(&args); err != nil {
 					return nil, err
 				}
 				socket, err := net.Listen("unix", args.Backend.Data.Addr.Data.Path)
@@ -67,22 +67,24 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 				}
 				return nil, nil
 			})
-			g := statetest.New(t, "a")
-			statetest.Set(g, func(s *statetest.Fields) {
+			g := statetest.NewGuest(t, "a")
+			statetest.SetState(g, func(s *statetest.StateFields) {
 				s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}}
 				s.Record.Spec.Protection = vm.Protection{Level: vm.ProtectFT, Degraded: degraded}
 			})
-			g.Renew(ha.Renew{Epoch: 1, Deadline: ha.Time(guard.Forever)})
+			g.RenewLease(ha.Renew{Epoch: 1, Deadline: ha.Time(guard.Forever)})
 			platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
-			platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) { return qmp.Dial(ctx, server.Path(), nil) }
+			platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) {
+				return qmp.Dial(ctx, server.SocketPath(), nil)
+			}
 			layout := g.Layout
-			layout.Runtime = runtest.Dir(t)("")
+			layout.Runtime = runtest.ShortTempDir(t)("")
 			m := &state.Machine{Machine: vm.NewMachine(platform, g.Spec(), layout, fakeGuard{})}
 			if err := m.Adopt(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			defer m.Close()
-			runner := &Runner{WatchGuard: func(guard.Launch) func() { return func() {} }}
+			runner := &Runner{WatchGuard: func(guard.LaunchConfig) func() { return func() {} }}
 			err := runner.Resume(t.Context(), g.Guest, m, 1, SavedState{
 				Devices: qmptest.FakeDeviceState(1000), RAM: os.DevNull, ShouldRun: func() bool { return true }, Commit: func(context.Context) error { committed = true; return nil },
 			})

@@ -17,11 +17,11 @@ import (
 type Runner struct {
 	Host     vm.Host
 	Platform vm.Platform
-	Core     state.EventSink
+	Core     state.LeaseEventSink
 	Journal  *events.Journal
 	Log      *slog.Logger
 	// WatchGuard registers a guard with the host's watchdog until the returned function is called.
-	WatchGuard func(guard.Launch) (uncover func())
+	WatchGuard func(guard.LaunchConfig) (uncover func())
 	// UsedDisks returns the disk files of all guests on this node except the one with the given
 	// UUID.
 	UsedDisks func(but string) []string
@@ -36,8 +36,8 @@ var ErrNoLease = errors.New("there is no lease: neither the peer nor the witness
 // the same size: the agent restarts within a lease, and no guest notices.
 const guestOOMScoreAdj = -850
 
-// Start boots the guest from its disks under its current lease.
-func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, options vm.Options) (*state.Machine, error) {
+// Boot boots the guest from its disks under its current lease.
+func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options vm.StartOptions) (*state.Machine, error) {
 	s := g.State()
 	if !s.HasLease() {
 		return nil, ErrNoLease
@@ -45,15 +45,15 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 	m := &state.Machine{Epoch: epoch}
 	gated := mustBlockOutput(g) && !options.Paused
 	options.Paused = options.Paused || gated
-	request := r.Request(g, epoch, s.Deadline(), options)
+	request := r.NewStartRequest(g, epoch, s.LeaseDeadline(), options)
 	request.OnGuardStarted = func(guard vm.Guard) { m.StopLease = r.ForwardLease(g, guard, epoch) }
 	request.CurrentDeadline = func() int64 {
 		if st := g.State(); st.Epoch() == epoch && st.HasLease() {
-			return st.Deadline()
+			return st.LeaseDeadline()
 		}
 		return 0
 	}
-	g.Ledger().CheckSeals()
+	g.Ledger().CheckImageSeals()
 	var err error
 	if m.Machine, err = vm.Start(ctx, r.Platform, request); err != nil {
 		if m.StopLease != nil {
@@ -62,7 +62,7 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 		return nil, err
 	}
 	if gated {
-		if err = BlockOutput(ctx, g, m); err == nil {
+		if err = BlockOutputIfRequired(ctx, g, m); err == nil {
 			err = m.Continue(ctx)
 		}
 	}
@@ -75,37 +75,37 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 	return m, nil
 }
 
-// Request builds the start request for a guest. leaseDeadline is in nanoseconds of CLOCK_BOOTTIME.
-func (r *Runner) Request(g *state.Guest, epoch uint64, deadline int64, options vm.Options) vm.StartRequest {
+// NewStartRequest builds the start request for a guest. leaseDeadline is in nanoseconds of CLOCK_BOOTTIME.
+func (r *Runner) NewStartRequest(g *state.Guest, epoch uint64, leaseDeadline int64, options vm.StartOptions) vm.StartRequest {
 	return vm.StartRequest{
 		Spec: g.Spec(), Layout: g.DiskLayout(), Host: r.Host, Options: options,
-		UsedDisks: r.UsedDisks(g.ID), Epoch: epoch, DeadlineNS: deadline,
-		Limits: guard.Limits{OOMScoreAdj: new(guestOOMScoreAdj)}, OnWritesTracked: g.Ledger().BeginRun,
+		UsedDisks: r.UsedDisks(g.ID), Epoch: epoch, DeadlineNS: leaseDeadline,
+		Limits: guard.ProcessPriorities{OOMScoreAdj: new(guestOOMScoreAdj)}, OnWritesTracked: g.Ledger().BeginGuestRun,
 	}
 }
 
-// ExportSocket returns the path of the NBD socket on which QEMU exports the disks for comparison
+// NBDExportSocket returns the path of the NBD socket on which QEMU exports the disks for comparison
 // with the replica.
-func ExportSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "nbd.sock") }
+func NBDExportSocket(layout vm.Layout) string { return filepath.Join(layout.Runtime, "nbd.sock") }
 
-// MirrorSocket returns the path of the socket on which the agent receives QEMU's mirrored disk
+// DiskMirrorSocket returns the path of the socket on which the agent receives QEMU's mirrored disk
 // writes.
-func MirrorSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "mirror.sock") }
+func DiskMirrorSocket(layout vm.Layout) string { return filepath.Join(layout.Runtime, "mirror.sock") }
 
-// IntentSocket returns the path of the socket on which the agent serves the activity log, which
+// ActivityLogSocket returns the path of the socket on which the agent serves the activity log, which
 // records the disk areas that QEMU is about to write.
-func IntentSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "intent.sock") }
+func ActivityLogSocket(layout vm.Layout) string { return filepath.Join(layout.Runtime, "intent.sock") }
 
 // DirtyMapFile returns the path of the file that lists the disk chunks that may differ from the
 // replica. The file is valid only for the current QEMU process and host boot.
-func DirtyMapFile(l vm.Layout) string { return filepath.Join(l.Runtime, "dirty.map") }
+func DirtyMapFile(layout vm.Layout) string { return filepath.Join(layout.Runtime, "dirty.map") }
 
-// Sweep removes what an exited guest left outside its own directory: QEMU's resources, and those
+// CleanUpAfterExit removes what an exited guest left outside its own directory: QEMU's resources, and those
 // that a killed agent created for it.
-func (r *Runner) Sweep(g *state.Guest) {
+func (r *Runner) CleanUpAfterExit(g *state.Guest) {
 	r.RemoveReplicationFiles(g)
 	vm.RemoveStaleCgroups()
-	if err := vm.Clean(r.Platform, g.Spec(), g.Layout, false); err != nil {
+	if err := vm.CleanUpAfterExit(r.Platform, g.Spec(), g.Layout, false); err != nil {
 		g.Log.Warn("cannot remove all files of the stopped guest", "error", err)
 	}
 }
@@ -114,7 +114,7 @@ func (r *Runner) Sweep(g *state.Guest) {
 // must not find. The next start cleans up everything else.
 func (r *Runner) RemoveReplicationFiles(g *state.Guest) {
 	var err error
-	for _, path := range []string{ExportSocket(g.Layout), MirrorSocket(g.Layout), IntentSocket(g.Layout), DirtyMapFile(g.Layout)} {
+	for _, path := range []string{NBDExportSocket(g.Layout), DiskMirrorSocket(g.Layout), ActivityLogSocket(g.Layout), DirtyMapFile(g.Layout)} {
 		if failed := os.Remove(path); !errors.Is(failed, os.ErrNotExist) {
 			err = errors.Join(err, failed)
 		}

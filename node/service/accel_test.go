@@ -31,15 +31,15 @@ func TestAcceleratorChoice(t *testing.T) {
 		{host.AccelResult{Accel: host.TCG, Pending: true}, host.KVM, host.KVM, nil},
 		{host.AccelResult{Accel: host.KVM}, host.TCG, host.TCG, nil},
 	} {
-		c := &Commands{Journal: desk.Journal, Accel: func(context.Context) host.AccelResult { return test.found }}
+		c := &GuestCommands{Journal: desk.Journal, Accel: func(context.Context) host.AccelResult { return test.found }}
 		spec := vm.Spec{Name: "web", Accel: test.wanted}
 		host, warnNoKVM := c.hostFor(t.Context(), spec)
-		spec = spec.Defaults(host)
+		spec = spec.WithDefaults(host)
 		if err := spec.Validate(host); err == nil && spec.Accel != test.made || err != nil && (test.made != "" || !strings.Contains(err.Error(), "KVM does not work")) {
 			t.Errorf("%+v: wanted %q, made for %q, %v", test.found, test.wanted, spec.Accel, err)
 		}
-		desk.Want(t, spec.Name+" "+test.wanted+", not made", nil, nil)
+		desk.WantAlarmsAndNotifications(t, spec.Name+" "+test.wanted+", not made", nil, nil)
 		warnNoKVM()
-		desk.Want(t, spec.Name+" "+test.wanted, nil, test.wantEvents)
+		desk.WantAlarmsAndNotifications(t, spec.Name+" "+test.wanted, nil, test.wantEvents)
 	}
 }

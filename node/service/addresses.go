@@ -26,7 +26,7 @@ func guestAddresses(spec vm.Spec, reported []qga.NIC) (addresses []string) {
 		}
 	}
 	if len(found) == 0 {
-		for _, text := range spec.CloudInit.Addresses() {
+		for _, text := range spec.CloudInit.StaticAddresses() {
 			if address, err := netip.ParseAddr(text); err == nil {
 				found = append(found, address)
 			}

@@ -10,12 +10,12 @@ import (
 // peerAlarmsTimeout limits the query of the peer's alarms.
 const peerAlarmsTimeout = 2 * time.Second
 
-// Alarms collects the active alarms of both nodes. It implements api.Alarmer.
-type Alarms struct{ Commands *Commands }
+// AlarmCollector collects the active alarms of both nodes. It implements api.Alarmer.
+type AlarmCollector struct{ Commands *GuestCommands }
 
 // Standing returns the active alarms of this node and, unless localOnly is set, of a reachable
 // peer.
-func (a Alarms) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
+func (a AlarmCollector) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
 	c := a.Commands
 	all := []api.NodeAlarms{{Node: c.Node, Alarms: c.NodeStatus().Alarms}}
 	if localOnly || !c.Core.IsPeerReachable() {

@@ -15,7 +15,7 @@ import (
 // Autostart starts this node's autostart guests, once per host boot. In maintenance mode it waits
 // until maintenance ends. bootID identifies the host boot, so restarting only the agent starts
 // nothing.
-func (c *Commands) Autostart(ctx context.Context, bootID string) {
+func (c *GuestCommands) Autostart(ctx context.Context, bootID string) {
 	if c.Self.HostRebooted(bootID) {
 		for c.Self.InMaintenance() && ctx.Err() == nil {
 			task.Sleep(ctx, time.Second)
@@ -29,12 +29,12 @@ func (c *Commands) Autostart(ctx context.Context, bootID string) {
 			}
 		}
 	}
-	if err := c.Self.RecordHostBoot(bootID); err != nil {
+	if err := c.Self.RecordAutostartDone(bootID); err != nil {
 		c.Log.Warn("cannot record that autostart is complete; the next agent will repeat it", "error", err)
 	}
 }
 
-func (c *Commands) autostart(ctx context.Context, g *guest.Guest) error {
+func (c *GuestCommands) autostart(ctx context.Context, g *guest.Guest) error {
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
 	now := g.State()
@@ -47,7 +47,7 @@ func (c *Commands) autostart(ctx context.Context, g *guest.Guest) error {
 	if _, err := c.admitHere("start", spec, false); err != nil {
 		return err
 	}
-	if err := g.SetRun(ctx, true); err != nil {
+	if err := g.SetShouldRun(ctx, true); err != nil {
 		return err
 	}
 	c.Journal.Record(events.Info, "autostart", spec.Name, spec.Name+" starts with its host")

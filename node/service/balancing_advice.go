@@ -18,16 +18,16 @@ import (
 // Balancer balances guests between the two hosts and runs load-balanced services. It implements
 // api.Balancer.
 type Balancer struct {
-	Commands   *Commands
+	Commands   *GuestCommands
 	Agent      *api.Client // client for this node's agent
 	Alarms     *events.Alarms
-	Thresholds scheduler.Thresholds
+	Thresholds scheduler.BalanceThresholds
 
-	states sync.Map // network.ServiceState by service name
+	states sync.Map // network.VIPServiceState by service name
 }
 
 func sharedSettings[T any](b *Balancer, kind string) records.Settings[T] {
-	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, Share: b.Commands.Exchange.Trigger}
+	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, Share: b.Commands.Exchange.TriggerSync}
 }
 
 func (b *Balancer) isAuto() bool {
@@ -36,8 +36,8 @@ func (b *Balancer) isAuto() bool {
 }
 
 // SetAuto turns automatic load balancing on or off.
-func (b *Balancer) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
-	if err := sharedSettings[bool](b, "balance").Set("auto", &on); err != nil {
+func (b *Balancer) SetAuto(ctx context.Context, enabled bool) (api.Balance, error) {
+	if err := sharedSettings[bool](b, "balance").Set("auto", &enabled); err != nil {
 		return api.Balance{}, err
 	}
 	return b.Balance(ctx)
@@ -68,7 +68,7 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 	if err != nil {
 		return out, fmt.Errorf("measure the load of both hosts: %w", err)
 	}
-	advice, capacity := pair.Decide(time.Now()), b.Commands.AdmissionState()
+	advice, capacity := pair.ChooseMigration(time.Now()), b.Commands.AdmissionInput()
 	out.Seconds, out.Reason, out.Stay = seconds, advice.Reason, advice.StayReasons
 	if advice.Guest >= 0 {
 		g := pair.Guests[advice.Guest]
@@ -76,7 +76,7 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 		capacity = withOwner(capacity, out.VM, out.To)
 	}
 	for i, h := range pair.Hosts {
-		need, fits := capacity.FitsAlone(h.Name)
+		need, fits := capacity.FitsWithoutPeer(h.Name)
 		after := advice.After[i].Used
 		out.Hosts = append(out.Hosts, api.BalanceHost{
 			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory, CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
@@ -108,7 +108,7 @@ func (b *Balancer) blockedReason(status api.Status) string {
 	return ""
 }
 
-func withOwner(capacity admission.Pair, guest, to string) admission.Pair {
+func withOwner(capacity admission.HostPair, guest, to string) admission.HostPair {
 	capacity.Guests = slices.Clone(capacity.Guests)
 	for i, g := range capacity.Guests {
 		if g.Spec.Name == guest {
@@ -119,8 +119,8 @@ func withOwner(capacity admission.Pair, guest, to string) admission.Pair {
 }
 
 // immovableReason returns why the balancer must not migrate a guest to the given host, or "".
-func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admission.Pair, to string) string {
-	switch _, fits := withOwner(capacity, v.Name, to).FitsAlone(to); {
+func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admission.HostPair, to string) string {
+	switch _, fits := withOwner(capacity, v.Name, to).FitsWithoutPeer(to); {
 	case spec.Recovery.Pinned:
 		return "it is pinned"
 	case v.State != string(vm.StateRunning):

@@ -55,10 +55,10 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 		}
 	}
 	p.Thresholds = b.Thresholds
-	capacity := b.Commands.AdmissionState()
+	capacity := b.Commands.AdmissionInput()
 	for i, u := range used {
-		has := scheduler.Load{CPU: float64(max(u.Host.CPUs, 1)), Memory: float64(max(u.Host.MemoryBytes, 1))}
-		p.Hosts[i] = scheduler.Host{Name: u.Node, Capacity: has, Used: scheduler.Load{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
+		has := scheduler.CPUAndMemory{CPU: float64(max(u.Host.CPUs, 1)), Memory: float64(max(u.Host.MemoryBytes, 1))}
+		p.Hosts[i] = scheduler.HostLoad{Name: u.Node, Capacity: has, Used: scheduler.CPUAndMemory{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
 		for _, v := range status.VMs {
 			g := b.Commands.Guests.Get(v.UUID)
 			if g == nil || v.Owner != u.Node {
@@ -69,7 +69,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 				own = u.Guests[at]
 			}
 			p.Guests = append(p.Guests, scheduler.BalanceGuest{
-				Name: v.Name, Host: i, Usage: scheduler.Load{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
+				Name: v.Name, Host: i, Usage: scheduler.CPUAndMemory{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
 				CopyBytes: float64(migrationBytes(v, own)), LastMigrated: lastSeenOnPeer(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: immovableReason(v, g.Spec(), own, capacity, used[1-i].Node),
 			})
 		}

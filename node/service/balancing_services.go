@@ -22,18 +22,18 @@ const alarmService = "service-degraded"
 
 const maxServices = 32
 
-func parseService(s api.Service) (network.Service, error) {
-	return network.ParseService(s.Bridge, s.Address, s.Gateway, s.Check, s.Ports, s.To)
+func parseService(s api.Service) (network.VIPService, error) {
+	return network.ParseVIPService(s.Bridge, s.Address, s.Gateway, s.Check, s.Ports, s.To)
 }
 
 // SetService adds a load-balanced service, or replaces the service with the same name.
 func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, error) {
 	s.Node, s.Healthy, s.Problem = "", nil, ""
 	parsed, err := parseService(s)
-	if vm.CheckName(s.Name) != nil {
+	if vm.CheckGuestName(s.Name) != nil {
 		err = errors.New("use a name of a-z, 0-9, '-' and '.'")
 	}
-	if err = cmp.Or(err, network.CheckBridge(s.Bridge)); err != nil {
+	if err = cmp.Or(err, network.CheckBridgeExists(s.Bridge)); err != nil {
 		return s, api.Errorf(api.Usage, "service %q: %v", s.Name, err)
 	}
 	all, err := sharedSettings[api.Service](b, "service").All()
@@ -69,7 +69,7 @@ func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.Service,
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		s := all[name]
 		stored, _ := b.states.Load(name)
-		state, _ := stored.(network.ServiceState)
+		state, _ := stored.(network.VIPServiceState)
 		if s.Healthy, s.Problem = state.Healthy, state.Problem; state.Here {
 			s.Node = b.Commands.Node
 		} else if i := slices.IndexFunc(peerServices, func(o api.Service) bool { return o.Name == name && o.Node != "" }); i >= 0 {
@@ -83,7 +83,7 @@ func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.Service,
 // RunServices runs this node's side of every load-balanced service until ctx is done.
 func (b *Balancer) RunServices(ctx context.Context) {
 	type runner struct {
-		service *atomic.Pointer[network.Service]
+		service *atomic.Pointer[network.VIPService]
 		stop    func()
 	}
 	running := map[string]runner{}
@@ -107,10 +107,10 @@ func (b *Balancer) RunServices(ctx context.Context) {
 			} else if ok {
 				k.service.Store(&parsed)
 			} else {
-				service := new(atomic.Pointer[network.Service])
+				service := new(atomic.Pointer[network.VIPService])
 				service.Store(&parsed)
 				running[s.Name] = runner{service, task.Start(ctx, func(ctx context.Context) {
-					network.RunService(ctx, b.Commands.Node, service.Load, func(state network.ServiceState) { b.states.Store(s.Name, state) })
+					network.RunVIPService(ctx, b.Commands.Node, service.Load, func(state network.VIPServiceState) { b.states.Store(s.Name, state) })
 				})}
 			}
 			if s.Problem != "" {

@@ -15,7 +15,7 @@ import (
 
 // hostCapacity returns a cluster node's capacity for guests. The peer's capacity is known only once
 // the peer has advertised it.
-func (c *Commands) hostCapacity(node string) admission.Host {
+func (c *GuestCommands) hostCapacity(node string) admission.Host {
 	if node == c.Node {
 		return admission.Host{Name: node, Capacity: vm.ResourceUse{Memory: c.Host.Memory, Files: c.RAMDirSize(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
 	}
@@ -24,7 +24,7 @@ func (c *Commands) hostCapacity(node string) admission.Host {
 }
 
 // RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
-func (c *Commands) RAMDirSize() vm.Size {
+func (c *GuestCommands) RAMDirSize() vm.Size {
 	size, err := disk.TmpfsSize(c.RAMDir)
 	if err != nil {
 		return 0
@@ -32,12 +32,12 @@ func (c *Commands) RAMDirSize() vm.Size {
 	return vm.Size(size)
 }
 
-// AdmissionState returns the cluster's hosts and all guests, including those being provisioned, as
+// AdmissionInput returns the cluster's hosts and all guests, including those being provisioned, as
 // input for admission checks.
-func (c *Commands) AdmissionState() admission.Pair {
-	record, _ := c.Members.Current()
+func (c *GuestCommands) AdmissionInput() admission.HostPair {
+	record, _ := c.Members.RecordAndIdentity()
 	guests := c.Guests.List()
-	p := admission.Pair{Self: c.Node, Guests: make([]admission.Guest, 0, len(guests))}
+	p := admission.HostPair{Self: c.Node, Guests: make([]admission.Guest, 0, len(guests))}
 	for _, m := range record.Members {
 		p.Hosts = append(p.Hosts, c.hostCapacity(m.Name))
 	}
@@ -55,20 +55,20 @@ func (c *Commands) AdmissionState() admission.Pair {
 }
 
 // admitHere returns an error if this host lacks the memory to run the guest.
-func (c *Commands) admitHere(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
-	admitted, err := c.AdmissionState().CheckLocalMemory(verb, spec, force)
+func (c *GuestCommands) admitHere(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
+	admitted, err := c.AdmissionInput().CheckLocalMemory(verb, spec, force)
 	c.recordForced(spec.Name, admitted)
 	return admitted.Warnings, err
 }
 
 // admitForFailover returns an error if, with this guest, one node could no longer run all protected
 // guests alone. A node without a peer checks only its own memory.
-func (c *Commands) admitForFailover(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
+func (c *GuestCommands) admitForFailover(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
 	if _, paired := c.Members.Peer(); !paired {
 		return c.admitHere(verb, spec, force)
 	}
-	pair := c.AdmissionState()
-	if text := pair.CheckpointMemoryWarning(spec, c.Memory, vm.Size(c.Budget.Reserve())); text != "" {
+	pair := c.AdmissionInput()
+	if text := pair.CheckpointMemoryWarning(spec, c.Memory, vm.Size(c.Budget.ReservedBytes())); text != "" {
 		warnings = append(warnings, text)
 	}
 	admitted, err := pair.CheckFailoverCapacity(verb, spec, force)
@@ -78,19 +78,19 @@ func (c *Commands) admitForFailover(verb string, spec vm.Spec, force bool) (warn
 
 // admitDisks returns an error if a new guest's disks do not fit on this host, or on the peer if
 // they are replicated.
-func (c *Commands) admitDisks(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
-	if err := images.CheckFileSizes(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
+func (c *GuestCommands) admitDisks(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+	if err := images.CheckFileSizeLimit(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
 		return nil, specError(err)
 	}
-	free, err := c.Space.Free(c.StateDir)
+	free, err := c.Space.UnreservedBytes(c.StateDir)
 	if err != nil {
 		return nil, err
 	}
 	local, replica := images.RequiredSpace(spec)
-	needs := []admission.DiskDemand{{FreeSpace: admission.FreeSpace{Node: c.Node, Free: free}, Required: local}}
+	needs := []admission.DiskDemand{{FreeDiskSpace: admission.FreeDiskSpace{Node: c.Node, Free: free}, Required: local}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
 		if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && peerInfo.Grows { // older agents may not advertise free space
-			needs = append(needs, admission.DiskDemand{FreeSpace: admission.FreeSpace{Node: other.Name, Free: peerInfo.Room}, Required: replica})
+			needs = append(needs, admission.DiskDemand{FreeDiskSpace: admission.FreeDiskSpace{Node: other.Name, Free: peerInfo.Room}, Required: replica})
 		}
 	}
 	admitted, err := admission.CheckNewDisks(spec.Name, needs, force)
@@ -99,25 +99,25 @@ func (c *Commands) admitDisks(spec vm.Spec, images vm.SourceImages, force bool) 
 }
 
 // recordForced logs an event for each admission check that passed only because of --force.
-func (c *Commands) recordForced(guest string, admitted admission.Result) {
+func (c *GuestCommands) recordForced(guest string, admitted admission.Result) {
 	for _, text := range admitted.Forced {
 		c.Journal.Record(events.Warning, "overcommitted", guest, text+"; the user gave --force")
 	}
 }
 
-func isMember(record cluster.Cluster, node string) bool {
+func isMember(record cluster.MembershipRecord, node string) bool {
 	return slices.ContainsFunc(record.Members, func(m cluster.Member) bool { return m.Name == node })
 }
 
 // checkClusterConstraints validates the parts of a spec that depend on the cluster: peer support,
 // start order and home node. before is the spec being replaced, or nil.
-func (c *Commands) checkClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
+func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
 	if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
 		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
 			WithHint("Upgrade it first, or use protection resume.")
 	}
 	if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
-		if err := peerInfo.CheckSupports(spec); err != nil {
+		if err := peerInfo.CheckSupportsSpec(spec); err != nil {
 			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
 		}
 	}
@@ -128,7 +128,7 @@ func (c *Commands) checkClusterConstraints(verb string, spec vm.Spec, before *vm
 			s := g.Spec()
 			known[s.Name] = s.Recovery.After
 		}
-		if problem := scheduler.CheckOrder(spec.Name, after, known); problem != "" {
+		if problem := scheduler.StartOrderProblem(spec.Name, after, known); problem != "" {
 			return api.Errorf(api.Usage, "%s %s: %s", verb, spec.Name, problem)
 		}
 	}
@@ -136,7 +136,7 @@ func (c *Commands) checkClusterConstraints(verb string, spec vm.Spec, before *vm
 	if home == c.Node || before != nil && before.Recovery.Home == home {
 		return nil
 	}
-	if record, _ := c.Members.Current(); !isMember(record, home) {
+	if record, _ := c.Members.RecordAndIdentity(); !isMember(record, home) {
 		return api.Errorf(api.Usage, "%s %s: the recovery home %q is not a node of this cluster", verb, spec.Name, home)
 	}
 	return nil

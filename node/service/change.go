@@ -15,9 +15,9 @@ import (
 
 // Change applies a partial spec, in YAML or JSON, to a guest. skipAdmission turns failed checks of
 // failover capacity and MAC addresses into warnings.
-func (c *Commands) Change(ctx context.Context, name string, change []byte, force bool) (api.VM, error) {
-	return InternalAPI{c}.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
-		spec, err := vm.ChangeSpec(g.Spec(), change)
+func (c *GuestCommands) Change(ctx context.Context, guestName string, specPatch []byte, skipAdmission bool) (api.VM, error) {
+	return InternalAPI{c}.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
+		spec, err := vm.PatchSpec(g.Spec(), specPatch)
 		spec.Disks = storedDisks(spec.Disks, shownSpec(g).Disks, g.Spec().Disks)
 		return SpecChange{Spec: vm.InheritNICSettings(g.Spec(), spec)}, err
 	})
@@ -25,9 +25,9 @@ func (c *Commands) Change(ctx context.Context, name string, change []byte, force
 
 // Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
 // operation lock held.
-func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, plan func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
-	c := b.Commands
-	g, err := c.ownGuest(name)
+func (b InternalAPI) Reconfigure(ctx context.Context, guestName string, skipAdmission bool, planChange func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
+	c := b.GuestCommands
+	g, err := c.ownGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -38,7 +38,7 @@ func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, p
 		return api.VM{}, err
 	}
 	old := g.Spec()
-	requested, err := plan(g)
+	requested, err := planChange(g)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -51,14 +51,14 @@ func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, p
 			return api.VM{}, err
 		}
 	}
-	addresses, err := c.AdmissionState().CheckMACs("change", spec, &old, force)
+	addresses, err := c.AdmissionInput().CheckMACs("change", spec, &old, skipAdmission)
 	if err != nil {
 		return api.VM{}, err
 	}
 	c.recordForced(spec.Name, addresses)
 	warnings := append(notes, addresses.Warnings...)
 	if g.ShouldRun() && (records.HardwareDiffers(old, spec) || spec.Protection.Level != old.Protection.Level) {
-		more, err := c.admitForFailover("change", spec, force)
+		more, err := c.admitForFailover("change", spec, skipAdmission)
 		if err != nil {
 			return api.VM{}, err
 		}
@@ -75,7 +75,7 @@ func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, p
 		return api.VM{}, specError(err)
 	}
 	if g.IsRunning() {
-		if err := vm.WriteSeed(spec, g.Layout); err != nil {
+		if err := vm.WriteCloudInitSeed(spec, g.Layout); err != nil {
 			return api.VM{}, err
 		}
 	}
@@ -93,7 +93,7 @@ func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, p
 
 // applySpec applies a new spec to the guest and stores it.
 func (b InternalAPI) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
-	if err := g.LoadCDs(ctx, spec); err != nil {
+	if err := g.InsertCDs(ctx, spec); err != nil {
 		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, b.Node, err)
 	}
 	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
@@ -101,7 +101,7 @@ func (b InternalAPI) applySpec(ctx context.Context, g *guest.Guest, old, spec vm
 	}
 	if spec.Protection.Level != old.Protection.Level {
 		err := b.Core.Request(ctx, func(id uint64) ha.Event {
-			return ha.SetLevel{ID: id, Guest: ha.GuestID(g.ID), Level: ha.Level(spec.Protection.Level)}
+			return ha.SetLevel{ID: id, Guest: ha.GuestID(g.ID), Level: ha.ProtectionLevel(spec.Protection.Level)}
 		})
 		if err != nil {
 			return err
@@ -115,26 +115,26 @@ func (b InternalAPI) applySpec(ctx context.Context, g *guest.Guest, old, spec vm
 
 // validateChange returns the changed spec with defaults applied, or an error if the change is not
 // allowed now.
-func (c *Commands) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
+func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
 	spec := requested.Spec
 	if spec.Name != old.Name || spec.UUID != old.UUID {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change", old.Name)
 	}
 	host, warnNoKVM := c.hostFor(ctx, spec)
 	host = c.withPeer(host)
-	if spec = spec.Defaults(host); spec.CPU != old.CPU {
-		spec = spec.WithTunedCPU(host)
+	if spec = spec.WithDefaults(host); spec.CPU != old.CPU {
+		spec = spec.WithPhysBitsAndHyperV(host)
 	}
 	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
 		spec.Vhost = nil // vhost was only a default, and level ft cannot use it
 	}
-	spec.CloudInit = spec.CloudInit.WithRevisionAfter(old.CloudInit)
+	spec.CloudInit = spec.CloudInit.WithRevisionBumpedIfChanged(old.CloudInit)
 	if err := spec.ValidateChange(old, host); err != nil {
 		return spec, nil, err
 	}
 	asked := requested.Spec
 	asked.Accel = spec.Accel
-	if err := asked.CheckAutoCPU(host); err != nil {
+	if err := asked.CheckAutoCPUKnown(host); err != nil {
 		return spec, nil, err
 	}
 	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone
@@ -148,7 +148,7 @@ func (c *Commands) validateChange(ctx context.Context, g *guest.Guest, old vm.Sp
 		return spec, nil, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
 			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
 	}
-	if requested.Wrap == nil && !vm.SameFiles(old, spec) {
+	if requested.Wrap == nil && !vm.HaveSameKernelAndDisks(old, spec) {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
 			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 	}

@@ -56,7 +56,7 @@ func TestProtectionReachesPeer(t *testing.T) {
 		for _, level := range []string{vm.ProtectRestart, vm.ProtectNone} {
 			mustSucceed(t, n.set("web", "protection: {level: "+level+"}", false))
 			shown := n.show("web").Protection.Level
-			if _, record := n.peer.status(id); shown != level || record.Level != ha.Level(level) {
+			if _, record := n.peer.status(id); shown != level || record.Level != ha.ProtectionLevel(level) {
 				t.Errorf("set %s: the user sees %s, and the peer has %s", level, shown, record.Level)
 			}
 		}

@@ -17,17 +17,17 @@ import (
 )
 
 // Init creates a cluster with this node as its first member.
-func (c *Cluster) Init(ctx context.Context, name string) (api.Cluster, error) {
-	if err := c.Members.CreateCluster(name); err != nil {
+func (c *Cluster) Init(ctx context.Context, clusterName string) (api.Cluster, error) {
+	if err := c.Members.CreateCluster(clusterName); err != nil {
 		return api.Cluster{}, err
 	}
-	c.Journal.Record(events.Info, "cluster-made", "", "cluster "+name+" created")
+	c.Journal.Record(events.Info, "cluster-made", "", "cluster "+clusterName+" created")
 	return c.Cluster(ctx)
 }
 
 // NewToken creates a token with which another node can join the cluster.
 func (c *Cluster) NewToken(context.Context) (api.Token, error) {
-	token, expires, err := c.Members.NewToken()
+	token, expires, err := c.Members.NewJoinToken()
 	return api.Token{Token: token, Expires: api.Time{Time: expires}}, err
 }
 
@@ -51,18 +51,18 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 		return api.Cluster{}, err
 	}
 	c.Journal.Record(events.Info, "cluster-joined", "", "joined the cluster through "+addr)
-	c.Exchange.Trigger()
+	c.Exchange.TriggerSync()
 	c.awaitPeer(ctx, mode)
 	return c.Cluster(ctx)
 }
 
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.
-func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.Mode, err error) {
+func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, err error) {
 	defer c.Exchange.BlockMerges()()
 	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
 		return mode, err
 	}
-	dropped, err := c.Exchange.DropSettings()
+	dropped, err := c.Exchange.DeleteLocalSettings()
 	if len(dropped) > 0 {
 		c.Journal.Record(events.Warning, "cluster-joined", "", "this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
 	}
@@ -75,7 +75,7 @@ func (c *Cluster) reconnect(ctx context.Context, addr string) (api.Cluster, erro
 	if err := c.Members.SetPeerAddr(ctx, addr); err != nil {
 		return api.Cluster{}, err
 	}
-	c.Exchange.Trigger()
+	c.Exchange.TriggerSync()
 	c.awaitPeer(context.WithoutCancel(ctx), "")
 	return c.Cluster(ctx)
 }
@@ -90,9 +90,9 @@ const joinBits = 32
 // witness discard messages with a lower number than they have seen. A replacement host would
 // otherwise count from one.
 func (c *Cluster) newIncarnation(ctx context.Context) error {
-	record, _ := c.Members.Current()
+	record, _ := c.Members.RecordAndIdentity()
 	var failed error
-	err := c.Core.Inspect(ctx, func(*ha.Core) {
+	err := c.Core.WithCore(ctx, func(*ha.LeaseCore) {
 		failed = c.Self.Update(func(r *cluster.NodeRecord) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
 		if failed == nil {
 			failed = c.reloadCore()
@@ -108,7 +108,7 @@ func (c *Cluster) reloadCore() error {
 		return err
 	}
 	c.Alarms.ClearLeaseAlarms()
-	c.Peer.SetLost(false, "")
+	c.Peer.SetContactLost(false, "")
 	return nil
 }
 
@@ -119,7 +119,7 @@ const joinTimeout = 3 * time.Second
 // awaitPeer waits until the peer and the tiebreaker mode are known, so that the reply to a join
 // shows them. A reachable peer is not enough: the peer's acknowledgement of a heartbeat does not
 // carry the mode.
-func (c *Cluster) awaitPeer(ctx context.Context, mode ha.Mode) {
+func (c *Cluster) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	ticker := time.NewTicker(20 * time.Millisecond)
@@ -137,8 +137,8 @@ func (c *Cluster) awaitPeer(ctx context.Context, mode ha.Mode) {
 }
 
 // mode returns the lease core's tiebreaker mode, or "" if the core does not respond.
-func (c *Cluster) mode(ctx context.Context) (mode ha.Mode) {
-	if c.Core.Inspect(ctx, func(c *ha.Core) { mode = c.Status().Cluster.Mode }) != nil {
+func (c *Cluster) mode(ctx context.Context) (mode ha.TiebreakerMode) {
+	if c.Core.WithCore(ctx, func(c *ha.LeaseCore) { mode = c.Status().Cluster.Mode }) != nil {
 		return ""
 	}
 	return mode
@@ -148,7 +148,7 @@ func (c *Cluster) mode(ctx context.Context) (mode ha.Mode) {
 func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
 	var request transport.JoinRequest
 	err := transport.ServeCall(conn, &request, func() (any, error) {
-		reply, err := c.Members.Admit(request, conn.RemoteAddr(), c.mode(ctx))
+		reply, err := c.Members.AdmitJoiningNode(request, conn.RemoteAddr(), c.mode(ctx))
 		if err != nil {
 			return nil, err
 		}
@@ -159,13 +159,13 @@ func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 		return
 	}
 	c.Journal.Record(events.Info, "node-joined", "", request.Node+" joined the cluster")
-	c.Exchange.Trigger()
+	c.Exchange.TriggerSync()
 }
 
 // configureMembers passes both node names to the lease core. If the cluster has a newer
 // configuration, such as one with a witness, it arrives with the first heartbeat.
 func (c *Cluster) configureMembers(ctx context.Context) error {
-	record, _ := c.Members.Current()
+	record, _ := c.Members.RecordAndIdentity()
 	if other, ok := c.Members.Peer(); ok { // discard state from an earlier node of that name
 		if err := c.Peer.Forget(other.Name); err != nil {
 			return err
@@ -176,7 +176,7 @@ func (c *Cluster) configureMembers(ctx context.Context) error {
 	for i, member := range record.Members {
 		nodes[i] = ha.NodeID(member.Name)
 	}
-	return c.configure(ctx, func(c *ha.Cluster) { c.Nodes = nodes })
+	return c.configure(ctx, func(c *ha.ClusterConfig) { c.Nodes = nodes })
 }
 
 // invalidateStoppedReplicas stops trusting the replicas of stopped guests, because the peer may now
@@ -184,15 +184,15 @@ func (c *Cluster) configureMembers(ctx context.Context) error {
 func (c *Cluster) invalidateStoppedReplicas() {
 	for _, g := range c.Guests.List() {
 		if now := g.State(); now.IsOwner() && !now.IsRunning() {
-			g.DetachAsync(c.Core)
+			g.DetachReplicaAsync(c.Core)
 		}
 	}
 }
 
 // configure changes the lease core's configuration.
-func (c *Cluster) configure(ctx context.Context, change func(*ha.Cluster)) error {
-	var cluster ha.Cluster
-	if err := c.Core.Inspect(ctx, func(c *ha.Core) { cluster = c.Status().Cluster }); err != nil {
+func (c *Cluster) configure(ctx context.Context, change func(*ha.ClusterConfig)) error {
+	var cluster ha.ClusterConfig
+	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { cluster = c.Status().Cluster }); err != nil {
 		return err
 	}
 	before := cluster
@@ -206,7 +206,7 @@ func (c *Cluster) configure(ctx context.Context, change func(*ha.Cluster)) error
 
 // Cluster returns the cluster's configuration and members.
 func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
-	record, id := c.Members.Current()
+	record, id := c.Members.RecordAndIdentity()
 	if id == nil {
 		return api.Cluster{}, cluster.NotInClusterError("show the cluster")
 	}
@@ -223,7 +223,7 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 			member.State = c.Peer.MemberState()
 		}
 		has := capacity.Host(m.Name).Capacity
-		need, fits := capacity.FitsAlone(m.Name)
+		need, fits := capacity.FitsWithoutPeer(m.Name)
 		member.CPUs, member.MemoryBytes = has.CPUs, int64(has.Memory)
 		member.FileBytes, member.NeededFileBytes = int64(has.Files), int64(need.Files)
 		member.NeededCPUs, member.NeededBytes, member.Fits = need.CPUs, int64(need.Memory), fits
@@ -240,12 +240,12 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 }
 
 // AddWitness enrols the cluster with the witness at addr and makes that witness the tiebreaker.
-func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witness, error) {
+func (c *Cluster) AddWitness(ctx context.Context, addr, witnessToken string) (api.Witness, error) {
 	id := c.Members.Identity()
 	if id == nil {
 		return api.Witness{}, cluster.NotInClusterError("add a witness")
 	}
-	token, err := transport.ParseToken(text, transport.WitnessToken)
+	token, err := transport.ParseToken(witnessToken, transport.WitnessToken)
 	if err != nil {
 		return api.Witness{}, api.Errorf(api.Usage, "%v", err)
 	}
@@ -255,20 +255,20 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witnes
 	if err := c.checkTiebreakerChange(ctx, "add a witness"); err != nil {
 		return api.Witness{}, err
 	}
-	reply, err := id.Enrol(ctx, addr, token)
+	reply, err := id.EnrolWithWitness(ctx, addr, token)
 	if err != nil {
-		return api.Witness{}, cluster.ConnectError(err, "Check that `vmctl witness run` runs there and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
+		return api.Witness{}, cluster.ConnectErrorWithHint(err, "Check that `vmctl witness run` runs there and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
 	}
 	witness := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
 	if err := c.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
 		return api.Witness{}, err
 	}
 	if c.Core.IsPeerReachable() { // the peer needs the address before using the witness
-		if err := c.Exchange.Sync(ctx, c.Members.PeerName()); err != nil {
+		if err := c.Exchange.SyncWith(ctx, c.Members.PeerName()); err != nil {
 			c.Log.Warn("the peer does not know the witness yet; it will learn of it later", "error", err)
 		}
 	}
-	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeWitness, ha.NodeID(witness.ID) })
+	err = c.configure(ctx, func(c *ha.ClusterConfig) { c.Mode, c.Witness = ha.ModeWitness, ha.NodeID(witness.ID) })
 	if err != nil {
 		return api.Witness{}, err
 	}
@@ -288,7 +288,7 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 	if err := c.checkTiebreakerChange(ctx, "remove the witness"); err != nil {
 		return err
 	}
-	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeNone, "" })
+	err = c.configure(ctx, func(c *ha.ClusterConfig) { c.Mode, c.Witness = ha.ModeNone, "" })
 	if err == nil {
 		c.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: there is no automatic failover when a node dies")
 	}
@@ -297,10 +297,10 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 
 // lastContact reports whether the peer or witness that was last seen at lastSeen is reachable. It
 // also returns how many seconds ago that was, or nil if never.
-func lastContact(core ha.Status, lastSeen ha.Time) (bool, *float64) {
+func lastContact(core ha.CoreStatus, lastSeen ha.Time) (bool, *float64) {
 	if lastSeen == 0 {
 		return false, nil
 	}
 	seconds := float64(core.Now-lastSeen) / 1e9
-	return lease.IsRecent(core, lastSeen), &seconds
+	return lease.IsVoterReachable(core, lastSeen), &seconds
 }

@@ -32,7 +32,7 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 	if length == ha.DefaultTiming().Lease {
 		length = 0
 	}
-	err := c.configure(ctx, func(c *ha.Cluster) { c.Lease = length })
+	err := c.configure(ctx, func(c *ha.ClusterConfig) { c.Lease = length })
 	if err != nil {
 		return api.Cluster{}, err
 	}
@@ -46,7 +46,7 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 // checkWatchdogMinimum returns an error if the lease would be shortened below what a node's
 // watchdog needs. An unreachable peer is skipped; it raises its own alarm later.
 func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration) error {
-	if length >= c.Core.LeaseTime() {
+	if length >= c.Core.LeaseDuration() {
 		return nil
 	}
 	nodes := []api.Node{c.NodeStatus()}

@@ -44,7 +44,7 @@ func TestShortLeaseNeedsNoWatchdog(t *testing.T) {
 		device := "watchdog-a"
 		n.cluster.Watchdog = func(context.Context) string { return device }
 		wantRefusal(t, n.setLease(1), api.Conflict, "watchdog-a")
-		if lease := n.Core.LeaseTime(); lease != 2*time.Second {
+		if lease := n.Core.LeaseDuration(); lease != 2*time.Second {
 			t.Errorf("a refused command has set a lease of %v", lease)
 		}
 		device = ""

@@ -17,7 +17,7 @@ import (
 // appear in the next cluster it joins.
 func (c *Cluster) Leave(ctx context.Context) error {
 	defer c.LockAdmission()()
-	record, id := c.Members.Current()
+	record, id := c.Members.RecordAndIdentity()
 	if id == nil {
 		return api.Errorf(api.Conflict, "leave the cluster: this node is not in a cluster").WithHint("There is nothing to do.")
 	}
@@ -32,9 +32,9 @@ func (c *Cluster) Leave(ctx context.Context) error {
 	}
 	c.Journal.Record(events.Warning, "cluster-left", "", "left cluster "+record.Identity.ClusterName)
 	for _, g := range peerGuests {
-		g.Leave()
+		g.MarkLeftCluster()
 		select {
-		case <-g.Cleaned():
+		case <-g.CleanupDone():
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -63,8 +63,8 @@ func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest,
 // need no lease.
 func (c *Cluster) becomeStandalone(ctx context.Context, peerGuests []*guest.Guest) error {
 	var failed error
-	err := c.Core.Inspect(ctx, func(core *ha.Core) {
-		alone := ha.Cluster{
+	err := c.Core.WithCore(ctx, func(core *ha.LeaseCore) {
+		alone := ha.ClusterConfig{
 			Gen: core.Status().Cluster.Gen + 1, By: ha.NodeID(c.Node),
 			Nodes: [2]ha.NodeID{ha.NodeID(c.Node)}, Mode: ha.ModeNone,
 		}

@@ -21,9 +21,9 @@ type Cluster struct {
 	Journal  *events.Journal
 	Alarms   *events.Alarms
 	Members  *cluster.Members
-	Exchange *cluster.Exchange
-	Peer     *cluster.Peer
-	Self     *cluster.Self
+	Exchange *cluster.RecordExchange
+	Peer     *cluster.PeerMonitor
+	Self     *cluster.LocalNode
 	Core     *lease.Driver
 	Guests   *guest.Manager
 	Fence    *cluster.FenceDevice // powers off the peer; nil if not configured
@@ -33,7 +33,7 @@ type Cluster struct {
 	// LockAdmission blocks the creation of guests until release is called.
 	LockAdmission func() (release func())
 	// AdmissionState returns the hosts and the guests that they must be able to run.
-	AdmissionState func() admission.Pair
+	AdmissionState func() admission.HostPair
 	// LoadCore rebuilds the lease core from the store. It is called on the core's goroutine.
 	LoadCore func() error
 	// NodeStatus returns the status of this node.
@@ -43,7 +43,7 @@ type Cluster struct {
 }
 
 // coreStatus returns the status of the lease core.
-func (c *Cluster) coreStatus(ctx context.Context) (core ha.Status, err error) {
-	err = c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() })
+func (c *Cluster) coreStatus(ctx context.Context) (core ha.CoreStatus, err error) {
+	err = c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() })
 	return core, err
 }

@@ -53,7 +53,7 @@ func TestJoin(t *testing.T) {
 	listener := listenLoopback(t)
 	addr := listener.Addr().String()
 	a := newTestNode(t, "a", addr)
-	serveOn(t, listener, transport.NodeGate{Identity: a.Members.Identity, CheckMember: a.Members.CheckMember}, transport.PurposeJoin, a.cluster.ServeJoin)
+	serveOn(t, listener, transport.NodeAuthorizer{Identity: a.Members.Identity, CheckMember: a.Members.CheckMember}, transport.PurposeJoin, a.cluster.ServeJoin)
 	created, err := a.cluster.Init(t.Context(), "shop")
 	mustSucceed(t, err)
 	newToken := func() string {
@@ -112,8 +112,8 @@ func TestJoin(t *testing.T) {
 func TestReplacedPeerStartsAfresh(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		id := n.mustCreate(guestSpec("web", vm.ProtectRestart))
-		mustSucceed(t, n.Guests.Get(id).Attach(t.Context(), n.Core))
-		n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo(), State: cluster.NodeState{Version: 7, Maintenance: true}})
+		mustSucceed(t, n.Guests.Get(id).AttachReplica(t.Context(), n.Core))
+		n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
 		if n.leaseStatus().Guests[0].Outdated || n.Peer.CheckAcceptsGuests() == nil {
 			t.Fatal("the old host must have a replica and be in maintenance")
 		}
@@ -160,7 +160,7 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		own := n.mustRun(guestSpec("web", vm.ProtectNone))
 		n.addPeerGuest(guestSpec("db", vm.ProtectNone))
 		mustSucceed(t, errorOf(n.cluster.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"})))
-		n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo(), State: cluster.NodeState{Version: 1, Down: true}})
+		n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 1, Down: true}})
 		n.losePeer()
 		before := n.leaseStatus()
 
@@ -177,7 +177,7 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		if len(after.Guests) != 1 || after.Guests[0].Guest != ha.GuestID(own) {
 			t.Errorf("the lease core has the guests %+v, want only the node's own", after.Guests)
 		}
-		if alarms := n.desk.Kinds(); len(alarms) != 0 {
+		if alarms := n.desk.ActiveAlarmKinds(); len(alarms) != 0 {
 			t.Errorf("the alarms %q remain", alarms)
 		}
 		mustSucceed(t, errorOf(n.cluster.Init(t.Context(), "next")))
@@ -201,10 +201,10 @@ func startFakeWitness(t *testing.T) *fakeWitness {
 	mustSucceed(t, err)
 	listener := listenLoopback(t)
 	w := &fakeWitness{addr: listener.Addr().String(), token: token.String()}
-	serveOn(t, listener, transport.WitnessGate{KeyPair: keyPair}, transport.PurposeEnrol, func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
-		_ = transport.ServeCall(conn, &transport.EnrolRequest{}, func() (any, error) {
+	serveOn(t, listener, transport.WitnessAuthorizer{KeyPair: keyPair}, transport.PurposeEnrol, func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
+		_ = transport.ServeCall(conn, &transport.WitnessEnrolRequest{}, func() (any, error) {
 			w.enrolled.Add(1)
-			return transport.EnrolReply{Witness: "w"}, nil
+			return transport.WitnessEnrolReply{Witness: "w"}, nil
 		})
 	})
 	return w

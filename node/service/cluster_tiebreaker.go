@@ -51,7 +51,7 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 			WithHint("Add a section `fence:` to the config file of that node (see the example there), then restart its agent.")
 	}
 	check.Agent, check.Peer = device.Agent, other.Name
-	power, err := device.Verify(ctx, c.Log)
+	power, err := device.QueryPowerState(ctx, c.Log)
 	if errors.Is(err, cluster.ErrFenceAgentMissing) {
 		return check, api.Errorf(api.Failed, "the fence agent %s is not installed on node %s", device.Agent, c.Node).
 			WithHint("Install the package fence-agents there, or correct `agent` in the section `fence:` of its config file.")
@@ -66,9 +66,9 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	return check, nil
 }
 
-// WatchFence raises an alarm while the mode is fence and this node's fencing device fails its
+// WatchFenceDevice raises an alarm while the mode is fence and this node's fencing device fails its
 // check.
-func (c *Cluster) WatchFence(ctx context.Context) {
+func (c *Cluster) WatchFenceDevice(ctx context.Context) {
 	const kind = "fence-unverified"
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -79,8 +79,8 @@ func (c *Cluster) WatchFence(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		var mode ha.Mode
-		if c.Core.Inspect(ctx, func(c *ha.Core) { mode = c.Status().Cluster.Mode }) != nil {
+		var mode ha.TiebreakerMode
+		if c.Core.WithCore(ctx, func(c *ha.LeaseCore) { mode = c.Status().Cluster.Mode }) != nil {
 			return
 		}
 		if mode != ha.ModeFence {
@@ -108,7 +108,7 @@ func (c *Cluster) WatchFence(ctx context.Context) {
 // other.
 func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Cluster, error) {
 	other, paired := c.Members.Peer()
-	mode := ha.Mode(change.Mode)
+	mode := ha.TiebreakerMode(change.Mode)
 	switch {
 	case c.Members.Identity() == nil:
 		return api.Cluster{}, cluster.NotInClusterError("set the mode " + change.Mode)
@@ -130,7 +130,7 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 			return api.Cluster{}, err
 		}
 	}
-	err := c.configure(ctx, func(c *ha.Cluster) {
+	err := c.configure(ctx, func(c *ha.ClusterConfig) {
 		c.Mode, c.Witness, c.Bias, c.FenceDelay = mode, "", "", 0
 		switch mode {
 		case ha.ModeBias:
@@ -142,7 +142,7 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	texts := map[ha.Mode]string{
+	texts := map[ha.TiebreakerMode]string{
 		ha.ModeNone: "mode none: there is no automatic failover when a node dies", ha.ModeFence: "mode fence: an unreachable node is powered off by its peer, which then takes over its guests",
 		ha.ModeBias: "mode bias: only " + change.Bias + " takes guests over automatically",
 	}
@@ -158,7 +158,7 @@ func (c *Cluster) checkTiebreakerChange(ctx context.Context, what string) error 
 		return err
 	}
 	other, paired := c.Members.Peer()
-	if core.Cluster.Mode == ha.ModeNone || !paired || lease.IsRecent(core, core.PeerLastSeen) {
+	if core.Cluster.Mode == ha.ModeNone || !paired || lease.IsVoterReachable(core, core.PeerLastSeen) {
 		return nil
 	}
 	return api.Errorf(api.Unsafe, "%s: node %s is unreachable, and the current mode must still decide where its guests run", what, other.Name).

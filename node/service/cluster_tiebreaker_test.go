@@ -105,12 +105,12 @@ func TestFenceModeNeedsBothDevices(t *testing.T) {
 func TestBrokenFenceRaisesAlarm(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		n.attachFence()("broken")
-		defer task.Start(t.Context(), n.cluster.WatchFence)()
-		for _, mode := range []ha.Mode{ha.ModeNone, ha.ModeFence, ha.ModeNone} {
-			mustSucceed(t, n.cluster.configure(t.Context(), func(c *ha.Cluster) { c.Mode = mode }))
+		defer task.Start(t.Context(), n.cluster.WatchFenceDevice)()
+		for _, mode := range []ha.TiebreakerMode{ha.ModeNone, ha.ModeFence, ha.ModeNone} {
+			mustSucceed(t, n.cluster.configure(t.Context(), func(c *ha.ClusterConfig) { c.Mode = mode }))
 			<-time.After(time.Second)
 			synctest.Wait()
-			if raised := slices.Contains(n.desk.Kinds(), "fence-unverified"); raised != (mode == ha.ModeFence) {
+			if raised := slices.Contains(n.desk.ActiveAlarmKinds(), "fence-unverified"); raised != (mode == ha.ModeFence) {
 				t.Errorf("in mode %s the alarm is raised: %t", mode, raised)
 			}
 		}
@@ -123,7 +123,7 @@ func TestFenceReportsOnlyConfirmedPowerOff(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		n.attachFence()
 		working := n.cluster.Fence
-		mustSucceed(t, n.cluster.configure(t.Context(), func(c *ha.Cluster) { c.Mode = ha.ModeFence }))
+		mustSucceed(t, n.cluster.configure(t.Context(), func(c *ha.ClusterConfig) { c.Mode = ha.ModeFence }))
 		id := ha.GuestID(n.addPeerGuest(guestSpec("db", "restart")))
 		n.peer.step(ha.ReplicaState{Guest: id, Epoch: 1, InSync: true})
 		n.Core.Submit(ha.CandidateState{Guest: id, Epoch: 1, Ready: true})
@@ -135,7 +135,7 @@ func TestFenceReportsOnlyConfirmedPowerOff(t *testing.T) {
 			owner  string
 		}{{nil, "b"}, {&cluster.FenceDevice{Agent: filepath.Join(n.dir, "missing")}, "b"}, {working, "a"}} {
 			var order ha.Fence
-			mustSucceed(t, n.Core.Inspect(t.Context(), func(core *ha.Core) {
+			mustSucceed(t, n.Core.WithCore(t.Context(), func(core *ha.LeaseCore) {
 				for _, action := range core.Step(core.Status().Now+ha.Time(time.Minute), ha.Tick{}) {
 					if fence, ok := action.(ha.Fence); ok {
 						order = fence

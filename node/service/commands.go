@@ -16,8 +16,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// Commands implements the API's operations on guests. It is safe for concurrent use.
-type Commands struct {
+// GuestCommands implements the API's operations on guests. It is safe for concurrent use.
+type GuestCommands struct {
 	Node     string
 	StateDir string
 	RAMDir   string
@@ -25,23 +25,23 @@ type Commands struct {
 	// Accel returns this host's accelerator. It waits briefly if the KVM probe has not finished.
 	Accel        func(context.Context) host.AccelResult
 	Memory       vm.Size // total host memory
-	Budget       *host.MemoryBudget
-	Space        *DiskSpace
-	Provisioning PendingGuests
+	Budget       *host.RAMCopyBudget
+	Space        *DiskSpaceTracker
+	Provisioning ProvisioningGuests
 	// CheckHost returns an error if this host lacks something that a guest needs; see vm.Platform.
 	CheckHost func(vm.Spec) error
 	// StartProbe checks whether QEMU can start a guest's machine configuration.
-	StartProbe *vm.StartChecker
+	StartProbe *vm.HardwareStartChecker
 	// DivergedPolicy determines when a former owner's diverged disks may be deleted.
-	DivergedPolicy replication.DivergedPolicy
+	DivergedPolicy replication.DivergedRetentionPolicy
 
 	DB       *store.DB
 	Log      *slog.Logger
 	Journal  *events.Journal
 	Members  *cluster.Members
-	Exchange *cluster.Exchange
-	Peer     *cluster.Peer
-	Self     *cluster.Self
+	Exchange *cluster.RecordExchange
+	Peer     *cluster.PeerMonitor
+	Self     *cluster.LocalNode
 	Core     *lease.Driver
 	Planner  *guest.StartPlanner
 	Guests   *guest.Manager
@@ -63,7 +63,7 @@ type Commands struct {
 
 // LockAdmission blocks the admission and registration of guests until release is called. Guests
 // that were already admitted continue to create their disks.
-func (c *Commands) LockAdmission() (release func()) {
+func (c *GuestCommands) LockAdmission() (release func()) {
 	c.admitMu.Lock()
 	return c.admitMu.Unlock
 }
@@ -71,7 +71,7 @@ func (c *Commands) LockAdmission() (release func()) {
 // hostFor returns the description of this host, with the accelerator that a guest with spec gets.
 // Call warnNoKVM once the guest exists: it logs an event if the guest got emulation only because
 // KVM is currently unavailable.
-func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKVM func()) {
+func (c *GuestCommands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKVM func()) {
 	host, warning := c.Host, ""
 	warnNoKVM = func() {
 		if warning != "" {
@@ -97,7 +97,7 @@ func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, war
 }
 
 // withPeer adds the peer's QEMU capabilities, because a guest's hardware must suit both hosts.
-func (c *Commands) withPeer(host vm.Host) vm.Host {
+func (c *GuestCommands) withPeer(host vm.Host) vm.Host {
 	if _, host.Paired = c.Members.Peer(); host.Paired {
 		peerInfo, _ := c.Exchange.PeerInfo()
 		host.Peer = peerInfo.QEMU

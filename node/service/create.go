@@ -21,8 +21,8 @@ import (
 
 // Create creates a guest. skipAdmission turns failed checks of failover capacity, disk space and
 // MAC addresses into warnings.
-func (c *Commands) Create(ctx context.Context, spec vm.Spec, force bool) (api.VM, error) {
-	return InternalAPI{c}.CreateNew(ctx, spec, force, nil)
+func (c *GuestCommands) Create(ctx context.Context, spec vm.Spec, skipAdmission bool) (api.VM, error) {
+	return InternalAPI{c}.CreateWithDefaults(ctx, spec, skipAdmission, nil)
 }
 
 // createOptions controls how a guest is created.
@@ -34,8 +34,8 @@ type createOptions struct {
 // complete applies defaults to a spec and validates it. It also returns warnings about those
 // defaults.
 func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
-	if spec = requested.Defaults(host); opts.fresh {
-		spec = spec.WithTunedCPU(host).WithFastIO(requested, host)
+	if spec = requested.WithDefaults(host); opts.fresh {
+		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host)
 	}
 	if err := spec.Validate(host); err != nil {
 		return spec, nil, err
@@ -55,7 +55,7 @@ func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spe
 
 // create implements Create. If fill is not nil, it is called to write the disks before the guest is
 // registered.
-func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, fill func(context.Context, vm.Layout) error) (api.VM, error) {
+func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOptions, fill func(context.Context, vm.Layout) error) (api.VM, error) {
 	force := opts.force
 	if err := c.refuseIfUnavailable("create", spec.Name); err != nil {
 		return api.VM{}, err
@@ -90,7 +90,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	}
 	if c.Core.IsPeerReachable() {
 		// The peer may have a guest of this name that this node has not learned of yet.
-		if err := c.Exchange.Sync(ctx, c.Members.PeerName()); err != nil {
+		if err := c.Exchange.SyncWith(ctx, c.Members.PeerName()); err != nil {
 			c.Log.Info("cannot exchange the list of guests with the peer before a guest is created", "error", err)
 		}
 	}
@@ -111,14 +111,14 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	if err := c.checkClusterConstraints("create", spec, nil); err != nil {
 		return api.VM{}, err
 	}
-	if err := c.AdmissionState().CheckDefine("create", spec, c.RAMDir); err != nil {
+	if err := c.AdmissionInput().CheckNewGuest("create", spec, c.RAMDir); err != nil {
 		return api.VM{}, err
 	}
-	images, err := vm.FindImages(ctx, spec, c.Host)
+	images, err := vm.InspectSourceImages(ctx, spec, c.Host)
 	if err != nil {
 		return api.VM{}, specError(err)
 	}
-	if err := (InternalAPI{c}).CheckUserDisks("create "+spec.Name, spec.Disks...); err != nil {
+	if err := (InternalAPI{c}).CheckUserDiskPaths("create "+spec.Name, spec.Disks...); err != nil {
 		return api.VM{}, err
 	}
 	warnings, err := c.admit(spec, images, force)
@@ -129,20 +129,20 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	if err != nil {
 		return api.VM{}, err
 	}
-	g := c.Guests.New(spec)
+	g := c.Guests.NewGuest(spec)
 	if former > 0 {
-		g = c.Guests.NewAtEpoch(spec, former+2) // skip one epoch, which the peer may have used for a failover
+		g = c.Guests.NewGuestAtEpoch(spec, former+2) // skip one epoch, which the peer may have used for a failover
 	}
 	local, _ := images.RequiredSpace(spec)
-	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.PartialDir()) })()
-	if short := c.Space.Shortfall(); short > 0 && local.Initial > 0 && !force { // space was reserved for another guest meanwhile
+	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.PartialStateDir()) })()
+	if short := c.Space.OverreservedBytes(); short > 0 && local.Initial > 0 && !force { // space was reserved for another guest meanwhile
 		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks need %v immediately, but node %s has reserved its free space for incoming migrations and is short by %v",
 			spec.Name, vm.Size(local.Initial), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
 	}
-	files := append(c.Guests.UsedDisks(""), c.Provisioning.Files()...)
-	endProvisioning := c.Provisioning.Begin(spec, vm.DiskPaths(spec, g.Layout, false))
+	files := append(c.Guests.UsedDiskPaths(""), c.Provisioning.DiskPaths()...)
+	endProvisioning := c.Provisioning.Track(spec, vm.DiskPaths(spec, g.Layout, false))
 	release() // do not block the admission of other guests: creating the disks may take hours
-	err = vm.Create(ctx, spec, g.Layout, c.Host, images, files, fill)
+	err = vm.CreateGuestFiles(ctx, spec, g.Layout, c.Host, images, files, fill)
 	release = c.LockAdmission()
 	endProvisioning()
 	if err != nil {
@@ -151,8 +151,8 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	if c.Self.InMaintenance() {
 		warnings = append(warnings, fmt.Sprintf("node %s entered maintenance meanwhile: %s stays on it, stopped", c.Node, spec.Name))
 	}
-	if err := g.WriteLabel((&Registrar{Commands: c}).membership()); err != nil {
-		return api.VM{}, errors.Join(err, vm.Remove(g.Layout))
+	if err := g.WriteLabelFile((&Registrar{Commands: c}).membership()); err != nil {
+		return api.VM{}, errors.Join(err, vm.RemoveGuestFiles(g.Layout))
 	}
 	// Finish even if the client disconnects, so that no half-created guest remains.
 	if err := c.register(context.WithoutCancel(ctx), g); err != nil {
@@ -177,18 +177,18 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 
 // awaitPeerCPU gives a peer that has just started time to probe its CPU, so that a new guest's
 // hardware does not depend on a race.
-func (c *Commands) awaitPeerCPU(ctx context.Context) {
+func (c *GuestCommands) awaitPeerCPU(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	for requested := false; c.Core.IsPeerReachable() && ctx.Err() == nil; requested = true {
 		peerInfo, received := c.Exchange.PeerInfo()
-		if reports := peerInfo.CheckSupports(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.Known() || received != 0 && !reports {
+		if reports := peerInfo.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.IsReported() || received != 0 && !reports {
 			return
 		}
 		if requested {
 			task.Sleep(ctx, 100*time.Millisecond)
 		}
-		if c.Exchange.Sync(ctx, c.Members.PeerName()) != nil {
+		if c.Exchange.SyncWith(ctx, c.Members.PeerName()) != nil {
 			return
 		}
 	}
@@ -196,7 +196,7 @@ func (c *Commands) awaitPeerCPU(ctx context.Context) {
 
 // peerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
 // learned of, or "" if it could.
-func peerPrerequisiteWarning(c *Commands, g *guest.Guest) string {
+func peerPrerequisiteWarning(c *GuestCommands, g *guest.Guest) string {
 	other, _ := c.Members.Peer()
 	peerInfo, _ := c.Exchange.PeerInfo()
 	if missing := peerInfo.Lacks[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
@@ -206,32 +206,32 @@ func peerPrerequisiteWarning(c *Commands, g *guest.Guest) string {
 }
 
 // admit runs the capacity and MAC address checks for a new guest.
-func (c *Commands) admit(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+func (c *GuestCommands) admit(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
 	if spec.Protection.Level != vm.ProtectNone { // unprotected guests are checked when they start
 		if warnings, err = c.admitForFailover("create", spec, force); err != nil {
 			return nil, err
 		}
 		if _, paired := c.Members.Peer(); paired {
-			warnings = append(warnings, c.AdmissionState().CPUWarnings(spec)...)
+			warnings = append(warnings, c.AdmissionInput().CPUOvercommitWarnings(spec)...)
 		}
 	}
-	addresses, err := c.AdmissionState().CheckMACs("create", spec, nil, force)
+	addresses, err := c.AdmissionInput().CheckMACs("create", spec, nil, force)
 	if err != nil {
 		return nil, err
 	}
 	c.recordForced(spec.Name, addresses)
 	disks, err := c.admitDisks(spec, images, force)
-	return slices.Concat(images.Warnings(spec), warnings, addresses.Warnings, disks), err
+	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, addresses.Warnings, disks), err
 }
 
 // resolveNameConflict checks whether the peer created a guest with the same name at the same time.
 // Both nodes keep the guest with the lower UUID, and do so before either guest is started.
-func (c *Commands) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
+func (c *GuestCommands) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
 	if !c.Core.IsPeerReachable() {
-		c.Exchange.Trigger()
+		c.Exchange.TriggerSync()
 		return nil
 	}
-	if err := c.Exchange.Sync(ctx, c.Members.PeerName()); err != nil {
+	if err := c.Exchange.SyncWith(ctx, c.Members.PeerName()); err != nil {
 		c.Log.Info("cannot exchange the list of guests with the peer after a guest was created", "error", err)
 		return nil
 	}
@@ -249,11 +249,11 @@ func (c *Commands) resolveNameConflict(ctx context.Context, g *guest.Guest) erro
 
 // register stores a new guest and makes this node its owner. On failure it removes the guest
 // completely.
-func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
+func (c *GuestCommands) register(ctx context.Context, g *guest.Guest) error {
 	record := g.State().Record()
 	var former *records.Guest // a removed guest with the same UUID
 	err := c.DB.Update(func(tx *store.Tx) error {
-		for row, err := range records.Guests.Prefix(tx, "") {
+		for row, err := range records.Guests.ScanPrefix(tx, "") {
 			if err == nil && !row.Value.Removed && row.Value.Spec.Name == record.Spec.Name {
 				err = api.Errorf(api.Conflict, "create %s: a guest with that name already exists: %s", record.Spec.Name, row.Key)
 			}
@@ -270,24 +270,24 @@ func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
 		return err
 	})
 	if err != nil {
-		return errors.Join(err, vm.Remove(g.Layout))
+		return errors.Join(err, vm.RemoveGuestFiles(g.Layout))
 	}
 	g.SetOwner(ha.NodeID(c.Node), record.Epoch)
 	c.Guests.Add(g)
-	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.AddGuest{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: record.Epoch}}
+	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.ProtectionLevel(record.Spec.Protection.Level), Epoch: record.Epoch}}
 	})
 	if err == nil {
 		return nil
 	}
 	g.MarkRemoved()
-	<-g.Cleaned()
+	<-g.CleanupDone()
 	return errors.Join(err, c.DB.Update(func(tx *store.Tx) error {
 		if former != nil { // the peer may not know of the removal yet
 			_, err := records.Guests.Put(tx, g.ID, *former)
 			return err
 		}
-		return records.Guests.Remove(tx, g.ID)
+		return records.Guests.DeleteIfExists(tx, g.ID)
 	}))
 }
 
@@ -313,7 +313,7 @@ func specError(err error) error {
 }
 
 // ownGuest returns the named guest, or an error if this node does not own it.
-func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
+func (c *GuestCommands) ownGuest(name string) (*guest.Guest, error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return nil, err
@@ -330,8 +330,8 @@ func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
 
 // refuseIfUnavailable returns an error if this node is shutting down or in maintenance, when users
 // may not create or start guests on it.
-func (c *Commands) refuseIfUnavailable(verb, name string) error {
-	switch record := c.Self.Current(); {
+func (c *GuestCommands) refuseIfUnavailable(verb, name string) error {
+	switch record := c.Self.Record(); {
 	case record.Down:
 		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, c.Node)
 	case record.Maintenance:

@@ -74,7 +74,7 @@ func TestCreateConsidersPeer(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		info := currentPeerInfo()
 		info.Holds, info.Room = false, 1<<20
-		n.syncFromPeer(cluster.SyncMessage{Node: info})
+		n.syncFromPeer(cluster.RecordSyncMessage{Node: info})
 		wantRefusal(t, n.createGuest(guestSpec("web", vm.ProtectFT), false), api.Conflict, "ft")
 		for _, level := range []string{vm.ProtectRestart, vm.ProtectNone} {
 			spec := guestSpec("web-"+level, level)
@@ -91,7 +91,7 @@ func TestCreateConsidersPeer(t *testing.T) {
 // name but blocks neither other guests nor maintenance.
 func TestCommandsDuringCreate(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
-		v, err := InternalAPI{n.Commands}.CreateNew(t.Context(), guestSpec("web", vm.ProtectNone), false, func(context.Context, vm.Layout) error {
+		v, err := InternalAPI{n.GuestCommands}.CreateWithDefaults(t.Context(), guestSpec("web", vm.ProtectNone), false, func(context.Context, vm.Layout) error {
 			if !n.admitMu.TryLock() {
 				return errors.New("no other guest can be created meanwhile")
 			}
@@ -112,14 +112,14 @@ func TestCommandsDuringCreate(t *testing.T) {
 func TestInterruptedCreate(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		spec, failure := guestSpec("web", vm.ProtectNone), errors.New("the image is damaged")
-		if _, err := (InternalAPI{n.Commands}).CreateNew(t.Context(), spec, false, func(context.Context, vm.Layout) error { return failure }); !errors.Is(err, failure) {
+		if _, err := (InternalAPI{n.GuestCommands}).CreateWithDefaults(t.Context(), spec, false, func(context.Context, vm.Layout) error { return failure }); !errors.Is(err, failure) {
 			t.Errorf("got %v, want %v", err, failure)
 		}
 		n.wantGuestDirs(0)
 
 		ctx, disconnect := context.WithCancel(t.Context())
 		defer disconnect()
-		mustSucceed(t, errorOf(InternalAPI{n.Commands}.CreateNew(ctx, spec, false, func(context.Context, vm.Layout) error { disconnect(); return nil })))
+		mustSucceed(t, errorOf(InternalAPI{n.GuestCommands}.CreateWithDefaults(ctx, spec, false, func(context.Context, vm.Layout) error { disconnect(); return nil })))
 		mustSucceed(t, n.do("web", api.Start))
 	})
 }

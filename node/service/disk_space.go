@@ -13,8 +13,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// DiskSpace tracks this host's free space for guest disks, net of reservations.
-type DiskSpace struct {
+// DiskSpaceTracker tracks this host's free space for guest disks, net of reservations.
+type DiskSpaceTracker struct {
 	Node         string
 	StateDir     string
 	Guests       *guest.Manager
@@ -31,15 +31,15 @@ type spaceReservation struct {
 	used  func() int64
 }
 
-// Free returns the unreserved free bytes on the file system that contains path.
-func (s *DiskSpace) Free(path string) (int64, error) {
+// UnreservedBytes returns the unreserved free bytes on the file system that contains path.
+func (s *DiskSpaceTracker) UnreservedBytes(path string) (int64, error) {
 	left, err := s.unreserved(path)
 	return max(left, 0), err
 }
 
-// Shortfall returns by how many bytes the reservations exceed the free space in the state
+// OverreservedBytes returns by how many bytes the reservations exceed the free space in the state
 // directory.
-func (s *DiskSpace) Shortfall() int64 {
+func (s *DiskSpaceTracker) OverreservedBytes() int64 {
 	left, err := s.unreserved(s.StateDir)
 	if err != nil {
 		return 0
@@ -47,15 +47,15 @@ func (s *DiskSpace) Shortfall() int64 {
 	return max(-left, 0)
 }
 
-func (s *DiskSpace) unreserved(path string) (int64, error) {
+func (s *DiskSpaceTracker) unreserved(path string) (int64, error) {
 	free, err := disk.FreeSpace(path)
 	return free - admission.ReservedBytes(s.reservationsOn(path)), err
 }
 
 // Reserve reserves bytes on the file system of dir until release is called. writtenBytes returns
 // how much of the reservation has been written so far.
-func (s *DiskSpace) Reserve(dir string, bytes int64, used func() int64) (release func()) {
-	reservation := &spaceReservation{dir, bytes, used}
+func (s *DiskSpaceTracker) Reserve(dir string, bytes int64, writtenBytes func() int64) (release func()) {
+	reservation := &spaceReservation{dir, bytes, writtenBytes}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.reservations == nil {
@@ -71,11 +71,11 @@ func (s *DiskSpace) Reserve(dir string, bytes int64, used func() int64) (release
 
 // reservationsOn returns the reservations on the file system that contains path, including those
 // for incoming migrations.
-func (s *DiskSpace) reservationsOn(path string) (list []admission.Reservation) {
+func (s *DiskSpaceTracker) reservationsOn(path string) (list []admission.DiskReservation) {
 	s.mu.Lock()
 	for reservation := range s.reservations {
 		if sameFileSystem(reservation.dir, path) {
-			list = append(list, admission.Reservation{Bytes: reservation.bytes, Used: reservation.used()})
+			list = append(list, admission.DiskReservation{Bytes: reservation.bytes, Used: reservation.used()})
 		}
 	}
 	s.mu.Unlock()
@@ -85,14 +85,14 @@ func (s *DiskSpace) reservationsOn(path string) (list []admission.Reservation) {
 	for _, g := range s.Guests.List() {
 		now := g.State()
 		if migration := now.Record().Move; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.Removed() {
-			list = append(list, admission.Reservation{Bytes: migration.Takes, Used: replicaUsage(g, now.Local()), Unreachable: time.Since(s.PeerLastSeen())})
+			list = append(list, admission.DiskReservation{Bytes: migration.Takes, Used: replicaUsage(g, now.LocalState()), Unreachable: time.Since(s.PeerLastSeen())})
 		}
 	}
 	return list
 }
 
 // sameFileSystem reports whether two paths are on the same file system.
-func sameFileSystem(a, b string) bool { return len(disk.OnePerFileSystem([]string{a, b})) < 2 }
+func sameFileSystem(a, b string) bool { return len(disk.OneDirPerFileSystem([]string{a, b})) < 2 }
 
 // replicaUsage returns the bytes allocated to a replica's disks on this host.
 func replicaUsage(g *guest.Guest, local records.LocalState) (bytes int64) {
@@ -100,7 +100,7 @@ func replicaUsage(g *guest.Guest, local records.LocalState) (bytes int64) {
 		return 0
 	}
 	for _, d := range g.Spec().Disks {
-		used, _ := disk.AllocatedBytes(g.Disk(d).Path) // 0 if the file does not exist yet
+		used, _ := disk.AllocatedBytes(g.DiskFile(d).Path) // 0 if the file does not exist yet
 		bytes += used
 	}
 	return bytes

@@ -22,20 +22,20 @@ import (
 const relocationProgressInterval = 200 * time.Millisecond
 
 // DiskMover relocates guest disks to other directories on this host.
-type DiskMover struct{ Commands *Commands }
+type DiskMover struct{ Commands *GuestCommands }
 
 // MoveDisk relocates a guest's disk on this host. The guest is not locked during the copy, so the
 // user may stop or start it meanwhile.
-func (d *DiskMover) MoveDisk(ctx context.Context, name, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
+func (d *DiskMover) MoveDisk(ctx context.Context, guestName, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
 	c := d.Commands
-	g, err := c.ownGuest(name)
+	g, err := c.ownGuest(guestName)
 	if err != nil {
 		return api.DiskMove{}, err
 	}
-	if !g.Primary.Relocator.TryBegin() {
+	if !g.Primary.Relocator.TryReserveDisks() {
 		return api.DiskMove{}, api.Errorf(api.Conflict, "move disk %s of %s: a disk of the guest is being moved already", diskName, g.Name()).WithHint("Try again when that is done.")
 	}
-	defer g.Primary.Relocator.End()
+	defer g.Primary.Relocator.ReleaseDisks()
 	status, relocation, err := d.plan(ctx, g, diskName, options)
 	if err != nil || status.State == api.DiskMoved {
 		return status, relocationError(g.Name(), diskName, err)
@@ -45,11 +45,11 @@ func (d *DiskMover) MoveDisk(ctx context.Context, name, diskName string, options
 }
 
 // execute performs a planned relocation.
-func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove, relocation replication.Relocation, progress func(api.DiskMove)) (_ api.DiskMove, err error) {
+func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove, relocation replication.DiskRelocation, progress func(api.DiskMove)) (_ api.DiskMove, err error) {
 	c := d.Commands
 	defer c.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, func() int64 {
 		taken, _ := disk.AllocatedBytes(relocation.To.Path)
-		return taken + disk.PartialBytes(relocation.To.Path)
+		return taken + disk.CreationProgressBytes(relocation.To.Path)
 	})()
 	progress(status)
 	began, lastReport, last := time.Now(), time.Now(), int64(0)
@@ -75,7 +75,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 		err = g.Primary.Relocator.RelocateOffline(ctx, relocation)
 	}
 	if err != nil {
-		return status, errors.Join(err, g.ReinstateUserFiles())
+		return status, errors.Join(err, g.RestoreUserDiskFileNames())
 	}
 	if relocation.KeepOutdated {
 		status.Warnings = append(status.Warnings, retainOutdated(relocation.To.Path))
@@ -99,7 +99,7 @@ func relocationError(name, diskName string, err error) error {
 }
 
 // plan validates a relocation and determines the destination file.
-func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.Relocation, err error) {
+func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
 	c := d.Commands
 	awaitFinalized(ctx, g, c.Node)
 	g.OpLock.Lock()
@@ -121,7 +121,7 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 		return d.planReturn(ctx, g, relocation.Disk, options)
 	}
 	diskSpec := spec.Disks[relocation.Disk]
-	from := g.Disk(diskSpec)
+	from := g.DiskFile(diskSpec)
 	format := options.Format
 	if format == "" {
 		format = from.Format
@@ -140,12 +140,12 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 		return status, relocation, nil
 	}
 	file := spec.Name + "-" + diskSpec.Name
-	if dir == g.Layout.Disks() {
+	if dir == g.Layout.DisksDir() {
 		file = diskSpec.Name
 	}
-	relocation.To = vm.DiskFile{Path: vm.NewDiskPath(dir, file, format), Format: format}
+	relocation.To = vm.DiskFile{Path: vm.UnusedDiskPath(dir, file, format), Format: format}
 	if relocation.To.Path == diskSpec.Path { // this is the path of the user's deleted path= file, so do not reuse it
-		relocation.To.Path = vm.NewDiskPath(dir, file+"-moved", format)
+		relocation.To.Path = vm.UnusedDiskPath(dir, file+"-moved", format)
 	}
 	status.To = relocation.To.Path
 	err = d.admit(ctx, g, &status, &relocation, options.Force)
@@ -157,8 +157,8 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 
 // admit fills in the sizes of a relocation. It returns an error if the destination file system is
 // too small or is a tmpfs.
-func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, status *api.DiskMove, relocation *replication.Relocation, force bool) error {
-	c, spec, dir := d.Commands, g.Spec(), filepath.Dir(disk.LinkTarget(relocation.To.Path))
+func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, status *api.DiskMove, relocation *replication.DiskRelocation, force bool) error {
+	c, spec, dir := d.Commands, g.Spec(), filepath.Dir(disk.FollowSymlinks(relocation.To.Path))
 	sizes, err := g.Primary.DiskSizes(ctx)
 	if err != nil {
 		return err
@@ -172,11 +172,11 @@ func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, status *api.DiskM
 		need = max(need, relocation.Size)
 	}
 	relocation.RequiredBytes = need
-	free, err := c.Space.Free(dir)
+	free, err := c.Space.UnreservedBytes(dir)
 	if err != nil {
 		return err
 	}
-	admitted, err := admission.CheckRelocation(spec.Name, status.Disk, dir, need, relocation.Size, free, force)
+	admitted, err := admission.CheckDiskRelocation(spec.Name, status.Disk, dir, need, relocation.Size, free, force)
 	c.recordForced(spec.Name, admitted)
 	status.Warnings = admitted.Warnings
 	if _, tmpfsErr := disk.TmpfsSize(dir); err == nil && tmpfsErr == nil && !force && !relocation.ToUserFile {
@@ -189,7 +189,7 @@ func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, status *api.DiskM
 // rejected, because they are deleted with those guests.
 func (d *DiskMover) directory(g *guest.Guest, dir string) (string, error) {
 	if dir == api.DefaultDirectory {
-		return g.Layout.Disks(), nil
+		return g.Layout.DisksDir(), nil
 	}
 	if !filepath.IsAbs(dir) {
 		return "", fmt.Errorf("%q is not the absolute path of a directory", dir)
@@ -201,8 +201,8 @@ func (d *DiskMover) directory(g *guest.Guest, dir string) (string, error) {
 	if info, err := os.Stat(real); err != nil || !info.IsDir() {
 		return "", fmt.Errorf("%s is not a directory", dir)
 	}
-	if sameDirectory(real, g.Layout.Disks()) {
-		return g.Layout.Disks(), nil
+	if sameDirectory(real, g.Layout.DisksDir()) {
+		return g.Layout.DisksDir(), nil
 	}
 	guests, err := filepath.EvalSymlinks(filepath.Dir(g.Layout.State))
 	if err == nil && strings.HasPrefix(real+"/", guests+"/") {
@@ -220,7 +220,7 @@ func sameDirectory(a, b string) bool {
 // refuseIfDisksBusy cancels a background relocation, and returns an error if another operation is
 // still using the guest's disks.
 func refuseIfDisksBusy(verb string, g *guest.Guest) error {
-	if g.Primary.Relocator.Preempt(); !g.Primary.Relocator.IsBusy() {
+	if g.Primary.Relocator.CancelBackground(); !g.Primary.Relocator.AreDisksReserved() {
 		return nil
 	}
 	return api.Errorf(api.Conflict, "%s %s: its disks are in use by a snapshot, backup, export, restore or disk move", verb, g.Name()).WithHint("Try again when that is done.")

@@ -17,10 +17,10 @@ import (
 
 // LocalDivergedDisks returns, by guest UUID, the disks that this node retains as it last wrote them
 // before a failover. The result is advertised to the peer.
-func (c *Commands) LocalDivergedDisks() map[string][]records.DivergedDisks {
+func (c *GuestCommands) LocalDivergedDisks() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range c.Guests.List() {
-		list, err := g.Secondary.ListDiverged()
+		list, err := g.Secondary.ListDivergedDisks()
 		if err != nil {
 			g.Log.Warn("cannot list the diverged disks", "error", err)
 		}
@@ -32,8 +32,8 @@ func (c *Commands) LocalDivergedDisks() map[string][]records.DivergedDisks {
 }
 
 // viewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
-func (c *Commands) viewDivergedDisks(g *guest.Guest) []api.Kept {
-	list, err := g.Secondary.ListDiverged()
+func (c *GuestCommands) viewDivergedDisks(g *guest.Guest) []api.Kept {
+	list, err := g.Secondary.ListDivergedDisks()
 	if err != nil {
 		g.Log.Warn("cannot list the diverged disks", "error", err)
 	}
@@ -50,33 +50,33 @@ func (c *Commands) viewDivergedDisks(g *guest.Guest) []api.Kept {
 
 // RemoveKept deletes the diverged disks of an epoch, which a former owner retained after a
 // failover. If they are on the peer and localOnly is false, it asks the peer to delete them.
-func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error {
-	g, err := c.Guests.Lookup(name)
+func (c *GuestCommands) RemoveKept(ctx context.Context, guestName string, epoch uint64, localOnly bool) error {
+	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return err
 	}
-	list, err := g.Secondary.ListDiverged()
+	list, err := g.Secondary.ListDivergedDisks()
 	if err != nil {
 		return err
 	}
 	for _, k := range list {
 		if k.Epoch == epoch {
-			defer c.Exchange.Trigger()
-			return g.Secondary.RemoveDiverged(k, "by the user")
+			defer c.Exchange.TriggerSync()
+			return g.Secondary.RemoveDivergedDisks(k, "by the user")
 		}
 	}
 	_, peerDisks := c.Peer.DivergedDisks(g.ID)
 	isOnPeer := slices.ContainsFunc(peerDisks, func(k records.DivergedDisks) bool { return k.Epoch == epoch })
 	switch {
 	case !isOnPeer || localOnly:
-		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", name, epoch).WithHint("`vmctl vm diverged %s` lists them.", name)
+		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", guestName, epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
 	case !c.Core.IsPeerReachable():
-		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", name)
+		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", guestName)
 	}
 	if err := c.PeerClient(c.Members.PartnerOf(g.ID)).RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
-	if err := c.Exchange.Sync(ctx, c.Members.PartnerOf(g.ID)); err != nil { // so the removed disks are no longer listed
+	if err := c.Exchange.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil { // so the removed disks are no longer listed
 		c.Log.Info("cannot exchange the list of guests with the peer after diverged disks were removed", "error", err)
 	}
 	return nil
@@ -84,12 +84,12 @@ func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, lo
 
 // ExportKept writes a guest's diverged disks, which a former owner retained after a failover, to
 // image files.
-func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExportOptions, progress func(api.KeptExport)) (result api.KeptExport, err error) {
-	g, err := c.Guests.Lookup(name)
+func (c *GuestCommands) ExportKept(ctx context.Context, guestName string, o api.KeptExportOptions, progress func(api.KeptExport)) (result api.KeptExport, err error) {
+	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return result, err
 	}
-	list, err := g.Secondary.ListDiverged()
+	list, err := g.Secondary.ListDivergedDisks()
 	if err != nil {
 		return result, err
 	}
@@ -100,7 +100,7 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 	case i < 0 && slices.ContainsFunc(peerDisks, isWanted):
 		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
 	case i < 0:
-		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm diverged %s` lists them.", name)
+		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm diverged %s` lists them.", guestName)
 	case !list[i].Blocks:
 		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are images already, in %s", what, o.Epoch, list[i].Path)
 	case !filepath.IsAbs(o.Directory) || err != nil || !info.IsDir():
@@ -108,7 +108,7 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 	}
 	result.VM = g.Name()
 	var lastReport time.Time
-	result.Files, result.Exact, err = g.Secondary.ExportDiverged(ctx, list[i], o.Directory, func(done, total int64) {
+	result.Files, result.Exact, err = g.Secondary.ExportDivergedDisks(ctx, list[i], o.Directory, func(done, total int64) {
 		if result.DoneBytes, result.TotalBytes = done, total; time.Since(lastReport) > time.Second/4 {
 			lastReport = time.Now()
 			progress(result)
@@ -125,16 +125,16 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 // pruneInterval is how often diverged disks are checked for pruning.
 const pruneInterval = 10 * time.Second
 
-// RunDivergedPruning periodically deletes diverged disks according to DivergedPolicy, until ctx is
+// RunDivergedDiskPruning periodically deletes diverged disks according to DivergedPolicy, until ctx is
 // done.
-func (c *Commands) RunDivergedPruning(ctx context.Context) {
+func (c *GuestCommands) RunDivergedDiskPruning(ctx context.Context) {
 	for _, g := range c.Guests.List() {
-		g.Secondary.SweepDiverged()
+		g.Secondary.FinishDivergedRemovals()
 	}
 	task.Every(ctx, pruneInterval, func() {
 		for _, g := range c.Guests.List() {
 			_, elsewhere := c.Peer.DivergedDisks(g.ID)
-			g.Secondary.PruneDiverged(c.DivergedPolicy, elsewhere, func() bool { return g.IsInSync(ctx) })
+			g.Secondary.PruneDivergedDisks(c.DivergedPolicy, elsewhere, func() bool { return g.IsReplicaInSync(ctx) })
 		}
 	})
 }

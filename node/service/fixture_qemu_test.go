@@ -25,7 +25,7 @@ type fakeHypervisor struct {
 	launched []*fakeQEMU
 }
 
-func (h *fakeHypervisor) launch(_ context.Context, config guard.Launch) (vm.Guard, error) {
+func (h *fakeHypervisor) launch(_ context.Context, config guard.LaunchConfig) (vm.Guard, error) {
 	if h.onLaunch != nil {
 		if err := h.onLaunch(); err != nil {
 			return nil, err
@@ -62,7 +62,7 @@ func (h *fakeHypervisor) running() (list []*fakeQEMU) {
 type fakeQEMU struct {
 	vm.Guard   // nil; such a guest needs only the methods below
 	hypervisor *fakeHypervisor
-	config     guard.Launch
+	config     guard.LaunchConfig
 	events     chan qmp.Event
 
 	exitOnce sync.Once
@@ -110,7 +110,7 @@ func (q *fakeQEMU) ExecuteWithFile(ctx context.Context, command string, args, re
 }
 
 func (q *fakeQEMU) PID() int                                       { return math.MaxInt32 } // a PID that no real process has
-func (q *fakeQEMU) Launch() guard.Launch                           { return q.config }
+func (q *fakeQEMU) Launch() guard.LaunchConfig                     { return q.config }
 func (q *fakeQEMU) Renew(context.Context, uint64, int64) error     { return nil }
 func (q *fakeQEMU) Terminate(context.Context, time.Duration) error { return q.exit(syscall.SIGTERM) }
 func (q *fakeQEMU) Kill(context.Context) error                     { return q.KillNow() }

@@ -41,7 +41,7 @@ import (
 // manager. QEMU and the peer are fakes. It belongs in a synctest bubble, where timeouts cost no
 // time.
 type testNode struct {
-	*Commands
+	*GuestCommands
 	t       *testing.T
 	dir     string
 	cluster *Cluster
@@ -84,48 +84,48 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 
 	n := &testNode{t: t, dir: dir, desk: eventstest.NewFixture(t, db), qemu: &fakeHypervisor{}}
 	journal, alarms := n.desk.Journal, n.desk.Alarms
-	members, peer := cluster.NewMembers(db, name, addr), cluster.NewPeer(db, journal, alarms, log)
-	exchange, core, planner := cluster.NewExchange(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
+	members, peer := cluster.NewMembers(db, name, addr), cluster.NewPeerMonitor(db, journal, alarms, log)
+	exchange, core, planner := cluster.NewRecordExchange(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
 	n.peer = &fakePeer{deliver: core.Deliver, replies: map[string]any{}}
 	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
 	runner := &run.Runner{
 		Host: machine, Platform: vm.Platform{Launch: n.qemu.launch, Dial: n.qemu.dial, Network: noTaps{}, Log: log}, Core: core, Journal: journal, Log: log,
-		WatchGuard: func(guard.Launch) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
+		WatchGuard: func(guard.LaunchConfig) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
 	}
 	never := func() bool { return false }
-	guests := guest.NewManager(&guest.Host{
+	guests := guest.NewManager(&guest.NodeDeps{
 		Name: name, RAMDir: dir, DB: db, Core: core, Planner: planner, Journal: journal, Alarms: alarms, Runner: runner,
 		IsShuttingDown: never, CheckPeerAccepts: peer.CheckAcceptsGuests,
-		State: state.Host{Name: name, DB: db, Log: log, Layout: n.layout, OnRecordWritten: func() {}},
-		Secondary: &replication.SecondaryHost{
+		State: state.NodeDeps{Name: name, DB: db, Log: log, Layout: n.layout, OnRecordWritten: func() {}},
+		Secondary: &replication.SecondaryService{
 			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, Unmounted: func(string) string { return "" },
 			PeerLastSeen: func() time.Time { return time.Time{} }, PeerSilentAt: func() time.Time { return time.Time{} },
 		},
-		Primary: &replication.PrimaryHost{
-			Runner: runner, DB: db, Journal: journal, Alarms: alarms, Peer: cluster.Link{Members: members, Exchange: exchange, Core: core}, IsShuttingDown: never,
+		Primary: &replication.PrimaryDeps{
+			Runner: runner, DB: db, Journal: journal, Alarms: alarms, Peer: cluster.PeerLink{Members: members, Exchange: exchange, Core: core}, IsShuttingDown: never,
 		},
 	})
-	core.Guests, core.Send, core.OnClusterChange, core.OnNotice = guests, n.peer.receive, func(ha.Cluster) {}, func(ha.Action) {}
+	core.Guests, core.Send, core.OnClusterChange, core.OnNotice = guests, n.peer.receive, func(ha.ClusterConfig) {}, func(ha.Action) {}
 	exchange.OnGuestRecord, exchange.LocalInfo = guests.MergeRecord, func() cluster.NodeInfo { return cluster.NodeInfo{} }
-	exchange.LocalState = func() (cluster.NodeState, map[string][]records.DivergedDisks) {
-		return cluster.NodeState{Node: name}, nil
+	exchange.LocalState = func() (cluster.NodeAdminState, map[string][]records.DivergedDisks) {
+		return cluster.NodeAdminState{Node: name}, nil
 	}
-	exchange.OnPeerState = func(s cluster.NodeState, _ map[string][]records.DivergedDisks) { peer.SetState(s) }
+	exchange.OnPeerState = func(s cluster.NodeAdminState, _ map[string][]records.DivergedDisks) { peer.SetState(s) }
 	planner.Guests, planner.Core, planner.Members, planner.Exchange, planner.Journal, planner.Alarms = guests, core, members, exchange, journal, alarms
-	n.Commands = &Commands{
-		Node: name, StateDir: dir, RAMDir: dir, Host: machine, Memory: 4 * testHostMemory, Budget: host.NewMemoryBudget(0),
+	n.GuestCommands = &GuestCommands{
+		Node: name, StateDir: dir, RAMDir: dir, Host: machine, Memory: 4 * testHostMemory, Budget: host.NewRAMCopyBudget(0),
 		Accel:      func(context.Context) host.AccelResult { return host.AccelResult{Accel: vm.AccelTCG} },
-		Space:      &DiskSpace{Node: name, StateDir: dir, Guests: guests},
-		StartProbe: vm.NewStartChecker(vm.CompatEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
+		Space:      &DiskSpaceTracker{Node: name, StateDir: dir, Guests: guests},
+		StartProbe: vm.NewHardwareStartChecker(vm.CompatCheckEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
 		DB:         db, Log: log, Journal: journal, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Planner: planner, Guests: guests,
 		NodeStatus: func() api.Node { return api.Node{Name: name} },
 		PeerClient: func(node string) *api.Client { return api.NewRemoteClient(node, n.peer) },
 	}
 	n.cluster = &Cluster{
 		Node: name, Log: log, Journal: journal, Alarms: alarms, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Guests: guests,
-		LockAdmission: n.LockAdmission, AdmissionState: n.AdmissionState, NodeStatus: n.NodeStatus, PeerClient: n.PeerClient,
+		LockAdmission: n.LockAdmission, AdmissionState: n.AdmissionInput, NodeStatus: n.NodeStatus, PeerClient: n.PeerClient,
 		Watchdog: func(context.Context) string { return "" },
-		LoadCore: func() error { _, err := core.Load(name, self.Current().Boot); return err },
+		LoadCore: func() error { _, err := core.Load(name, self.Record().Boot); return err },
 	}
 	mustSucceed(t, n.cluster.LoadCore())
 	t.Cleanup(task.Start(t.Context(), core.Run))
@@ -142,7 +142,7 @@ func (n *testNode) layout(id string) vm.Layout { return vm.NewLayout(n.dir, n.di
 // clock is ahead of the real clock, only this function moves it.
 func (n *testNode) advanceLeaseClock(d time.Duration) {
 	n.t.Helper()
-	mustSucceed(n.t, n.Core.Inspect(n.t.Context(), func(core *ha.Core) {
+	mustSucceed(n.t, n.Core.WithCore(n.t.Context(), func(core *ha.LeaseCore) {
 		for _, action := range core.Step(core.Status().Now+ha.Time(d), ha.Tick{}) {
 			switch action.(type) {
 			case ha.Send, ha.Alarm, ha.Note, ha.Renew: // safe to drop; a Renew after a mere tick only repeats the current lease
@@ -154,7 +154,7 @@ func (n *testNode) advanceLeaseClock(d time.Duration) {
 }
 
 // leaseStatus returns the status of the node's lease core.
-func (n *testNode) leaseStatus() ha.Status {
+func (n *testNode) leaseStatus() ha.CoreStatus {
 	n.t.Helper()
 	status, err := n.cluster.coreStatus(n.t.Context())
 	mustSucceed(n.t, err)
@@ -166,32 +166,32 @@ func (n *testNode) leaseStatus() ha.Status {
 func (n *testNode) pair() {
 	n.t.Helper()
 	mustSucceed(n.t, n.Members.CreateCluster("pair"))
-	record, _ := n.Members.Current()
+	record, _ := n.Members.RecordAndIdentity()
 	record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
 	mustSucceed(n.t, n.DB.Update(func(tx *store.Tx) error {
 		_, err := cluster.Clusters.Put(tx, store.SingletonKey, record)
 		return err
 	}))
 	mustSucceed(n.t, n.Members.Load())
-	core, err := ha.NewCore(ha.Setup{Self: "b", Boot: 1, Timing: ha.DefaultTiming(), Cluster: ha.Cluster{Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone}})
+	core, err := ha.NewLeaseCore(ha.CoreSetup{Self: "b", Boot: 1, Timing: ha.DefaultTiming(), Cluster: ha.ClusterConfig{Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone}})
 	mustSucceed(n.t, err)
 	n.peer.setCore(core)
 	mustSucceed(n.t, n.cluster.configureMembers(n.t.Context()))
-	n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo()})
+	n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo()})
 }
 
 // currentPeerInfo is what a peer of this release advertises.
 func currentPeerInfo() cluster.NodeInfo {
 	return cluster.NodeInfo{
-		CPUs: 4, Memory: int64(testHostMemory), Room: 1 << 40, Grows: true, Holds: true, Words: vm.NewSpecFields,
+		CPUs: 4, Memory: int64(testHostMemory), Room: 1 << 40, Grows: true, Holds: true, Words: vm.FieldsSinceLastRelease,
 	}
 }
 
 // syncFromPeer merges a message from the peer and waits until the node has acted on it.
-func (n *testNode) syncFromPeer(message cluster.SyncMessage) {
+func (n *testNode) syncFromPeer(message cluster.RecordSyncMessage) {
 	n.t.Helper()
 	message.State.Node = "b"
-	mustSucceed(n.t, n.Exchange.Merge(message))
+	mustSucceed(n.t, n.Exchange.MergeFromPeer(message))
 	synctest.Wait()
 }
 
@@ -207,9 +207,9 @@ func (n *testNode) losePeer() {
 // addPeerGuest adds a guest that runs on the peer, and returns its UUID.
 func (n *testNode) addPeerGuest(spec vm.Spec) string {
 	n.t.Helper()
-	spec = spec.Defaults(n.Host)
-	n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})
-	n.peer.step(ha.AddGuest{Record: ha.Record{Guest: ha.GuestID(spec.UUID), Level: ha.Level(spec.Protection.Level), Run: true}})
+	spec = spec.WithDefaults(n.Host)
+	n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})
+	n.peer.step(ha.AddGuest{Record: ha.GuestRecord{Guest: ha.GuestID(spec.UUID), Level: ha.ProtectionLevel(spec.Protection.Level), Run: true}})
 	synctest.Wait()
 	return spec.UUID
 }
@@ -290,11 +290,11 @@ type fakePeer struct {
 	deliver func(ha.Message)
 
 	mu      sync.Mutex
-	core    *ha.Core       // nil while the peer is unreachable
+	core    *ha.LeaseCore  // nil while the peer is unreachable
 	replies map[string]any // by URL path; any other request fails
 }
 
-func (p *fakePeer) setCore(core *ha.Core) {
+func (p *fakePeer) setCore(core *ha.LeaseCore) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.core = core
@@ -320,14 +320,14 @@ func (p *fakePeer) step(event ha.Event) {
 }
 
 // status returns what the peer knows about the cluster and about one guest.
-func (p *fakePeer) status(id string) (ha.Cluster, ha.Record) {
+func (p *fakePeer) status(id string) (ha.ClusterConfig, ha.GuestRecord) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	status := p.core.StatusOf(ha.GuestID(id))
+	status := p.core.StatusForGuest(ha.GuestID(id))
 	if len(status.Guests) == 0 {
-		return status.Cluster, ha.Record{}
+		return status.Cluster, ha.GuestRecord{}
 	}
-	return status.Cluster, status.Guests[0].Record
+	return status.Cluster, status.Guests[0].GuestRecord
 }
 
 func (p *fakePeer) setReply(path string, reply any) {
@@ -356,8 +356,8 @@ func listenLoopback(t *testing.T) net.Listener {
 	return listener
 }
 
-func serveOn(t *testing.T, listener net.Listener, gate transport.Gate, purpose string, handler transport.Handler) {
-	server := &transport.Server{Self: "server", Gate: gate, Handlers: map[string]transport.Handler{purpose: handler}, Log: slog.New(slog.DiscardHandler)}
+func serveOn(t *testing.T, listener net.Listener, gate transport.ConnAuthorizer, purpose string, handler transport.ConnHandler) {
+	server := &transport.Server{Self: "server", Gate: gate, Handlers: map[string]transport.ConnHandler{purpose: handler}, Log: slog.New(slog.DiscardHandler)}
 	t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { _ = server.Serve(ctx, listener) }))
 }
 

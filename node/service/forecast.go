@@ -11,37 +11,37 @@ import (
 	"vmctl/vm"
 )
 
-// Forecaster predicts what happens to each guest if a node or the witness is lost. It implements
+// FailureForecaster predicts what happens to each guest if a node or the witness is lost. It implements
 // api.Forecaster.
-type Forecaster struct{ Commands *Commands }
+type FailureForecaster struct{ Commands *GuestCommands }
 
 // Without predicts what happens to each guest if the named node or witness fails. If localOnly is
 // set, it does not ask the peer.
-func (o Forecaster) Without(ctx context.Context, lost string, localOnly bool) ([]api.Outlook, error) {
+func (o FailureForecaster) Without(ctx context.Context, failedMember string, localOnly bool) ([]api.Outlook, error) {
 	c := o.Commands
 	status, err := c.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	other, paired := c.Members.Peer()
-	self, peer := lost == c.Node, paired && lost == other.Name
-	if !self && !peer && (status.Cluster == nil || status.Cluster.Witness == nil || lost != "witness" && lost != status.Cluster.Witness.Name) {
-		return nil, api.Errorf(api.NotFound, "%q is neither a node nor the witness of this cluster", lost).WithHint("See `vmctl cluster status`.")
+	self, peer := failedMember == c.Node, paired && failedMember == other.Name
+	if !self && !peer && (status.Cluster == nil || status.Cluster.Witness == nil || failedMember != "witness" && failedMember != status.Cluster.Witness.Name) {
+		return nil, api.Errorf(api.NotFound, "%q is neither a node nor the witness of this cluster", failedMember).WithHint("See `vmctl cluster status`.")
 	}
 	list := []api.Outlook{}
 	if !peer && !localOnly && paired && c.Core.IsPeerReachable() {
 		peerCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		if list, err = api.WhatIf(peerCtx, c.PeerClient(other.Name), lost); err != nil {
+		if list, err = api.WhatIf(peerCtx, c.PeerClient(other.Name), failedMember); err != nil {
 			return nil, api.Errorf(api.Unreachable, "ask node %s, which would decide: %v", other.Name, err)
 		}
 	}
-	var decided []ha.Prediction
-	if err := c.Core.Inspect(ctx, func(core *ha.Core) { decided = ha.PredictLoss(core, peer) }); err != nil {
+	var decided []ha.LossPrediction
+	if err := c.Core.WithCore(ctx, func(core *ha.LeaseCore) { decided = ha.PredictVoterLoss(core, peer) }); err != nil {
 		return nil, err
 	}
 	for _, v := range status.VMs {
-		i := slices.IndexFunc(decided, func(d ha.Prediction) bool { return string(d.Guest) == v.UUID })
+		i := slices.IndexFunc(decided, func(d ha.LossPrediction) bool { return string(d.Guest) == v.UUID })
 		switch {
 		case i < 0 || slices.ContainsFunc(list, func(o api.Outlook) bool { return o.VM == v.Name }):
 		case self:
@@ -56,9 +56,9 @@ func (o Forecaster) Without(ctx context.Context, lost string, localOnly bool) ([
 
 // predict extends the lease core's prediction of who may run a guest with how the guest would be
 // started.
-func (o Forecaster) predict(v api.VM, decided ha.Prediction, status api.Status) api.Outlook {
+func (o FailureForecaster) predict(v api.VM, decided ha.LossPrediction, status api.Status) api.Outlook {
 	c := o.Commands
-	out := api.Outlook{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDs(decided.Reason)}
+	out := api.Outlook{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDsWithNames(decided.Reason)}
 	g := c.Guests.Get(v.UUID)
 	if decided.Outcome != ha.FailsOver || g == nil || status.Cluster == nil {
 		return out
@@ -73,7 +73,7 @@ func (o Forecaster) predict(v api.VM, decided ha.Prediction, status api.Status) 
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
 	}
-	if _, fits := c.AdmissionState().FitsAlone(c.Node); fits != nil && !*fits {
+	if _, fits := c.AdmissionInput().FitsWithoutPeer(c.Node); fits != nil && !*fits {
 		out.Reason += "; but not all guests fit into " + c.Node
 	}
 	return out

@@ -18,7 +18,7 @@ import (
 
 // FTBenchmark measures the overhead that fault tolerance, with its output buffering, would have for
 // a guest.
-type FTBenchmark struct{ *Commands }
+type FTBenchmark struct{ *GuestCommands }
 
 // Limits on the length of a measurement, and the share of it that measures the baseline.
 const (
@@ -29,27 +29,27 @@ const (
 
 // TryHeld buffers the guest's network output for a limited time, as level ft would, measures the
 // overhead and recommends a protection level.
-func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.HeldOptions, progress func(api.HeldTrial)) (api.HeldTrial, error) {
+func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api.HeldOptions, progress func(api.HeldTrial)) (api.HeldTrial, error) {
 	span := time.Duration(options.Seconds * float64(time.Second))
-	result := api.HeldTrial{VM: name, State: api.HeldMeasuring}
+	result := api.HeldTrial{VM: guestName, State: api.HeldMeasuring}
 	if span < minFTBenchmark || span > maxFTBenchmark {
 		return result, api.Errorf(api.Usage, "the measurement must last from %v to %v, not %v", minFTBenchmark, maxFTBenchmark, span)
 	}
-	g, err := h.ownGuest(name)
+	g, err := h.ownGuest(guestName)
 	if err != nil {
 		return result, err
 	}
 	switch now := g.State(); {
 	case now.ProtectionLevel() == vm.ProtectFT:
-		return result, api.Errorf(api.Conflict, "%s has protection ft", name).WithHint("`vmctl vm show %s` shows how long its output is buffered.", name)
+		return result, api.Errorf(api.Conflict, "%s has protection ft", guestName).WithHint("`vmctl vm show %s` shows how long its output is buffered.", guestName)
 	case now.ProtectionLevel() != vm.ProtectResume:
-		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", name).
-			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", name, name)
+		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", guestName).
+			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", guestName, guestName)
 	case now.Record().Spec.UsesVhost():
-		return result, api.Errorf(api.Conflict, "try ft with %s: its NICs use vhost-net, which bypasses output buffering", name).
-			WithHint("Stop it, run `vmctl vm set %s --vhost=false`, and start it again.", name)
-	case now.Phase() != state.Synced || now.Protector() == nil:
-		return result, api.Errorf(api.Conflict, "try ft with %s: it has to run, with its replica in sync", name).WithHint("`vmctl vm show %s` says what is missing.", name)
+		return result, api.Errorf(api.Conflict, "try ft with %s: its NICs use vhost-net, which bypasses output buffering", guestName).
+			WithHint("Stop it, run `vmctl vm set %s --vhost=false`, and start it again.", guestName)
+	case now.ReplicationPhase() != state.Synced || now.Protector() == nil:
+		return result, api.Errorf(api.Conflict, "try ft with %s: it has to run, with its replica in sync", guestName).WithHint("`vmctl vm show %s` says what is missing.", guestName)
 	}
 	report := func(done time.Duration) {
 		result.Progress = min(1, float64(done)/float64(span))
@@ -60,20 +60,20 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.Held
 		return result, err
 	}
 	if !g.BeginFTMeasurement() {
-		return result, api.Errorf(api.Conflict, "another ft measurement of %s is in progress", name)
+		return result, api.Errorf(api.Conflict, "another ft measurement of %s is in progress", guestName)
 	}
 	defer g.EndFTMeasurement()
 	result.State = api.HeldHolding
 	if result.With, err = measureOverhead(ctx, g, span-before, func(done time.Duration) { report(before + done) }); err != nil {
 		return result, err
 	}
-	median, p99, buffered := g.Primary.Output.Delay()
+	median, p99, buffered := g.Primary.Output.PacketDelay()
 	if !buffered {
-		return result, api.Errorf(api.Failed, "the output of %s could not be buffered", name).WithHint("`vmctl events --vm %s` says why.", name)
+		return result, api.Errorf(api.Failed, "the output of %s could not be buffered", guestName).WithHint("`vmctl events --vm %s` says why.", guestName)
 	}
 	result.Latency = api.Output{MedianMS: milliseconds(median), P99MS: milliseconds(p99)}
 	result.State, result.Progress, result.DroppedBytes = api.HeldDone, 1, g.Primary.Output.DroppedBytes()
-	result.Level, result.Reason = recommendLevel(result, g.Spec().Protection.Latency())
+	result.Level, result.Reason = recommendLevel(result, g.Spec().Protection.OutputLatencyTarget())
 	return result, nil
 }
 
@@ -97,7 +97,7 @@ func recommendLevel(result api.HeldTrial, latency time.Duration) (level, reason 
 // measureOverhead measures the cost of the guest's checkpoints for the given time.
 func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, progress func(time.Duration)) (cost api.HeldCost, err error) {
 	began, busy := time.Now(), processCPUTime()
-	sent, received, known := vm.GuestTraffic(g.Spec())
+	sent, received, known := vm.GuestNetworkBytes(g.Spec())
 	var last uint64
 	var pauses []time.Duration
 	var paused time.Duration
@@ -110,7 +110,7 @@ func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, pr
 		if protector == nil {
 			return cost, errors.New("the guest is not protected any more")
 		}
-		if r := protector.Last(); r.Sequence != last {
+		if r := protector.LastCheckpoint(); r.Sequence != last {
 			if last != 0 {
 				pauses, paused = append(pauses, r.Pause), paused+r.Pause
 				cost.BytesSecond += r.Bytes
@@ -124,7 +124,7 @@ func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, pr
 		task.Sleep(ctx, time.Second/200)
 	}
 	seconds := time.Since(began).Seconds()
-	if out, in, ok := vm.GuestTraffic(g.Spec()); ok && known {
+	if out, in, ok := vm.GuestNetworkBytes(g.Spec()); ok && known {
 		cost.Traffic = &api.HeldTraffic{Sent: float64(out-sent) / seconds, Received: float64(in-received) / seconds}
 	}
 	cost.CPU = (processCPUTime() - busy).Seconds() / seconds

@@ -16,13 +16,13 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Hardware adds and removes disks and NICs, and tunes guests through the guest agent. It implements
+// HardwareEditor adds and removes disks and NICs, and tunes guests through the guest agent. It implements
 // api.Fitter.
-type Hardware struct{ Commands InternalAPI }
+type HardwareEditor struct{ Commands InternalAPI }
 
 // AddDisk attaches a disk to a guest.
-func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (api.VM, error) {
-	return h.Commands.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
+func (h *HardwareEditor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipAdmission bool) (api.VM, error) {
+	return h.Commands.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		for n := 0; d.Name == ""; n++ {
 			if free := fmt.Sprint("disk", n); diskIndex(spec, free) < 0 {
@@ -34,16 +34,16 @@ func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bo
 		}
 		return SpecChange{Spec: vm.EditDisks(spec, -1, d), Wrap: func(spec vm.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
-			warnings, err := h.createDiskFile(ctx, g, d, force)
+			warnings, err := h.createDiskFile(ctx, g, d, skipAdmission)
 			if err != nil {
 				return nil, err
 			}
 			switch err = change(); {
 			case err == nil || diskIndex(g.Spec(), d.Name) >= 0:
 			case d.Path == "":
-				err = errors.Join(err, disk.Remove(g.Disk(d).Path))
+				err = errors.Join(err, disk.Remove(g.DiskFile(d).Path))
 			default:
-				err = errors.Join(err, g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserFile(d.Name) }))
+				err = errors.Join(err, g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserDiskFile(d.Name) }))
 			}
 			return warnings, err
 		}}, nil
@@ -52,14 +52,14 @@ func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bo
 
 // createDiskFile creates the image of a new disk, or validates and records the user's file of a
 // path= disk.
-func (h *Hardware) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
+func (h *HardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
 	c := h.Commands
 	d.Slot, d.Removable = 0, false
-	diskOnly := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.Defaults(c.Host)
+	diskOnly := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.WithDefaults(c.Host)
 	if err := diskOnly.Validate(c.Host); err != nil {
 		return nil, err
 	}
-	images, err := vm.FindImages(ctx, diskOnly, c.Host)
+	images, err := vm.InspectSourceImages(ctx, diskOnly, c.Host)
 	if errors.Is(err, disk.ErrDownloadedReference) {
 		return nil, api.Errorf(api.Unsafe, "%v", errors.Unwrap(err))
 	}
@@ -67,31 +67,31 @@ func (h *Hardware) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk
 		return nil, errors.Unwrap(err)
 	}
 	diskOnly.Protection = g.Spec().Protection
-	if warnings, err = c.AdmitDisks(diskOnly, images, force); err != nil {
+	if warnings, err = c.CheckDiskSpace(diskOnly, images, force); err != nil {
 		return nil, err
 	}
-	warnings = append(images.Warnings(diskOnly), warnings...)
+	warnings = append(images.ReferencedFileWarnings(diskOnly), warnings...)
 	if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 		return nil, err
 	}
-	file, used := g.Disk(d), c.Guests.UsedDisks("")
+	file, used := g.DiskFile(d), c.Guests.UsedDiskPaths("")
 	if d.Path != "" {
 		if other, err := disk.FindSameFile(d.Path, used); err != nil || other != "" {
 			return nil, cmp.Or(err, error(api.Errorf(api.Conflict, "add a disk to %s: %s is a disk of a guest already", g.Name(), d.Path)))
 		}
-		if err := c.CheckUserDisks("add a disk to "+g.Name(), diskOnly.Disks[0]); err != nil {
+		if err := c.CheckUserDiskPaths("add a disk to "+g.Name(), diskOnly.Disks[0]); err != nil {
 			return nil, err
 		}
-		if _, err = disk.ResolveDependencies(d.Path, diskOnly.Disks[0].Format, used); err != nil {
+		if _, err = disk.ResolveReferencedFiles(d.Path, diskOnly.Disks[0].Format, used); err != nil {
 			return nil, err
 		}
-		return warnings, g.UpdateLocal(func(p *records.LocalState) { p.UseUserFile(diskOnly.Disks[0]) })
+		return warnings, g.UpdateLocal(func(p *records.LocalState) { p.UseUserDiskFile(diskOnly.Disks[0]) })
 	}
 	// After a restore or relocation, the default path may belong to another disk or be awaiting
 	// deletion.
-	if taken := slices.Concat(used, g.State().Local().Unused); slices.Contains(taken, file.Path) {
+	if taken := slices.Concat(used, g.State().LocalState().Unused); slices.Contains(taken, file.Path) {
 		for n := 2; slices.Contains(taken, file.Path); n++ {
-			file.Path = vm.NewDiskPath(g.Layout.Disks(), fmt.Sprintf("%s-%d", d.Name, n), file.Format)
+			file.Path = vm.UnusedDiskPath(g.Layout.DisksDir(), fmt.Sprintf("%s-%d", d.Name, n), file.Format)
 		}
 		if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, file) }); err != nil {
 			return nil, err
@@ -104,20 +104,20 @@ func (h *Hardware) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk
 		}
 	}
 	request := disk.CreateOptions{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
-	return warnings, images[d.Name].CopyTo(ctx, disk.Tool{Path: c.Host.QEMUImg}, request)
+	return warnings, images[d.Name].CopyTo(ctx, disk.QEMUImg{Path: c.Host.QEMUImg}, request)
 }
 
 // RemoveDisk detaches a disk from a guest. The disk's file is deleted only if deleteFile is set and
 // the user did not supply the file (path=).
-func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase bool) (api.VM, error) {
-	return h.Commands.Reconfigure(ctx, name, false, func(g *guest.Guest) (SpecChange, error) {
+func (h *HardwareEditor) RemoveDisk(ctx context.Context, guestName, diskName string, deleteFile bool) (api.VM, error) {
+	return h.Commands.Reconfigure(ctx, guestName, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
-		i := diskIndex(spec, which)
-		if i < 0 || spec.Disks[i].IsInternal() {
-			return SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no removable disk of that name", which, name).WithHint("See `vmctl vm show %s`.", name)
+		i := diskIndex(spec, diskName)
+		if i < 0 || spec.Disks[i].IsFirmwareOrTPM() {
+			return SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no removable disk of that name", diskName, guestName).WithHint("See `vmctl vm show %s`.", guestName)
 		}
 		d := spec.Disks[i]
-		file := g.Disk(d)
+		file := g.DiskFile(d)
 		return SpecChange{Spec: vm.EditDisks(spec, i), Wrap: func(_ vm.Spec, change func() error) ([]string, error) {
 			if err := change(); err != nil {
 				return nil, err
@@ -125,7 +125,7 @@ func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase boo
 			if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 				return nil, err
 			}
-			if erase && d.Path == "" {
+			if deleteFile && d.Path == "" {
 				text := fmt.Sprintf("disk %s of %s is deleted: %s on node %s", d.Name, g.Name(), file.Path, h.Commands.Node)
 				h.Commands.Journal.Record(events.Info, "disk-removed", g.Name(), text)
 				return []string{text}, disk.Remove(file.Path)
@@ -141,8 +141,8 @@ func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase boo
 
 // preserveFile moves a disk's file to where no operation on the guest touches it. It logs and
 // returns a message with the new path.
-func (h *Hardware) preserveFile(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
-	path, err := g.SetAside(d.Name, file)
+func (h *HardwareEditor) preserveFile(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
+	path, err := g.PreserveDiskFile(d.Name, file)
 	if err != nil {
 		return "", err
 	}

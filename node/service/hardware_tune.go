@@ -17,20 +17,20 @@ const tuneTimeout = 30 * time.Minute
 
 // Tune applies tuning steps inside a guest through the guest agent. With dryRun it only reports the
 // steps.
-func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tuned, error) {
-	g, err := h.Commands.OwnedGuest(name)
+func (h *HardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool) (api.Tuned, error) {
+	g, err := h.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return api.Tuned{}, err
 	}
 	m := g.State().Machine()
 	if m == nil {
-		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: it does not run", name).WithHint("Start it with `vmctl vm start %s`.", name)
+		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: it does not run", guestName).WithHint("Start it with `vmctl vm start %s`.", guestName)
 	}
 	ctx, cancel := context.WithTimeout(ctx, tuneTimeout)
 	defer cancel()
 	withAgent := func(do func(*qga.Client) error) error { // connect for each call, because other tasks need the guest agent too
-		return m.Clock.WithAgent(ctx, func(ctx context.Context) error {
-			agent, err := qga.Dial(ctx, g.Layout.GuestAgent())
+		return m.Clock.WithExclusiveGuestAgent(ctx, func(ctx context.Context) error {
+			agent, err := qga.Dial(ctx, g.Layout.GuestAgentSocket())
 			if err != nil {
 				return err
 			}
@@ -40,10 +40,10 @@ func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tune
 	}
 	var pid int64
 	if m.Clock == nil || withAgent(func(agent *qga.Client) (err error) {
-		pid, err = agent.StartShell(ctx, convert.TuneScript(dryRun))
+		pid, err = agent.StartShell(ctx, convert.GuestTuningScript(dryRun))
 		return err
 	}) != nil {
-		return api.Tuned{}, api.Errorf(api.Unreachable, "tune %s: the guest has no guest agent that runs commands", name)
+		return api.Tuned{}, api.Errorf(api.Unreachable, "tune %s: the guest has no guest agent that runs commands", guestName)
 	}
 	for {
 		var output []byte
@@ -51,13 +51,13 @@ func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tune
 		err := withAgent(func(agent *qga.Client) (err error) { output, exited, err = agent.ShellStatus(ctx, pid); return err })
 		var refused *qga.Error
 		if errors.As(err, &refused) || ctx.Err() != nil || g.State().Machine() != m {
-			return api.Tuned{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", name, err).WithHint("It does no harm to run the command again.")
+			return api.Tuned{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", guestName, err).WithHint("It does no harm to run the command again.")
 		}
 		if exited {
 			if !dryRun {
 				h.Commands.Journal.Record(events.Info, "guest-tuned", g.Name(), g.Name()+" was tuned")
 			}
-			return api.Tuned{Steps: convert.ParseTuneOutput(string(output))}, nil
+			return api.Tuned{Steps: convert.ParseGuestTuningOutput(string(output))}, nil
 		}
 		task.Sleep(ctx, time.Second)
 	}

@@ -8,15 +8,15 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Images manages the disk images that this node has downloaded. It implements api.ImageKeeper.
-type Images struct{ Library *disk.Library }
+// ImageCache manages the disk images that this node has downloaded. It implements api.ImageKeeper.
+type ImageCache struct{ Library *disk.ImageLibrary }
 
 func viewImage(e disk.LibraryEntry) api.Image {
 	return api.Image{Name: e.Name, URL: e.URL, Path: e.Path, Checksum: e.Checksum, Fetched: api.Time{Time: e.Fetched}, Bytes: e.Bytes}
 }
 
 // FetchImage downloads a disk image, unless the image is already cached.
-func (i *Images) FetchImage(ctx context.Context, options api.ImageOptions, progress func(api.ImageWork)) (api.ImageWork, error) {
+func (i *ImageCache) FetchImage(ctx context.Context, options api.ImageOptions, progress func(api.ImageWork)) (api.ImageWork, error) {
 	work := api.ImageWork{URL: options.URL}
 	entry, err := i.Library.Fetch(ctx, options.URL, options.Checksum, func(p disk.FetchProgress) {
 		work.DoneBytes, work.TotalBytes = p.Done, p.Total
@@ -34,7 +34,7 @@ func (i *Images) FetchImage(ctx context.Context, options api.ImageOptions, progr
 }
 
 // ListImages lists the cached disk images.
-func (i *Images) ListImages(context.Context) ([]api.Image, error) {
+func (i *ImageCache) ListImages(context.Context) ([]api.Image, error) {
 	list := []api.Image{}
 	entries, err := i.Library.List()
 	for _, e := range entries {
@@ -44,7 +44,7 @@ func (i *Images) ListImages(context.Context) ([]api.Image, error) {
 }
 
 // RemoveImage deletes a cached disk image, identified by its name or URL.
-func (i *Images) RemoveImage(ctx context.Context, name string) error {
+func (i *ImageCache) RemoveImage(ctx context.Context, name string) error {
 	err := i.Library.Remove(ctx, name)
 	if errors.Is(err, disk.ErrImageNotFound) {
 		return api.Errorf(api.NotFound, "remove image %s: there is none of that name", name).WithHint("`vmctl image ls` lists them.")

@@ -29,7 +29,7 @@ func viewInstantRestore(now state.State) *api.Filling {
 	if restore == nil || restore.Whole {
 		return nil
 	}
-	view := &api.Filling{Place: restore.Place, Backup: restore.Backup, Progress: now.StreamedFraction()}
+	view := &api.Filling{Place: restore.Place, Backup: restore.Backup, Progress: now.InstantRestoreProgress()}
 	if level := restore.Protection.Level; level != vm.ProtectNone {
 		view.Protection = level
 	}

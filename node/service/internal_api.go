@@ -13,47 +13,47 @@ import (
 
 // InternalAPI exposes the building blocks of GuestCommands to other features, such as snapshots,
 // backups and imports.
-type InternalAPI struct{ *Commands }
+type InternalAPI struct{ *GuestCommands }
 
 // OwnedGuest returns the named guest, or an error if this node does not own it.
-func (b InternalAPI) OwnedGuest(name string) (*guest.Guest, error) { return b.ownGuest(name) }
+func (b InternalAPI) OwnedGuest(guestName string) (*guest.Guest, error) { return b.ownGuest(guestName) }
 
-// CheckAcceptsGuests returns an error if users may not create or start guests on this node, because
+// CheckNodeAcceptsGuests returns an error if users may not create or start guests on this node, because
 // it is in maintenance or shutting down.
-func (b InternalAPI) CheckAcceptsGuests(verb, name string) error {
-	return b.refuseIfUnavailable(verb, name)
+func (b InternalAPI) CheckNodeAcceptsGuests(operation, guestName string) error {
+	return b.refuseIfUnavailable(operation, guestName)
 }
 
-// CreateNew creates a guest, choosing the best hardware where the spec leaves it open. If
+// CreateWithDefaults creates a guest, choosing the best hardware where the spec leaves it open. If
 // writeDisks is not nil, it is called to write the disks before the guest is registered.
-func (b InternalAPI) CreateNew(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
-	return create(ctx, b.Commands, b.WithNewGuestDefaults(spec), createOptions{fresh: true, force: force}, fill)
+func (b InternalAPI) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+	return create(ctx, b.GuestCommands, b.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }
 
-// Create creates a cloned or restored guest, which keeps the hardware in spec. If writeDisks is not
+// CreateKeepingHardware creates a cloned or restored guest, which keeps the hardware in spec. If writeDisks is not
 // nil, it is called to write the disks before the guest is registered.
-func (b InternalAPI) Create(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
-	return create(ctx, b.Commands, spec, createOptions{force: force}, fill)
+func (b InternalAPI) CreateKeepingHardware(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+	return create(ctx, b.GuestCommands, spec, createOptions{force: skipAdmission}, writeDisks)
 }
 
-// CheckHardware returns an error if a restore on this host cannot change a guest's hardware from
+// CheckHardwareRestorable returns an error if a restore on this host cannot change a guest's hardware from
 // currentSpec back to snapshotSpec.
-func (b InternalAPI) CheckHardware(ctx context.Context, earlier, current vm.Spec) error {
-	host, _ := b.hostFor(ctx, earlier)
-	return specError(earlier.ValidateChange(current, host))
+func (b InternalAPI) CheckHardwareRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
+	host, _ := b.hostFor(ctx, snapshotSpec)
+	return specError(snapshotSpec.ValidateChange(currentSpec, host))
 }
 
-// CheckMemory returns an error if this host lacks the memory to start a stopped guest with spec.
-func (b InternalAPI) CheckMemory(verb string, spec vm.Spec) error {
-	_, err := b.admitHere(verb, spec, false)
+// CheckMemoryToStart returns an error if this host lacks the memory to start a stopped guest with spec.
+func (b InternalAPI) CheckMemoryToStart(operation string, spec vm.Spec) error {
+	_, err := b.admitHere(operation, spec, false)
 	return err
 }
 
-// CheckPrerequisites returns an error if this host lacks something that the guest's NICs need, such
+// CheckHostNetwork returns an error if this host lacks something that the guest's NICs need, such
 // as a bridge. Call it before copying large amounts of data. Forwarded ports are not checked,
 // because this guest or another may still be using them.
-func (b InternalAPI) CheckPrerequisites(what string, spec vm.Spec, force bool) error {
-	if force || b.CheckHost == nil {
+func (b InternalAPI) CheckHostNetwork(operation string, spec vm.Spec, skipCheck bool) error {
+	if skipCheck || b.CheckHost == nil {
 		return nil
 	}
 	needs := vm.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
@@ -61,16 +61,16 @@ func (b InternalAPI) CheckPrerequisites(what string, spec vm.Spec, force bool) e
 		needs.NICs[i].Forward = nil
 	}
 	if err := b.CheckHost(needs); err != nil {
-		return api.Errorf(api.Unsafe, "%s: %v", what, err).WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
+		return api.Errorf(api.Unsafe, "%s: %v", operation, err).WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
 	}
 	return nil
 }
 
-// CheckSettled returns an error if the guest cannot be captured or changed now, because it is
+// CheckGuestNotBusy returns an error if the guest cannot be captured or changed now, because it is
 // frozen, migrating or streaming its disks from a backup. If the guest has just stopped,
-// CheckSettled first waits for the cleanup to finish.
-func (b InternalAPI) CheckSettled(ctx context.Context, g *guest.Guest, verb string) error {
-	if err := refuseIfFrozen(ctx, g, verb); err != nil {
+// CheckGuestNotBusy first waits for the cleanup to finish.
+func (b InternalAPI) CheckGuestNotBusy(ctx context.Context, g *guest.Guest, operation string) error {
+	if err := refuseIfFrozen(ctx, g, operation); err != nil {
 		return err
 	}
 	if err := g.WaitForExitHandling(ctx); err != nil {
@@ -79,28 +79,28 @@ func (b InternalAPI) CheckSettled(ctx context.Context, g *guest.Guest, verb stri
 	now := g.State()
 	switch {
 	case now.Record().Move != nil:
-		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).WithHint("Try again when the migration has finished.")
-	case now.Local().Arriving != nil:
-		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", verb, g.Name()).WithHint("Try again in a moment.")
+		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", operation, g.Name()).WithHint("Try again when the migration has finished.")
+	case now.LocalState().Arriving != nil:
+		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", operation, g.Name()).WithHint("Try again in a moment.")
 	case now.MigratingOffline():
-		return refuseIfMigratingOffline(verb, g)
+		return refuseIfMigratingOffline(operation, g)
 	}
-	return refuseIfStreaming(verb, g)
+	return refuseIfStreaming(operation, g)
 }
 
 // StartGuest starts a guest and waits until it runs. alreadyMeantToRun says that the guest's
 // desired state was "running" before this call.
-func (b InternalAPI) StartGuest(ctx context.Context, g *guest.Guest, wanted bool) error {
-	return b.StartGuestWithin(ctx, g, wanted, guest.StartTimeout)
+func (b InternalAPI) StartGuest(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool) error {
+	return b.StartGuestWithin(ctx, g, alreadyMeantToRun, guest.StartTimeout)
 }
 
 // StartGuestWithin is like StartGuest with a custom timeout.
-func (b InternalAPI) StartGuestWithin(ctx context.Context, g *guest.Guest, wanted bool, timeout time.Duration) error {
+func (b InternalAPI) StartGuestWithin(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool, timeout time.Duration) error {
 	if err := b.awaitLease(ctx, g); err != nil {
 		return err
 	}
 	err := b.orderStart(ctx, g, func() (err error) {
-		if !wanted { // a guest that is meant to run is already counted in the memory check
+		if !alreadyMeantToRun { // a guest that is meant to run is already counted in the memory check
 			_, err = b.admitHere("start", g.Spec(), false)
 		}
 		return err
@@ -108,7 +108,7 @@ func (b InternalAPI) StartGuestWithin(ctx context.Context, g *guest.Guest, wante
 	if err != nil {
 		return err
 	}
-	return b.awaitStarted(ctx, g, wanted, timeout)
+	return b.awaitStarted(ctx, g, alreadyMeantToRun, timeout)
 }
 
 // OwnedVMs describes the guests that this node owns, without specs or IP addresses. It does not
@@ -122,7 +122,7 @@ func (b InternalAPI) OwnedVMs(ctx context.Context) []api.VM {
 	}
 	list := make([]api.VM, len(owned))
 	forEachParallel(len(owned), func(i int) {
-		list[i] = viewBrief(ctx, b.Commands, owned[i], queryStateCached)
+		list[i] = viewBrief(ctx, b.GuestCommands, owned[i], queryStateCached)
 		list[i].Spec = nil
 	})
 	return list

@@ -18,7 +18,7 @@ import (
 // in its record, so whichever node owns the guest afterwards restores that level, even after a
 // crash.
 type Migrator struct {
-	Commands *Commands
+	Commands *GuestCommands
 
 	capacityMu sync.Mutex // see migrate.Migration.CapacityLock
 
@@ -46,8 +46,8 @@ type migrationJob struct {
 
 // Migrate migrates a guest to the peer or, in a dry run, only checks that the guest can be
 // migrated.
-func (m *Migrator) Migrate(ctx context.Context, name string, options api.MigrationOptions, progress func(api.Migration)) (api.Migration, error) {
-	g, err := m.Commands.ownGuest(name)
+func (m *Migrator) Migrate(ctx context.Context, guestName string, options api.MigrationOptions, progress func(api.Migration)) (api.Migration, error) {
+	g, err := m.Commands.ownGuest(guestName)
 	if err != nil {
 		return api.Migration{}, err
 	}
@@ -104,7 +104,7 @@ func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {
 	return migrate.Options{
 		DryRun: o.DryRun, PostCopy: o.Mode == api.MovePostcopy, Pause: o.Mode == api.MoveStopped, Draining: draining,
 		Timeout: secondsToDuration(o.TimeoutSeconds), Bandwidth: o.MaxBandwidth,
-		Goal: migrate.Goal{Downtime: secondsToDuration(o.DowntimeSeconds), MaxDowntime: secondsToDuration(o.MaxDowntimeSeconds), Slowdown: o.MaxSlowdown},
+		Goal: migrate.ConvergenceGoal{Downtime: secondsToDuration(o.DowntimeSeconds), MaxDowntime: secondsToDuration(o.MaxDowntimeSeconds), Slowdown: o.MaxSlowdown},
 	}
 }
 

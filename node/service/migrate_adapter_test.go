@@ -27,24 +27,24 @@ func (idlePlanner) Submit(scheduler.Event) {}
 
 // newMigrationJob returns a job for a stopped, unprotected guest, and a function that returns the
 // guest's level in the lease core. The core has a store of its own, so host.DB can fail alone.
-func newMigrationJob(t *testing.T) (job *migrationJob, host state.Host, leaseLevel func() string) {
+func newMigrationJob(t *testing.T) (job *migrationJob, host state.NodeDeps, leaseLevel func() string) {
 	t.Helper()
-	host = statetest.New(t, "a").Host
+	host = statetest.NewGuest(t, "a").Host
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "leases"))
 	t.Cleanup(func() { _ = db.Close() })
-	core := leasetest.New(t, db, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
+	core := leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	record := records.Guest{Spec: vm.Spec{Name: "web", UUID: statetest.ID, Protection: vm.Protection{Level: vm.ProtectNone}}, Single: true}
-	g := guest.New(&guest.Host{Core: core, Planner: idlePlanner{}, State: host}, statetest.ID, record, records.LocalState{})
+	g := guest.New(&guest.NodeDeps{Core: core, Planner: idlePlanner{}, State: host}, statetest.ID, record, records.LocalState{})
 	g.Guest.SetOwner("a", 1)
-	g.FinishProbe()
-	err := g.Request(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.AddGuest{ID: id, Record: ha.Record{Guest: guest, Level: ha.LevelNone}}
+	g.FinishLeftoverCheck()
+	err := g.RequestFromLeaseCore(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.LevelNone}}
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &migrationJob{Migrator: &Migrator{Commands: &Commands{Node: "a", Core: core}}, guest: g}, host, func() (level string) {
-		if err := core.Inspect(context.Background(), func(c *ha.Core) { level = string(c.Status().Guests[0].Level) }); err != nil {
+	return &migrationJob{Migrator: &Migrator{Commands: &GuestCommands{Node: "a", Core: core}}, guest: g}, host, func() (level string) {
+		if err := core.WithCore(context.Background(), func(c *ha.LeaseCore) { level = string(c.Status().Guests[0].Level) }); err != nil {
 			t.Fatal(err)
 		}
 		return level
@@ -92,7 +92,7 @@ func TestReserveChangesNothingIfTheStoreFails(t *testing.T) {
 }
 
 func TestMigrationErrorCodes(t *testing.T) {
-	for outcome, code := range map[migrate.Outcome]api.Code{
+	for outcome, code := range map[migrate.FailureOutcome]api.Code{
 		migrate.Aborted: api.Failed, migrate.Removed: api.Conflict, migrate.MemoryLost: api.Failed,
 		migrate.ActivationUnconfirmed: api.Failed, migrate.MemoryUnconfirmed: api.Unreachable,
 	} {
@@ -111,7 +111,7 @@ func TestMigrationErrorCodes(t *testing.T) {
 func TestMigrationStatusInTheAPI(t *testing.T) {
 	job := &migrationJob{status: api.Migration{VM: "web", From: "a", To: "b"}}
 	got := job.apiStatus(migrate.Status{
-		Phase: migrate.Done, Completed: []migrate.PhaseTime{{Phase: migrate.PreCopy, Took: time.Second}}, Warnings: []string{"w"}, Stopped: true, Paused: true,
+		Phase: migrate.Done, Completed: []migrate.PhaseDuration{{Phase: migrate.PreCopy, Took: time.Second}}, Warnings: []string{"w"}, Stopped: true, Paused: true,
 		Disks: migrate.DiskProgress{Fraction: 0.1, RemainingSeconds: 2}, Memory: 0.3, SentBytes: 4, Rounds: 5, DirtyRate: 6, LinkRate: 7, Slowdown: 0.8,
 		ExpectedDowntime: 9 * time.Second, Downtime: 10 * time.Second,
 	})

@@ -19,14 +19,14 @@ func (j *migrationJob) Aftermath() (text, hint string) {
 	_ = g.WaitForExitHandling(ctx)
 	now, name := g.State(), g.Name()
 	hint = fmt.Sprintf("%s continues by itself as soon as the peer or the witness answers. See `vmctl ha why %s`.", name, name)
-	switch left := float64(now.Deadline()-guard.Now()) / 1e9; {
-	case !now.IsRunning() && now.ShouldRun() && now.Failure() != "":
-		return "; " + now.Failure(), ""
+	switch left := float64(now.LeaseDeadline()-guard.BoottimeNS()) / 1e9; {
+	case !now.IsRunning() && now.ShouldRun() && now.FailureReason() != "":
+		return "; " + now.FailureReason(), ""
 	case !now.IsRunning():
 		return "", ""
 	case isFrozen(ctx, g):
 		return "; it is frozen there, because " + reasonNoLease, hint
-	case now.Deadline() != guard.Forever && j.isIsolated(ctx):
+	case now.LeaseDeadline() != guard.Forever && j.isIsolated(ctx):
 		return fmt.Sprintf("; neither the peer nor the witness answers, so it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
 	}
 	return "", ""
@@ -34,9 +34,9 @@ func (j *migrationJob) Aftermath() (text, hint string) {
 
 // isIsolated reports whether this node can reach neither the peer nor the witness.
 func (j *migrationJob) isIsolated(ctx context.Context) (isolated bool) {
-	err := j.Commands.Core.Inspect(ctx, func(c *ha.Core) {
+	err := j.Commands.Core.WithCore(ctx, func(c *ha.LeaseCore) {
 		now := c.Status()
-		isolated = !lease.IsRecent(now, now.PeerLastSeen) && !lease.IsRecent(now, now.WitnessLastSeen)
+		isolated = !lease.IsVoterReachable(now, now.PeerLastSeen) && !lease.IsVoterReachable(now, now.WitnessLastSeen)
 	})
 	return err == nil && isolated
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // Check returns one error that lists all the problems that would keep the guest from running on the
-// destination. It implements migrate.Reserver.
+// destination. It implements migrate.CapacityReserver.
 func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	c, options, name, now := j.Commands, j.options, j.guest.Name(), j.guest.State()
 	if j.status.To == "" {
@@ -32,7 +32,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	var problems []string
 	exchangeCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := c.Exchange.Sync(exchangeCtx, j.status.To); err != nil {
+	if err := c.Exchange.SyncWith(exchangeCtx, j.status.To); err != nil {
 		return nil, api.Errorf(api.Unreachable, "migrate %s: node %s does not answer: %v", name, j.status.To, err)
 	}
 	if err := c.Peer.CheckAcceptsGuests(); err != nil {
@@ -57,10 +57,10 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
 			warnings = append(warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, c.Node))
 		}
-		compat := now.CompatCheck()
+		compat := now.CompatCheckResult()
 		if options.DryRun && compat.State == api.TrialUnknown { // a real migration checks QEMU compatibility during pre-copy
 			var err error
-			if compat, err = j.guest.Primary.CheckCompat(ctx); err != nil {
+			if compat, err = j.guest.Primary.CheckResumeCompat(ctx); err != nil {
 				warnings = append(warnings, fmt.Sprintf("it is not known whether the QEMU of node %s can load its state: %v", j.status.To, err))
 			}
 		}
@@ -87,7 +87,7 @@ func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs 
 	if runs && (options.Mode == api.MoveStopped || options.Mode == api.MovePostcopy) {
 		flags = append(flags, "--mode "+api.MovePrecopy)
 	}
-	if !options.Protect && !protection.Resumes() {
+	if !options.Protect && !protection.ResumesOnFailover() {
 		flags = append(flags, "--protect")
 	}
 	return strings.Join(flags, " ")
@@ -115,8 +115,8 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context, free int64) string {
 	}
 	j.diskBytes = 0
 	for _, d := range j.guest.Spec().Disks {
-		file := j.guest.Disk(d)
-		info, err := (disk.Tool{Path: j.Commands.Host.QEMUImg}).InfoWithFormat(ctx, file.Path, file.Format)
+		file := j.guest.DiskFile(d)
+		info, err := (disk.QEMUImg{Path: j.Commands.Host.QEMUImg}).InfoWithFormat(ctx, file.Path, file.Format)
 		if err != nil {
 			return err.Error()
 		}

@@ -31,25 +31,25 @@ func (j *migrationJob) AwaitDiskFiles(ctx context.Context) []string { return j.a
 
 // Connect returns a connection for polling the guest's state on the destination. The caller must
 // close it.
-func (j *migrationJob) Connect() migrate.Connection {
+func (j *migrationJob) Connect() migrate.DestinationClient {
 	return peerGuest{j.Commands.PeerClient(j.status.To), j.guest}
 }
 
-// peerGuest implements migrate.Connection with the peer's API.
+// peerGuest implements migrate.DestinationClient with the peer's API.
 type peerGuest struct {
 	client *api.Client
 	guest  *guest.Guest
 }
 
-func (p peerGuest) Guest(ctx context.Context) (migrate.RemoteState, error) {
+func (p peerGuest) Guest(ctx context.Context) (migrate.DestinationGuestState, error) {
 	v, err := p.client.VM(ctx, p.guest.Name())
 	return remoteState(v), err
 }
 
 func (p peerGuest) Close() { p.client.Close() }
 
-func remoteState(v api.VM) migrate.RemoteState {
-	s := migrate.RemoteState{
+func remoteState(v api.VM) migrate.DestinationGuestState {
+	s := migrate.DestinationGuestState{
 		Owned: v.Owner == v.Node, TakingOver: v.Reason == reasonTakingOver, HasProcess: v.PID != 0,
 		Running: v.State == string(vm.StateRunning), Paused: v.State == string(vm.StatePaused), Booted: v.Booted,
 	}

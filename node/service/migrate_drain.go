@@ -42,9 +42,9 @@ func migrationFailureReason(name, node string, err error) string {
 	return strings.Join(strings.Fields(strings.TrimPrefix(text, "it stays on node "+node+": ")), " ")
 }
 
-// IsProtected reports whether the user has configured protection for the guest. It ignores the
+// HasConfiguredProtection reports whether the user has configured protection for the guest. It ignores the
 // temporary level used during a migration.
-func IsProtected(g *guest.Guest) bool {
+func HasConfiguredProtection(g *guest.Guest) bool {
 	record := g.State().Record()
 	if record.Move != nil {
 		return record.Move.Protection.Level != vm.ProtectNone
@@ -59,8 +59,8 @@ func RebootsOnSwitchover(g *guest.Guest) bool {
 	return now.IsRunning() && now.Record().Spec.Protection.Level == vm.ProtectRestart
 }
 
-// IsPaused reports whether the user has paused the guest.
-func IsPaused(g *guest.Guest) bool {
+// IsPausedByUser reports whether the user has paused the guest.
+func IsPausedByUser(g *guest.Guest) bool {
 	paused := g.State().Record().Paused
 	return paused != nil && *paused
 }

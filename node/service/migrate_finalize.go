@@ -14,15 +14,15 @@ import (
 	"vmctl/vm"
 )
 
-// Run restores each guest's own protection level and run state after a migration, until ctx is
+// RunFinalizer restores each guest's own protection level and run state after a migration, until ctx is
 // done. It handles the guests that this node owns, whichever node started the migration. Guests are
 // handled concurrently, so none waits for another's disks to be flushed. It also copies disks back
 // to the files that the user supplied (path=).
-func (m *Migrator) Run(ctx context.Context) {
+func (m *Migrator) RunFinalizer(ctx context.Context) {
 	var finalizing sync.Map // UUIDs being finalized
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	workers.Go(func() { (&DiskMover{Commands: m.Commands}).RunDiskReturns(ctx) })
+	workers.Go(func() { (&DiskMover{Commands: m.Commands}).RunUserDiskCopyBack(ctx) })
 	task.Every(ctx, finalizeInterval, func() {
 		for _, g := range m.Commands.Guests.List() {
 			if !needsFinalizing(g.State()) || m.isMigrating(g.ID) {
@@ -46,10 +46,10 @@ func (m *Migrator) Run(ctx context.Context) {
 // until then the user cannot change the setting that prevents the start. It returns false for a
 // frozen guest, whose QEMU does not respond.
 func needsFinalizing(now state.State) bool {
-	if now.Record().Move == nil || !now.IsOwner() || now.Failover() != nil || !now.HasLease() {
+	if now.Record().Move == nil || !now.IsOwner() || now.PendingFailover() != nil || !now.HasLease() {
 		return false
 	}
-	fails := !now.Starting() && (now.Failure() != "" || now.Local().GaveUp != "")
+	fails := !now.Starting() && (now.FailureReason() != "" || now.LocalState().GaveUp != "")
 	return now.IsRunning() || !now.ShouldRun() || fails
 }
 
@@ -109,7 +109,7 @@ func (m *Migrator) resumeAfterMigration(g *guest.Guest, migration *records.Migra
 // flushDisks syncs the guest's disk files to stable storage.
 func flushDisks(g *guest.Guest) (err error) {
 	for _, d := range g.Spec().Disks {
-		file, failed := os.Open(g.Disk(d).Path)
+		file, failed := os.Open(g.DiskFile(d).Path)
 		if failed == nil {
 			failed = errors.Join(file.Sync(), file.Close())
 		}
@@ -135,8 +135,8 @@ func refuseIfMigrating(verb string, g *guest.Guest, node string) error {
 		return nil
 	case migration.From == node:
 		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).WithHint("Try again when the migration has finished.")
-	case now.Failure() != "": // resuming failed and will be retried
-		return api.Errorf(api.Conflict, "%s %s: it was migrated here, but has not resumed yet: %s", verb, g.Name(), now.Failure()).
+	case now.FailureReason() != "": // resuming failed and will be retried
+		return api.Errorf(api.Conflict, "%s %s: it was migrated here, but has not resumed yet: %s", verb, g.Name(), now.FailureReason()).
 			WithHint("First stop it with `vmctl vm stop %s`.", g.Name())
 	}
 	return api.Errorf(api.Conflict, "%s %s: its migration to this node is being finalized", verb, g.Name()).WithHint("Try again in a moment.")

@@ -24,13 +24,13 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 	if err := syscall.Mkfifo(disk, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	fixture := statetest.New(t, "a")
+	fixture := statetest.NewGuest(t, "a")
 	fixture.SetDisks(vm.Disk{Name: "d0", Path: disk, Format: vm.FormatRaw})
-	statetest.Set(fixture, func(s *statetest.Fields) {
+	statetest.SetState(fixture, func(s *statetest.StateFields) {
 		s.Record.Move = &records.Migration{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
 	})
 	g := &guest.Guest{Guest: fixture.Guest}
-	m := &Migrator{Commands: &Commands{Node: "a"}}
+	m := &Migrator{Commands: &GuestCommands{Node: "a"}}
 	g.OpLock.Lock() // held by another command
 	done := make(chan error, 1)
 	go func() { done <- m.finalize(g) }()
@@ -54,23 +54,23 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 // stopped or fails to start, but never before the switchover is complete.
 func TestNeedsFinalizing(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*statetest.Fields)
+		change func(*statetest.StateFields)
 		want   bool
 	}{
-		"it is about to start":      {func(*statetest.Fields) {}, false},
-		"it runs":                   {func(s *statetest.Fields) { s.Machine = &state.Machine{} }, true},
-		"it is frozen":              {func(s *statetest.Fields) { s.Machine, s.Deadline = &state.Machine{}, 1 }, false},
-		"it is off":                 {func(s *statetest.Fields) { s.Record.Run = false }, true},
-		"it is off, without lease":  {func(s *statetest.Fields) { s.Record.Run, s.Deadline = false, 0 }, false},
-		"it does not start":         {func(s *statetest.Fields) { s.Failure = "no room" }, true},
-		"it is not tried any more":  {func(s *statetest.Fields) { s.Local.GaveUp = "no room" }, true},
-		"it is tried again":         {func(s *statetest.Fields) { s.Failure, s.Starting = "no room", true }, false},
-		"it waits for its takeover": {func(s *statetest.Fields) { s.Failure, s.Failover = "no room", &ha.TakeOver{} }, false},
-		"it is the other node's":    {func(s *statetest.Fields) { s.Owner, s.Failure = "b", "no room" }, false},
-		"it was not moved":          {func(s *statetest.Fields) { s.Record.Move, s.Failure = nil, "no room" }, false},
+		"it is about to start":      {func(*statetest.StateFields) {}, false},
+		"it runs":                   {func(s *statetest.StateFields) { s.Machine = &state.Machine{} }, true},
+		"it is frozen":              {func(s *statetest.StateFields) { s.Machine, s.Deadline = &state.Machine{}, 1 }, false},
+		"it is off":                 {func(s *statetest.StateFields) { s.Record.Run = false }, true},
+		"it is off, without lease":  {func(s *statetest.StateFields) { s.Record.Run, s.Deadline = false, 0 }, false},
+		"it does not start":         {func(s *statetest.StateFields) { s.Failure = "no room" }, true},
+		"it is not tried any more":  {func(s *statetest.StateFields) { s.Local.GaveUp = "no room" }, true},
+		"it is tried again":         {func(s *statetest.StateFields) { s.Failure, s.Starting = "no room", true }, false},
+		"it waits for its takeover": {func(s *statetest.StateFields) { s.Failure, s.Failover = "no room", &ha.TakeOver{} }, false},
+		"it is the other node's":    {func(s *statetest.StateFields) { s.Owner, s.Failure = "b", "no room" }, false},
+		"it was not moved":          {func(s *statetest.StateFields) { s.Record.Move, s.Failure = nil, "no room" }, false},
 	} {
-		g := statetest.New(t, "a")
-		statetest.Set(g, func(s *statetest.Fields) {
+		g := statetest.NewGuest(t, "a")
+		statetest.SetState(g, func(s *statetest.StateFields) {
 			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Migration{From: "b"}, guard.Forever
 			c.change(s)
 		})

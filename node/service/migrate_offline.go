@@ -25,18 +25,18 @@ func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
 
 // CopyDisks copies the disk data that the destination lacks.
 func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.DiskProgress)) error {
-	return j.guest.Primary.SyncOffline(ctx, func(now mirror.State) {
+	return j.guest.Primary.ResyncStoppedGuest(ctx, func(now mirror.State) {
 		fraction := 1.0
 		if now.Total > now.Skipped {
 			fraction = 1 - float64(now.Dirty)/float64(now.Total-now.Skipped)
 		}
-		progress(migrate.DiskProgress{Fraction: fraction, RemainingSeconds: now.Remaining(time.Now()).Seconds()})
+		progress(migrate.DiskProgress{Fraction: fraction, RemainingSeconds: now.ResyncTimeLeft(time.Now()).Seconds()})
 	})
 }
 
 // TransferStopped makes the destination the guest's owner, unless the guest has been started.
 func (j *migrationJob) TransferStopped(ctx context.Context) error {
-	return j.guest.TransferStopped(ctx)
+	return j.guest.TransferStoppedGuest(ctx)
 }
 
 // AllowStart lifts the block that an offline migration puts on starting the guest.
@@ -49,9 +49,9 @@ func (j *migrationJob) AllowStart() {
 // user supplied (path=) always counts as changed, because cp -p and mv replace a file without a
 // newer mtime.
 func (j *migrationJob) mayBeEdited() bool {
-	exitInfo, exitErr := os.Stat(j.guest.Layout.Exit())
+	exitInfo, exitErr := os.Stat(j.guest.Layout.ExitRecordPath())
 	return slices.ContainsFunc(j.guest.Spec().Disks, func(d vm.Disk) bool {
-		path := j.guest.Disk(d).Path
+		path := j.guest.DiskFile(d).Path
 		info, err := os.Stat(path)
 		return exitErr != nil || err != nil || path == d.Path || info.ModTime().After(exitInfo.ModTime())
 	})
@@ -62,7 +62,7 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 	if j.guest.Spec().Protection.Level == vm.ProtectNone {
 		return false
 	}
-	err := j.Commands.Core.Inspect(ctx, func(c *ha.Core) {
+	err := j.Commands.Core.WithCore(ctx, func(c *ha.LeaseCore) {
 		for _, s := range c.Status().Guests {
 			current = current || string(s.Guest) == j.guest.ID && !s.Outdated
 		}
@@ -92,7 +92,7 @@ func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from strin
 	if from != m.Commands.Node || g.IsRunning() { // a running guest's replica is marked outdated when its disk mirrors stop
 		return nil
 	}
-	return errors.Join(g.Detach(ctx, m.Commands.Core), g.Primary.ClearSwitchover())
+	return errors.Join(g.DetachReplica(ctx, m.Commands.Core), g.Primary.ClearSwitchoverRecord())
 }
 
 // refuseIfMigratingOffline returns an error during an offline migration, when the guest's disks

@@ -26,7 +26,7 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 	}
 	now, withCheckpoints := g.State(), j.migrationSpec()
 	if now.Removed() {
-		return migrate.RemovedError(j.status.VM)
+		return migrate.GuestRemovedError(j.status.VM)
 	}
 	if now.Record().Move != nil {
 		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
@@ -46,7 +46,7 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 		spec = withCheckpoints
 	case spec.Protection.Level == vm.ProtectNone: // post-copy needs only the disks replicated; a protected guest keeps its level
 		spec.Protection.Level = vm.ProtectRestart
-		spec = spec.Defaults(j.Commands.Host)
+		spec = spec.WithDefaults(j.Commands.Host)
 	}
 	return j.reserveLive(ctx, spec, record)
 }
@@ -85,9 +85,9 @@ func (j *migrationJob) reserveOffline(record *records.Migration) error {
 // migrationSpec returns the guest's spec during the migration, with checkpoints enabled.
 func (j *migrationJob) migrationSpec() vm.Spec {
 	spec := j.guest.Spec()
-	if !spec.Protection.Resumes() {
+	if !spec.Protection.ResumesOnFailover() {
 		spec.Protection.Level = vm.ProtectResume
-		spec = spec.Defaults(j.Commands.Host)
+		spec = spec.WithDefaults(j.Commands.Host)
 	}
 	return spec
 }
@@ -97,15 +97,15 @@ func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) erro
 	if from == to {
 		return nil
 	}
-	return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.SetLevel{ID: id, Guest: guest, Level: ha.Level(to)}
+	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.SetLevel{ID: id, Guest: guest, Level: ha.ProtectionLevel(to)}
 	})
 }
 
 // CheckCapacity returns an error if the destination cannot provide the capacity that it reserved
 // for the guest.
 func (j *migrationJob) CheckCapacity(ctx context.Context) error {
-	if err := j.Commands.Exchange.Sync(ctx, j.status.To); err != nil {
+	if err := j.Commands.Exchange.SyncWith(ctx, j.status.To); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
 	}
 	if peerInfo, _ := j.Commands.Exchange.PeerInfo(); peerInfo.Short > 0 && j.diskBytes > 0 {
@@ -114,7 +114,7 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	if !j.guest.IsRunning() {
 		return nil
 	}
-	if _, err := j.Commands.AdmissionState().CheckFailoverCapacity("migrate", j.migrationSpec(), j.options.Force); err != nil {
+	if _, err := j.Commands.AdmissionInput().CheckFailoverCapacity("migrate", j.migrationSpec(), j.options.Force); err != nil {
 		return errors.New(migrationFailureReason(j.status.VM, j.Commands.Node, err))
 	}
 	return nil

@@ -15,22 +15,22 @@ import (
 )
 
 // State implements migrate.Source.
-func (j *migrationJob) State() migrate.GuestState { return migrationState(j.guest.State()) }
+func (j *migrationJob) State() migrate.SourceGuestState { return migrationState(j.guest.State()) }
 
 // Await implements migrate.Source.
-func (j *migrationJob) Await(ctx context.Context, test func(migrate.GuestState) bool) error {
+func (j *migrationJob) Await(ctx context.Context, test func(migrate.SourceGuestState) bool) error {
 	return j.guest.Await(ctx, func(s *state.State) bool { return test(migrationState(*s)) })
 }
 
 // migrationState converts a guest's state. It may run under the guest's lock, so it takes no locks.
-func migrationState(now state.State) migrate.GuestState {
-	compat := now.CompatCheck()
-	s := migrate.GuestState{
+func migrationState(now state.State) migrate.SourceGuestState {
+	compat := now.CompatCheckResult()
+	s := migrate.SourceGuestState{
 		Owned: now.IsOwner(), Removed: now.Removed(), Running: now.IsRunning(), ShouldRun: now.ShouldRun(),
 		Paused:      now.Record().Paused != nil && *now.Record().Paused,
 		ResumeAfter: now.Record().Move != nil && now.Record().Move.Still,
-		InSync:      now.Phase() == state.Synced, ResyncFailure: now.ResyncFailure(),
-		Compat: migrate.Compat{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
+		InSync:      now.ReplicationPhase() == state.Synced, ResyncFailure: now.ResyncFailure(),
+		Compat: migrate.CompatCheckResult{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
 	}
 	if s.Compat.Refused || compat.Reason != "" {
 		s.Compat.Problem = compat.Why()
@@ -41,7 +41,7 @@ func migrationState(now state.State) migrate.GuestState {
 	return s
 }
 
-// guestReplication implements migrate.Replication from the state of a guest. The guest must be
+// guestReplication implements migrate.ReplicationStream from the state of a guest. The guest must be
 // replicating, so that the state's Protector is not nil.
 type guestReplication struct{ now state.State }
 
@@ -51,32 +51,32 @@ func (r guestReplication) DiskProgress() migrate.DiskProgress {
 }
 
 func (r guestReplication) MemoryProgress() migrate.MemoryProgress {
-	p := r.now.Protector().Progress()
+	p := r.now.Protector().SendProgress()
 	return migrate.MemoryProgress{Pages: p.Pages, TotalPages: p.TotalPages, Bytes: p.Bytes}
 }
 
-func (r guestReplication) Watch() (migrate.Round, uint64, <-chan struct{}) {
-	last, next := r.now.Protector().Watch()
-	return migrate.Round{Bytes: last.PageBytes, Span: last.SincePrevious, Sent: last.SendTime, Waited: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate}, last.Sequence, next
+func (r guestReplication) Watch() (migrate.PreCopyRound, uint64, <-chan struct{}) {
+	last, next := r.now.Protector().WatchCheckpoints()
+	return migrate.PreCopyRound{Bytes: last.PageBytes, Span: last.SincePrevious, Sent: last.SendTime, Waited: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate}, last.Sequence, next
 }
 
-func (r guestReplication) LastPause() time.Time { return r.now.Protector().Last().Time }
+func (r guestReplication) LastPause() time.Time { return r.now.Protector().LastCheckpoint().Time }
 
 func (r guestReplication) Overrun(since time.Time) (why string, overrun bool) {
 	if !r.now.Protector().FailedToConvergeSince(since) {
 		return "", false
 	}
-	return r.now.Protector().Strain(), true
+	return r.now.Protector().SlowCheckpointReason(), true
 }
 
-// SetPace implements migrate.Pacer.
-func (j *migrationJob) SetPace(pace *migrate.Pace) {
-	j.guest.SetPace((*checkpoint.MigrationPace)(pace))
+// SetPace implements migrate.ReplicationPacer.
+func (j *migrationJob) SetPace(pace *migrate.ReplicationPace) {
+	j.guest.SetMigrationPace((*checkpoint.MigrationPace)(pace))
 }
 
-// ChangePace implements migrate.Pacer.
-func (j *migrationJob) ChangePace(change func(*migrate.Pace)) {
-	j.guest.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { change((*migrate.Pace)(p)) })
+// ChangePace implements migrate.ReplicationPacer.
+func (j *migrationJob) ChangePace(change func(*migrate.ReplicationPace)) {
+	j.guest.Primary.Pacer.ChangePace(func(p *checkpoint.MigrationPace) { change((*migrate.ReplicationPace)(p)) })
 }
 
 // Pause pauses the guest for the whole migration and returns when it did so. Whichever node owns
@@ -113,7 +113,9 @@ func (j *migrationJob) SwitchOverPostCopy(ctx context.Context, onPhase func(migr
 
 // ServedBytes returns how much memory this node has served in all post-copy migrations of the
 // guest.
-func (j *migrationJob) ServedBytes() int64 { return j.guest.Secondary.PostCopy().ServedBytes() }
+func (j *migrationJob) ServedBytes() int64 { return j.guest.Secondary.PostCopyEndpoint().ServedBytes() }
 
 // IsServing reports whether this node still holds guest memory for the destination to fetch.
-func (j *migrationJob) IsServing() bool { return j.guest.Secondary.PostCopy().IsServing() }
+func (j *migrationJob) IsServing() bool {
+	return j.guest.Secondary.PostCopyEndpoint().IsServingMemory()
+}

@@ -27,8 +27,8 @@ type Monitor struct {
 	useCache bool // recent QEMU statistics may be reused
 }
 
-// Cached returns a Monitor for frequent polling. Its disk counters may be a few seconds old.
-func (m *Monitor) Cached() *Monitor { return &Monitor{Commands: m.Commands, useCache: true} }
+// WithCachedStats returns a Monitor for frequent polling. Its disk counters may be a few seconds old.
+func (m *Monitor) WithCachedStats() *Monitor { return &Monitor{Commands: m.Commands, useCache: true} }
 
 // Status returns the status of this node and of the guests that it owns.
 func (m *Monitor) Status(ctx context.Context) (api.Status, error) {
@@ -45,7 +45,7 @@ func (m *Monitor) Status(ctx context.Context) (api.Status, error) {
 // omitted.
 func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	out := api.NodeUsage{Node: m.Commands.Node, Time: api.Time{Time: time.Now()}, Guests: []api.GuestUsage{}}
-	host, err := vm.SystemStats{}.Host()
+	host, err := vm.ProcFS{}.HostUsage()
 	if err != nil {
 		return out, fmt.Errorf("read the resource usage of this host: %w", err)
 	}
@@ -70,14 +70,14 @@ func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 			guests = append(guests, running{g, now.Machine()})
 		}
 	}
-	found, nics := make([]*api.GuestUsage, len(guests)), vm.SystemStats{}.NICs()
+	found, nics := make([]*api.GuestUsage, len(guests)), vm.ProcFS{}.NICStats()
 	forEachParallel(len(guests), func(i int) {
 		ctx, cancel := context.WithTimeout(ctx, usageQueryTimeout)
 		defer cancel()
 		if used, err := m.usageOf(ctx, guests[i].machine, nics); err == nil {
 			found[i] = viewGuestUsage(guests[i].Guest, used)
 			found[i].MemoryUsed = guests[i].machine.MemoryUsage.UsedFraction()
-			if age := replication.RPO(guests[i].State().Protector()); age > 0 {
+			if age := replication.CurrentRPO(guests[i].State().Protector()); age > 0 {
 				seconds := age.Seconds()
 				found[i].CheckpointAge = &seconds
 			}
@@ -96,8 +96,8 @@ func (m *Monitor) usageOf(ctx context.Context, machine *state.Machine, nics map[
 	if !m.useCache {
 		return vm.ReadGuestUsage(ctx, machine.Machine, nics, nil)
 	}
-	used, err := vm.ReadGuestUsage(ctx, machine.Machine, nics, machine.StatusCache.Disks(time.Now()))
-	machine.StatusCache.SetDisks(used.DiskSample)
+	used, err := vm.ReadGuestUsage(ctx, machine.Machine, nics, machine.StatusCache.DiskStats(time.Now()))
+	machine.StatusCache.SetDiskStats(used.DiskSample)
 	return used, err
 }
 
@@ -124,7 +124,7 @@ func viewGuestUsage(g *guest.Guest, used vm.GuestUsage) *api.GuestUsage {
 	}
 	for _, d := range spec.Disks {
 		var file unix.Stat_t
-		if unix.Stat(g.Disk(d).Path, &file) == nil {
+		if unix.Stat(g.DiskFile(d).Path, &file) == nil {
 			out.DiskBytes += file.Blocks * 512
 		}
 	}
@@ -151,7 +151,7 @@ func isBusy(g *guest.Guest) bool {
 		return true
 	}
 	g.OpLock.Unlock()
-	return g.Primary.Relocator.IsBusy()
+	return g.Primary.Relocator.AreDisksReserved()
 }
 
 func viewNICUsage(name string, c vm.NICStats) api.CardUsage {

@@ -12,7 +12,7 @@ import (
 )
 
 // List describes all guests. The peer describes its own guests if it is reachable.
-func (c *Commands) List(ctx context.Context) ([]api.VM, error) {
+func (c *GuestCommands) List(ctx context.Context) ([]api.VM, error) {
 	guests := c.Guests.List()
 	var peerViews map[string]api.VM
 	if ctx.Value(fromPeer{}) == nil && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() }) {
@@ -32,13 +32,15 @@ func (c *Commands) List(ctx context.Context) ([]api.VM, error) {
 
 type fromPeer struct{}
 
-// FromPeer marks ctx as a request from the peer's agent. List answers such requests without
+// MarkRequestFromPeer marks ctx as a request from the peer's agent. List answers such requests without
 // querying the peer in turn.
-func FromPeer(ctx context.Context) context.Context { return context.WithValue(ctx, fromPeer{}, true) }
+func MarkRequestFromPeer(ctx context.Context) context.Context {
+	return context.WithValue(ctx, fromPeer{}, true)
+}
 
 // peerVMs returns the peer's description of its own guests by UUID. The map is empty if the peer is
 // unreachable.
-func (c *Commands) peerVMs(ctx context.Context) map[string]api.VM {
+func (c *GuestCommands) peerVMs(ctx context.Context) map[string]api.VM {
 	views := map[string]api.VM{}
 	if !c.Core.IsPeerReachable() {
 		return views
@@ -75,8 +77,8 @@ func (c *Commands) peerVMs(ctx context.Context) map[string]api.VM {
 }
 
 // Show describes the named guest.
-func (c *Commands) Show(ctx context.Context, name string) (api.VM, error) {
-	g, err := c.Guests.Lookup(name)
+func (c *GuestCommands) Show(ctx context.Context, guestName string) (api.VM, error) {
+	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -84,7 +86,7 @@ func (c *Commands) Show(ctx context.Context, name string) (api.VM, error) {
 }
 
 // Status returns the status summary of the node, the cluster and the guests.
-func (c *Commands) Status(ctx context.Context) (api.Status, error) {
+func (c *GuestCommands) Status(ctx context.Context) (api.Status, error) {
 	vms, err := c.List(ctx)
 	if err != nil {
 		return api.Status{}, err
@@ -99,7 +101,7 @@ func (c *Commands) Status(ctx context.Context) (api.Status, error) {
 
 // Events yields the events that match filter. If filter.Follow is set, it continues with new events
 // until ctx is done.
-func (c *Commands) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
+func (c *GuestCommands) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
 	if filter.Peer {
 		return peerEvents(ctx, c, filter)
 	}
@@ -110,7 +112,7 @@ func (c *Commands) Events(ctx context.Context, filter api.EventFilter) iter.Seq2
 // errStopIteration ends an event stream whose consumer has stopped reading.
 var errStopIteration = errors.New("no more events are wanted")
 
-func peerEvents(ctx context.Context, c *Commands, filter api.EventFilter) iter.Seq2[api.Event, error] {
+func peerEvents(ctx context.Context, c *GuestCommands, filter api.EventFilter) iter.Seq2[api.Event, error] {
 	filter.Peer = false
 	return func(yield func(api.Event, error) bool) {
 		if _, paired := c.Members.Peer(); !paired {

@@ -19,8 +19,8 @@ import (
 const DefaultStopTimeout = time.Minute
 
 // Act starts, stops, kills, resets, pauses or unpauses a guest.
-func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option api.Option) (api.VM, error) {
-	g, err := c.ownGuest(name)
+func (c *GuestCommands) Act(ctx context.Context, guestName string, verb api.Verb, option api.Option) (api.VM, error) {
+	g, err := c.ownGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -78,7 +78,7 @@ func isFrozen(ctx context.Context, g *guest.Guest) bool {
 }
 
 // start sets the guest's desired state to "running" and waits until the guest runs.
-func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
+func (c *GuestCommands) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
 	if g.IsRunning() && g.ShouldRun() { // a running guest that is meant to stop may be started, which cancels the stop
 		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
 	}
@@ -109,25 +109,25 @@ func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warni
 
 // orderStart sets a guest's desired state to "running" if admit allows it. Concurrent starts are
 // admitted one at a time, so that two guests are not promised the same memory.
-func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
+func (c *GuestCommands) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
 	c.startMu.Lock()
 	defer c.startMu.Unlock()
 	if err := admit(); err != nil {
 		return err
 	}
 	g.ResetFailures()
-	c.Planner.Submit(scheduler.UserStart{ID: ha.GuestID(g.ID)})
-	return g.SetRun(ctx, true)
+	c.Planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)})
+	return g.SetShouldRun(ctx, true)
 }
 
 // awaitStarted waits until a guest that the user started is running. If the start fails, the
 // guest's desired state returns to "stopped". The exception is a guest that was meant to run before
 // the command (wanted), for which the agent keeps retrying.
-func (c *Commands) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, timeout time.Duration) error {
+func (c *GuestCommands) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var failure string
-	err := g.Await(ctx, func(s *state.State) bool { failure = s.Failure(); return s.IsRunning() || failure != "" })
+	err := g.Await(ctx, func(s *state.State) bool { failure = s.FailureReason(); return s.IsRunning() || failure != "" })
 	if err == nil && failure == "" {
 		return nil
 	}
@@ -144,7 +144,7 @@ func (c *Commands) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool
 
 // awaitLease waits briefly for the guest's lease, and returns an error with the reason if none is
 // granted.
-func (c *Commands) awaitLease(ctx context.Context, g *guest.Guest) error {
+func (c *GuestCommands) awaitLease(ctx context.Context, g *guest.Guest) error {
 	wait, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	ticker := time.NewTicker(20 * time.Millisecond)
@@ -157,7 +157,7 @@ func (c *Commands) awaitLease(ctx context.Context, g *guest.Guest) error {
 		select {
 		case <-ticker.C:
 		case <-wait.Done():
-			return api.Errorf(api.Unsafe, "start %s: neither the peer nor the witness confirms that this node may run it: %s", g.Name(), now.Verdict().Reason).
+			return api.Errorf(api.Unsafe, "start %s: neither the peer nor the witness confirms that this node may run it: %s", g.Name(), now.LeaseVerdict().Reason).
 				WithHint("See `vmctl cluster status` and `vmctl ha why %s`.", g.Name())
 		}
 	}
@@ -166,7 +166,7 @@ func (c *Commands) awaitLease(ctx context.Context, g *guest.Guest) error {
 // stop shuts the guest down. The desired state is stored first, so that the peer does not restart
 // the guest if this host dies meanwhile. A guest that does not shut down in time is killed, with a
 // warning, because its unwritten data is lost.
-func (c *Commands) stop(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
+func (c *GuestCommands) stop(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
 	if timeout == 0 {
 		timeout = DefaultStopTimeout
 	}
@@ -183,7 +183,7 @@ func (c *Commands) stop(ctx context.Context, g *guest.Guest, timeout time.Durati
 	return warnings, err
 }
 
-func (c *Commands) kill(ctx context.Context, g *guest.Guest, _ time.Duration) error {
+func (c *GuestCommands) kill(ctx context.Context, g *guest.Guest, _ time.Duration) error {
 	return c.bringDown(ctx, g, "kill", func(ctx context.Context, m *state.Machine) error { return m.Kill(ctx) })
 }
 
@@ -192,14 +192,14 @@ const stateKnownTimeout = time.Second
 
 // bringDown marks the guest as stopped and calls terminate on its QEMU. A guest that is starting is
 // terminated once it is up, even if the client has disconnected by then.
-func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
+func (c *GuestCommands) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
 	known, cancel := context.WithTimeout(ctx, stateKnownTimeout)
 	defer cancel()
-	_ = g.Await(known, func(s *state.State) bool { return s.Probed() }) // just after creation or an agent restart, it is not known yet whether QEMU runs
+	_ = g.Await(known, func(s *state.State) bool { return s.CheckedForLeftoverQEMU() }) // just after creation or an agent restart, it is not known yet whether QEMU runs
 	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
-	if err := g.SetRun(ctx, false); err != nil {
+	if err := g.SetShouldRun(ctx, false); err != nil {
 		return err
 	}
 	if g.State().Starting() {
@@ -218,11 +218,11 @@ func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, verb string, t
 	return api.Errorf(api.Conflict, "%s %s: node %s now owns the guest", verb, g.Name(), g.OwnerName()).WithHint("Try again.")
 }
 
-func (c *Commands) reset(ctx context.Context, g *guest.Guest, _ time.Duration) error {
+func (c *GuestCommands) reset(ctx context.Context, g *guest.Guest, _ time.Duration) error {
 	return c.onRunning(g, "reset", func(m *state.Machine) error { return m.Reset(ctx) })
 }
 
-func (c *Commands) onRunning(g *guest.Guest, verb string, act func(*state.Machine) error) error {
+func (c *GuestCommands) onRunning(g *guest.Guest, verb string, act func(*state.Machine) error) error {
 	m := g.State().Machine()
 	if m == nil {
 		return api.Errorf(api.Conflict, "%s %s: the guest is stopped", verb, g.Name()).WithHint("Start it with `vmctl vm start %s`.", g.Name())
@@ -236,33 +236,33 @@ func (c *Commands) onRunning(g *guest.Guest, verb string, act func(*state.Machin
 
 // Promote fails a guest over to this node at an operator's request. confirmPeerOff is the
 // operator's confirmation that the peer's host is powered off.
-func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool) (api.VM, error) {
-	g, err := c.Guests.Lookup(name)
+func (c *GuestCommands) Promote(ctx context.Context, guestName string, confirmPeerOff bool) (api.VM, error) {
+	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
 	// Refuse if this node has no disks of the guest. The lease core cannot tell a missing replica
 	// from an outdated one, and would take the guest from the only node that has its disks.
-	if now := g.State(); confirmPeerOff && !c.Core.IsPeerReachable() && string(now.Owner()) != c.Node && !now.Local().HasDisks() {
+	if now := g.State(); confirmPeerOff && !c.Core.IsPeerReachable() && string(now.Owner()) != c.Node && !now.LocalState().HasDisks() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), c.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
 	}
-	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.Promote{ID: id, Guest: guest, ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
 	})
 	if err != nil {
-		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.ReplaceWitnessIDs(api.AsError(err).Message), err)
+		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.ReplaceWitnessIDsWithNames(api.AsError(err).Message), err)
 	}
-	name = g.Name()
-	c.Planner.Submit(scheduler.UserStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
-	c.Journal.Record(events.Warning, "promoted-by-hand", name, fmt.Sprintf("a user promoted %s manually and confirmed that the peer is off", name))
+	guestName = g.Name()
+	c.Planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
+	c.Journal.Record(events.Warning, "promoted-by-hand", guestName, fmt.Sprintf("a user promoted %s manually and confirmed that the peer is off", guestName))
 	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout)
 	defer cancel()
 	err = g.Await(ctx, func(s *state.State) bool {
-		return s.Failover() == nil && (s.IsRunning() || !s.ShouldRun() || s.Failure() != "")
+		return s.PendingFailover() == nil && (s.IsRunning() || !s.ShouldRun() || s.FailureReason() != "")
 	})
 	if err != nil {
-		return api.VM{}, api.Errorf(api.Failed, "promote %s: this node owns the guest now, but the guest did not run after %s", name, guest.StartTimeout)
+		return api.VM{}, api.Errorf(api.Failed, "promote %s: this node owns the guest now, but the guest did not run after %s", guestName, guest.StartTimeout)
 	}
 	return c.view(ctx, g), nil
 }
@@ -281,33 +281,33 @@ func promoteError(name string, confirmed bool, reason string, err error) error {
 }
 
 // Console connects to the guest's serial console or, if vnc is set, to its VNC server.
-func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.ReadWriteCloser, error) {
-	g, err := c.Guests.Lookup(name)
+func (c *GuestCommands) Console(ctx context.Context, guestName string, vnc bool) (io.ReadWriteCloser, error) {
+	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return nil, err
 	}
 	m := g.State().Machine()
 	if m == nil {
-		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", name)
+		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", guestName)
 	}
-	open, socket := m.Serial, g.Layout.Serial()
-	if screen {
-		if open, socket = m.Screen, g.Layout.VNC(); g.Spec().Display != vm.DisplayVNC {
-			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", name).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", name)
+	open, socket := m.DialSerial, g.Layout.SerialSocket()
+	if vnc {
+		if open, socket = m.DialVNC, g.Layout.VNCSocket(); g.Spec().Display != vm.DisplayVNC {
+			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", guestName).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", guestName)
 		}
 	}
 	line, err := open(ctx, socket)
 	if err != nil {
-		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", name, err).WithHint("`vmctl vm logs -f %s` shows what it writes.", name)
+		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", guestName, err).WithHint("`vmctl vm logs -f %s` shows what it writes.", guestName)
 	}
 	return line, nil
 }
 
 // SerialLog returns the path of the guest's serial log on this node.
-func (c *Commands) SerialLog(_ context.Context, name string) (string, error) {
-	g, err := c.Guests.Lookup(name)
+func (c *GuestCommands) SerialLog(_ context.Context, guestName string) (string, error) {
+	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return "", err
 	}
-	return g.Layout.SerialLog(), nil
+	return g.Layout.SerialLogPath(), nil
 }

@@ -65,7 +65,7 @@ func TestFailedStartIsUndone(t *testing.T) {
 		n.qemu.onLaunch = func() error { return errors.New("no such device") }
 		wantRefusal(t, n.do("web", api.Start), api.Failed, "no such device")
 		n.wantStopped("web")
-		if alarms := n.desk.Kinds(); len(alarms) != 0 {
+		if alarms := n.desk.ActiveAlarmKinds(); len(alarms) != 0 {
 			t.Errorf("the alarms %q remain", alarms)
 		}
 		n.qemu.onLaunch = nil

@@ -14,7 +14,7 @@ import (
 
 // setPaused pauses or unpauses a running guest. The peer is told first, because a failover shortly
 // afterwards would resume from a checkpoint taken before the change.
-func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (warnings []string, err error) {
+func (c *GuestCommands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (warnings []string, err error) {
 	verb, act := "unpause", (*state.Machine).Unpause
 	if paused {
 		verb, act = "pause", (*state.Machine).Pause
@@ -28,7 +28,7 @@ func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (
 		if protected && c.syncWithPeer(ctx, c.Members.PartnerOf(g.ID)) != nil {
 			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", verb, g.Name()))
 		}
-		if full := guest.FullDiskDirs(ctx, g, m); full != "" && !paused {
+		if full := guest.FullDiskDirsText(ctx, g, m); full != "" && !paused {
 			warnings = append(warnings, fmt.Sprintf("there is still no free space in %s: free some, and %s resumes automatically", full, g.Name()))
 		}
 		if err := act(m, ctx); err != nil {
@@ -52,11 +52,11 @@ func keepPausedAfterMigration(g *guest.Guest) error {
 const syncTimeout = 2 * time.Second
 
 // syncWithPeer exchanges records with the named node now. It fails if that node is unreachable.
-func (c *Commands) syncWithPeer(ctx context.Context, node string) error {
+func (c *GuestCommands) syncWithPeer(ctx context.Context, node string) error {
 	if !c.Core.IsPeerReachable() {
 		return errors.New("the peer is unreachable")
 	}
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	return c.Exchange.Sync(ctx, node)
+	return c.Exchange.SyncWith(ctx, node)
 }

@@ -7,9 +7,9 @@ import (
 	"vmctl/vm"
 )
 
-// PendingGuests tracks guests whose disks are being created and that are not registered yet. The
+// ProvisioningGuests tracks guests whose disks are being created and that are not registered yet. The
 // zero value is empty.
-type PendingGuests struct {
+type ProvisioningGuests struct {
 	mu   sync.Mutex
 	list []*pendingGuest
 }
@@ -19,9 +19,9 @@ type pendingGuest struct {
 	files []string
 }
 
-// Begin tracks a guest and its disk files until untrack is called.
-func (g *PendingGuests) Begin(spec vm.Spec, files []string) (end func()) {
-	added := &pendingGuest{spec, files}
+// Track tracks a guest and its disk files until untrack is called.
+func (g *ProvisioningGuests) Track(spec vm.Spec, diskPaths []string) (untrack func()) {
+	added := &pendingGuest{spec, diskPaths}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.list = append(g.list, added)
@@ -33,21 +33,21 @@ func (g *PendingGuests) Begin(spec vm.Spec, files []string) (end func()) {
 }
 
 // Specs returns the specs of the pending guests.
-func (g *PendingGuests) Specs() (list []vm.Spec) {
+func (g *ProvisioningGuests) Specs() (specs []vm.Spec) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, o := range g.list {
-		list = append(list, o.spec)
+		specs = append(specs, o.spec)
 	}
-	return list
+	return specs
 }
 
-// Files returns the disk files of the pending guests.
-func (g *PendingGuests) Files() (list []string) {
+// DiskPaths returns the disk files of the pending guests.
+func (g *ProvisioningGuests) DiskPaths() (paths []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, o := range g.list {
-		list = append(list, o.files...)
+		paths = append(paths, o.files...)
 	}
-	return list
+	return paths
 }

@@ -12,14 +12,14 @@ import (
 // TestPendingRestoreBlocksDiskChanges checks that disks cannot be changed while a restore is
 // pending. The next start takes the spec and disks from the restore, which would undo the change.
 func TestPendingRestoreBlocksDiskChanges(t *testing.T) {
-	fixture := statetest.New(t, "a")
-	statetest.Set(fixture, func(s *statetest.Fields) { s.Probed, s.Owner, s.Record.Run = true, "a", false })
+	fixture := statetest.NewGuest(t, "a")
+	statetest.SetState(fixture, func(s *statetest.StateFields) { s.Probed, s.Owner, s.Record.Run = true, "a", false })
 	g := &guest.Guest{Guest: fixture.Guest}
 	if err := checkDisksChangeable(g, "move"); err != nil {
 		t.Fatal(err)
 	}
-	statetest.Set(fixture, func(s *statetest.Fields) {
-		s.Local.Restore = &records.Restore{Epoch: s.Epoch, Name: "monday", Memory: true}
+	statetest.SetState(fixture, func(s *statetest.StateFields) {
+		s.Local.Restore = &records.PendingRestore{Epoch: s.Epoch, Name: "monday", Memory: true}
 	})
 	if err := checkDisksChangeable(g, "move"); err == nil || !strings.Contains(err.Error(), "monday") {
 		t.Errorf("the move is answered with %v", err)

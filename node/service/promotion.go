@@ -16,29 +16,29 @@ import (
 
 // promotionAdvice returns how an operator can run a guest here that appears to be down and will not
 // start automatically. It returns nil if no promotion is needed or possible.
-func promotionAdvice(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion {
+func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api.Promotion {
 	now := g.State()
 	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone {
 		return nil
 	}
-	var core ha.Status
-	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.StatusOf(ha.GuestID(g.ID)) }); err != nil {
+	var core ha.CoreStatus
+	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest(ha.GuestID(g.ID)) }); err != nil {
 		return nil
 	}
 	peer, known := c.Members.Peer()
 	if !known || !needsManualPromotion(core, ha.GuestID(g.ID)) {
 		return nil
 	}
-	advice := &api.Promotion{Command: PromoteCommand(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
+	advice := &api.Promotion{Command: PromoteCommandLine(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
 	if now.IsOwner() {
-		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.Detached())
+		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.IsReplicaDetached())
 		return advice
 	}
-	if now.Local().Prepared == 0 {
+	if now.LocalState().Prepared == 0 {
 		return nil // there is no replica
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
-	fallback, _ := replication.Fallback(&now)
+	fallback, _ := replication.LastConsistentState(&now)
 	var lastSeen time.Time
 	if core.PeerLastSeen != 0 && !core.Guests[i].Outdated {
 		lastSeen = time.Now().Add(-time.Duration(core.Now - core.PeerLastSeen))
@@ -50,7 +50,7 @@ func promotionAdvice(ctx context.Context, c *Commands, g *guest.Guest) *api.Prom
 // isolationWarning returns a warning if this node reaches neither the peer nor the witness, or "".
 // In that case its own network has most likely failed, and the guests are still running on the
 // peer.
-func isolationWarning(core ha.Status, node, peer string) string {
+func isolationWarning(core ha.CoreStatus, node, peer string) string {
 	if core.Cluster.Witness == "" || !hasNodeAlarm(core, ha.AlarmPeerLost) || !hasNodeAlarm(core, ha.AlarmWitnessLost) {
 		return ""
 	}
@@ -72,14 +72,16 @@ func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
 	return fmt.Sprintf("%s, unless it has run on %s since. In that case %s has the newer data: power on %s instead, because it stops this copy when it returns", cost, peer, peer, peer)
 }
 
-// PromoteCommand returns the command line that promotes a guest.
-func PromoteCommand(name string) string { return "vmctl ha promote " + name + " --confirm-peer-off" }
+// PromoteCommandLine returns the command line that promotes a guest.
+func PromoteCommandLine(guestName string) string {
+	return "vmctl ha promote " + guestName + " --confirm-peer-off"
+}
 
 // needsManualPromotion reports whether only an operator can get a guest running. That is so in two
 // cases:
 //   - The guest's lease has expired, and neither the peer nor the witness is left to renew it.
 //   - The guest's owner is unreachable, and a persistent condition blocks the failover.
-func needsManualPromotion(core ha.Status, id ha.GuestID) bool {
+func needsManualPromotion(core ha.CoreStatus, id ha.GuestID) bool {
 	raised := func(kind ha.AlarmKind) bool {
 		return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind, Guest: id})
 	}
@@ -90,12 +92,12 @@ func needsManualPromotion(core ha.Status, id ha.GuestID) bool {
 		return false
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return s.Guest == id })
-	return i >= 0 && IsPersistentVerdict(core.Guests[i].Verdict)
+	return i >= 0 && BlocksFailoverPersistently(core.Guests[i].Verdict)
 }
 
-// IsPersistentVerdict reports whether the lease core's reason for not failing a guest over will
+// BlocksFailoverPersistently reports whether the lease core's reason for not failing a guest over will
 // stay the same for as long as the guest's owner is unreachable.
-func IsPersistentVerdict(verdict ha.Verdict) bool {
+func BlocksFailoverPersistently(verdict ha.LeaseVerdict) bool {
 	switch verdict {
 	case ha.NoTiebreaker, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:
 		return true
@@ -103,7 +105,7 @@ func IsPersistentVerdict(verdict ha.Verdict) bool {
 	return false
 }
 
-func hasNodeAlarm(core ha.Status, kind ha.AlarmKind) bool {
+func hasNodeAlarm(core ha.CoreStatus, kind ha.AlarmKind) bool {
 	return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind})
 }
 
@@ -111,7 +113,7 @@ func hasNodeAlarm(core ha.Status, kind ha.AlarmKind) bool {
 // means that the owner continued without the replica. lastSeen is when the owner was last
 // reachable, or zero if that is unknown or the replica was already behind. This node cannot know
 // what the owner did later.
-func replicaPromotionCost(name, owner string, from records.Fallback, outdated bool, lastSeen, now time.Time) string {
+func replicaPromotionCost(name, owner string, from records.ReplicaFallback, outdated bool, lastSeen, now time.Time) string {
 	stateTime := from.Time
 	if stateTime.IsZero() {
 		stateTime = lastSeen

@@ -23,14 +23,14 @@ import (
 // Registrar registers guests whose files are on this node but that are missing from its database,
 // because the database was lost or the files were copied here. It never deletes files.
 type Registrar struct {
-	Commands *Commands
+	Commands *GuestCommands
 	Alarms   *events.Alarms
 }
 
 // orphanDir is the directory of a guest that is unknown or has no owner.
 type orphanDir struct {
 	api.Unregistered
-	label records.Label
+	label records.GuestLabel
 	known *guest.Guest // set if the peer has sent its record of the guest
 }
 
@@ -44,7 +44,7 @@ const (
 func (r *Registrar) Run(ctx context.Context) {
 	before := map[string]bool{} // the previous scan's orphans; a directory must appear in two scans in a row
 	task.Every(ctx, orphanScanInterval, func() {
-		r.Commands.Guests.WriteLabels(r.membership())
+		r.Commands.Guests.WriteLabelFiles(r.membership())
 		list, err := r.findOrphans()
 		if err != nil {
 			r.Commands.Log.Warn("cannot look for guests that this node does not know", "error", err)
@@ -62,13 +62,13 @@ func (r *Registrar) Run(ctx context.Context) {
 }
 
 // membership returns this node's cluster and peer, for guest labels.
-func (r *Registrar) membership() (w guest.Membership) {
-	record, id := r.Commands.Members.Current()
+func (r *Registrar) membership() (w guest.ClusterMembership) {
+	record, id := r.Commands.Members.RecordAndIdentity()
 	if id == nil {
 		return w
 	}
 	other, _ := record.PeerOf(r.Commands.Node)
-	return guest.Membership{Cluster: id.Cluster, Peer: other.Name}
+	return guest.ClusterMembership{Cluster: id.Cluster, Peer: other.Name}
 }
 
 func (r *Registrar) findOrphans() (list []orphanDir, err error) {
@@ -80,7 +80,7 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 	for _, entry := range entries {
 		f := orphanDir{Unregistered: api.Unregistered{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
 		f.known = r.Commands.Guests.Get(f.UUID)
-		if !entry.IsDir() || vm.IsPartialDir(f.Path) || f.known != nil && f.known.State().Owner() != "" || f.known == nil && r.isRecorded(f.UUID) {
+		if !entry.IsDir() || vm.IsPartialStateDir(f.Path) || f.known != nil && f.known.State().Owner() != "" || f.known == nil && r.isRecorded(f.UUID) {
 			continue
 		}
 		f.label, err = records.ReadLabel(f.Path)
@@ -123,21 +123,21 @@ func (r *Registrar) Unregistered(context.Context) ([]api.Unregistered, error) {
 }
 
 // Register creates a stopped guest from files that are already on this node.
-func (r *Registrar) Register(ctx context.Context, name string, option api.Registration) (api.VM, error) {
+func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.Registration) (api.VM, error) {
 	c := r.Commands
-	if err := c.refuseIfUnavailable("register", name); err != nil {
+	if err := c.refuseIfUnavailable("register", nameOrUUID); err != nil {
 		return api.VM{}, err
 	}
 	defer c.LockAdmission()()
-	if err := r.fetchPeerRecords(ctx, name, option.ConfirmPeerOff); err != nil {
+	if err := r.fetchPeerRecords(ctx, nameOrUUID, option.ConfirmPeerOff); err != nil {
 		return api.VM{}, err
 	}
-	f, err := r.findOrphan(name) // the peer's records are known by now
+	f, err := r.findOrphan(nameOrUUID) // the peer's records are known by now
 	if err != nil {
 		return api.VM{}, err
 	}
 	if f.Problem != "" {
-		return api.VM{}, api.Errorf(api.Conflict, "register %s: cannot use %s: %s", name, f.Path, f.Problem)
+		return api.VM{}, api.Errorf(api.Conflict, "register %s: cannot use %s: %s", nameOrUUID, f.Path, f.Problem)
 	}
 	g, warnings, err := r.buildGuest(ctx, f, option.Name)
 	if err != nil {
@@ -151,7 +151,7 @@ func (r *Registrar) Register(ctx context.Context, name string, option api.Regist
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s was registered from its files in %s", g.Name(), f.Path))
-	c.Exchange.Trigger()
+	c.Exchange.TriggerSync()
 	v := c.view(ctx, g)
 	v.Warnings = warnings
 	return v, nil
@@ -170,7 +170,7 @@ func (r *Registrar) fetchPeerRecords(ctx context.Context, name string, confirmed
 		return nil
 	}
 	other, _ := r.Commands.Members.Peer()
-	if err := r.Commands.Exchange.Sync(ctx, other.Name); err != nil {
+	if err := r.Commands.Exchange.SyncWith(ctx, other.Name); err != nil {
 		return api.Errorf(api.Unsafe, "register %s: node %s does not answer, and may run the guest: %v", name, other.Name, err).
 			WithHint("Wait for it. If it is switched off, and stays so, give --confirm-peer-off.")
 	}
@@ -252,7 +252,7 @@ func (r *Registrar) reclaim(ctx context.Context, name string) error {
 func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g *guest.Guest, warnings []string, err error) {
 	c := r.Commands
 	refuse := func(err error) error {
-		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("The guest's definition is in %s.", filepath.Join(f.Path, records.LabelName))
+		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("The guest's definition is in %s.", filepath.Join(f.Path, records.LabelFileName))
 	}
 	g = f.known
 	if g == nil {
@@ -261,17 +261,17 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 			spec.Name = name
 		}
 		host, warnNoKVM := c.hostFor(ctx, spec)
-		if spec = spec.Defaults(host); spec.UUID != f.UUID {
+		if spec = spec.WithDefaults(host); spec.UUID != f.UUID {
 			return nil, nil, refuse(errors.New("its spec has another uuid"))
 		}
-		if record, _ := c.Members.Current(); !isMember(record, spec.Recovery.Home) {
+		if record, _ := c.Members.RecordAndIdentity(); !isMember(record, spec.Recovery.Home) {
 			spec.Recovery.Home = c.Node
 		}
 		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // validate as a change, because the images that the disks were created from may be gone
 			return nil, nil, refuse(err)
 		}
 		warnNoKVM()
-		g = c.Guests.NewFromFiles(spec, f.label.LocalState())
+		g = c.Guests.NewGuestFromFiles(spec, f.label.LocalState())
 		g.SetInstantRestore(f.label.Filling)
 	}
 	spec := g.Spec()
@@ -280,15 +280,15 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 			return nil, nil, api.Errorf(api.Conflict, "register %s: there is another guest of that name on node %s", spec.Name, other.OwnerName()).WithHint("Give this one another name with --name.")
 		}
 	}
-	if err := vm.CheckReusable(spec, g.DiskLayout(), g.State().Local().Replica, c.Guests.UsedDisks(g.ID)); err != nil {
+	if err := vm.CheckFilesReusable(spec, g.DiskLayout(), g.State().LocalState().Replica, c.Guests.UsedDiskPaths(g.ID)); err != nil {
 		return nil, nil, refuse(err)
 	}
 	if c.Guests.Get(g.ID) == nil {
-		if err := c.AdmissionState().CheckDefine("register", spec, c.RAMDir); err != nil {
+		if err := c.AdmissionInput().CheckNewGuest("register", spec, c.RAMDir); err != nil {
 			return nil, nil, err
 		}
 	}
-	addresses, err := c.AdmissionState().CheckMACs("register", spec, nil, true) // only warn of duplicates: the guest already had these MAC addresses
+	addresses, err := c.AdmissionInput().CheckMACs("register", spec, nil, true) // only warn of duplicates: the guest already had these MAC addresses
 	return g, addresses.Warnings, err
 }
 
@@ -301,7 +301,7 @@ func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Gue
 	if f.known == nil {
 		record.Epoch = epoch
 		err := c.DB.Update(func(tx *store.Tx) error {
-			_, err := records.LocalStates.Put(tx, g.ID, g.State().Local())
+			_, err := records.LocalStates.Put(tx, g.ID, g.State().LocalState())
 			if err == nil {
 				_, err = records.Guests.Create(tx, g.ID, record)
 			}
@@ -313,11 +313,11 @@ func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Gue
 	} else if err := g.UpdateRecord(func(r *records.Guest) { r.Run = false }); err != nil {
 		return err
 	}
-	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.AddGuest{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: epoch}}
+	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.ProtectionLevel(record.Spec.Protection.Level), Epoch: epoch}}
 	})
 	if err != nil && f.known == nil {
-		return errors.Join(err, c.DB.Update(func(tx *store.Tx) error { return records.Guests.Remove(tx, g.ID) }))
+		return errors.Join(err, c.DB.Update(func(tx *store.Tx) error { return records.Guests.DeleteIfExists(tx, g.ID) }))
 	}
 	if err != nil {
 		return err

@@ -32,19 +32,19 @@ func TestRegisterAsksPeerForOwner(t *testing.T) {
 	if err := members.CreateCluster("two"); err != nil {
 		t.Fatal(err)
 	}
-	record, _ := members.Current()
+	record, _ := members.RecordAndIdentity()
 	record.Members = append(slices.Clone(record.Members), cluster.Member{Name: "b"})
 	err := db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err })
 	if err != nil || members.Load() != nil {
 		t.Fatal(err)
 	}
-	r := Registrar{Commands: &Commands{
+	r := Registrar{Commands: &GuestCommands{
 		Node: "a", Members: members, Core: &lease.Driver{},
 		PeerClient: func(node string) *api.Client {
 			return api.NewRemoteClient(node, cannedResponse(`{"owner": "b", "epoch": 6}`))
 		},
 	}}
-	f := orphanDir{Unregistered: api.Unregistered{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.New(t, "").Guest}}
+	f := orphanDir{Unregistered: api.Unregistered{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.NewGuest(t, "").Guest}}
 	if _, err := r.lastEpoch(t.Context(), f, false); err == nil || !strings.Contains(err.Error(), "belongs to node b") {
 		t.Errorf("%v", err)
 	}

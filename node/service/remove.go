@@ -15,24 +15,24 @@ import (
 
 // Remove deletes a guest, its disks and its replica. A running guest is removed only if
 // killIfRunning is set.
-func (c *Commands) Remove(ctx context.Context, name string, force bool) error {
-	_, err := c.RemoveVM(ctx, name, force)
+func (c *GuestCommands) Remove(ctx context.Context, guestName string, killIfRunning bool) error {
+	_, err := c.RemoveVM(ctx, guestName, killIfRunning)
 	return err
 }
 
 // RemoveVM is like Remove, but also reports which files were deleted and which were left.
-func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (report api.Removal, err error) {
-	if force {
-		if err := (&Registrar{Commands: c}).reclaim(ctx, name); err != nil {
+func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRunning bool) (report api.Removal, err error) {
+	if killIfRunning {
+		if err := (&Registrar{Commands: c}).reclaim(ctx, guestName); err != nil {
 			return report, err
 		}
 	}
-	g, err := c.ownGuest(name)
+	g, err := c.ownGuest(guestName)
 	if err != nil {
 		return report, err
 	}
-	if _, paired := c.Members.Peer(); paired && !c.Core.IsPeerReachable() && !force {
-		return report, api.Errorf(api.Unreachable, "remove %s: the peer does not answer, so the replica there cannot be removed", name).
+	if _, paired := c.Members.Peer(); paired && !c.Core.IsPeerReachable() && !killIfRunning {
+		return report, api.Errorf(api.Unreachable, "remove %s: the peer does not answer, so the replica there cannot be removed", guestName).
 			WithHint("Wait for the peer, or give --force. Then the replica is removed when the peer is back.")
 	}
 	g.OpLock.Lock()
@@ -40,12 +40,12 @@ func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (repor
 	if err := c.refuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}
-	g.Primary.Relocator.Preempt()
-	if err := c.stopForRemoval(ctx, g, force); err != nil {
+	g.Primary.Relocator.CancelBackground()
+	if err := c.stopForRemoval(ctx, g, killIfRunning); err != nil {
 		return report, err
 	}
 	deleted, left := c.peerRemovalFiles(g)
-	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
+	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
 	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record
 		return report, err
 	}
@@ -53,18 +53,18 @@ func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (repor
 		return report, err
 	}
 	select {
-	case <-g.Cleaned():
+	case <-g.CleanupDone():
 	case <-ctx.Done():
 		return report, ctx.Err()
 	}
 	c.Journal.Record(events.Info, "guest-removed", g.Name(), g.Name()+" and its disks removed")
-	report = g.Removal()
+	report = g.RemovalReport()
 	return api.Removal{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
 }
 
 // peerRemovalFiles lists the files that the peer deletes, and those it leaves, when it learns of
 // the guest's removal.
-func (c *Commands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovalFile) {
+func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovalFile) {
 	peer, paired := c.Members.Peer()
 	if !paired {
 		return nil, nil
@@ -81,7 +81,7 @@ func (c *Commands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Removal
 		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
 	}
 	for _, d := range now.Record().Spec.Disks {
-		if _, here := now.Local().UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {
+		if _, here := now.LocalState().UserDiskFile(d.Name); d.Path != "" && !here && g.DiskFile(d).Path != d.Path {
 			node := peer.Name
 			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
 				node = c.Node + " or " + peer.Name
@@ -95,7 +95,7 @@ func (c *Commands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Removal
 // stopForRemoval ensures that a guest is not running and will not be started. If the guest is
 // running, stopForRemoval kills it if force is set, and fails otherwise. A QEMU that this agent has
 // not adopted yet, such as a frozen one, exits when its files are removed.
-func (c *Commands) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
+func (c *GuestCommands) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
 	if !force {
 		if err := refuseIfMigratingOffline("remove", g); err != nil {
 			return err
@@ -108,7 +108,7 @@ func (c *Commands) stopForRemoval(ctx context.Context, g *guest.Guest, force boo
 			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).WithHint("First stop it with `vmctl vm stop %s`, or give --force.", g.Name())
 		}
 	}
-	if now := g.State(); !now.Probed() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
+	if now := g.State(); !now.CheckedForLeftoverQEMU() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return nil
 	}
 	return specError(c.kill(ctx, g, 0))

@@ -17,12 +17,12 @@ import (
 
 // ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an increment,
 // such as "+5G".
-func (c *Commands) ResizeDisk(ctx context.Context, name, diskName, size string, force bool) (api.VM, error) {
+func (c *GuestCommands) ResizeDisk(ctx context.Context, guestName, diskName, size string, skipSpaceCheck bool) (api.VM, error) {
 	growth, err := vm.ParseDiskResize(size)
 	if err != nil {
-		return api.VM{}, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, name, err)
+		return api.VM{}, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, guestName, err)
 	}
-	g, err := c.ownGuest(name)
+	g, err := c.ownGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -35,7 +35,7 @@ func (c *Commands) ResizeDisk(ctx context.Context, name, diskName, size string, 
 	if err := g.WaitForExitHandling(ctx); err != nil {
 		return api.VM{}, err
 	}
-	warnings, err := c.resize(ctx, g, diskName, growth, force)
+	warnings, err := c.resize(ctx, g, diskName, growth, skipSpaceCheck)
 	if err != nil {
 		return api.VM{}, resizeError(g.Name(), diskName, err)
 	}
@@ -53,12 +53,12 @@ func resizeError(name, diskName string, err error) error {
 	return api.Errorf(api.Failed, "resize disk %s of %s: %v", diskName, name, err).WithHint("See `vmctl vm show %s`. A disk cannot become smaller.", name)
 }
 
-func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, growth vm.DiskResize, force bool) (warnings []string, err error) {
+func (c *GuestCommands) resize(ctx context.Context, g *guest.Guest, diskName string, growth vm.DiskResize, force bool) (warnings []string, err error) {
 	i, err := findDisk("resize", g.Spec(), diskName)
 	if err != nil {
 		return nil, err
 	}
-	if d := g.Spec().Disks[i]; d.IsInternal() {
+	if d := g.Spec().Disks[i]; d.IsFirmwareOrTPM() {
 		return nil, api.Errorf(api.Usage, "resize disk %s of %s: it stores the state of the guest's %s, and has a fixed size", diskName, g.Name(), d.Bus)
 	}
 	m, err := g.WaitForStart(ctx)
@@ -91,7 +91,7 @@ func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, 
 	if warnings, err = c.admitGrowth(ctx, g, i, newSize-oldSize, force); err != nil {
 		return nil, err
 	}
-	if err := vm.CheckDiskSize(g.Disk(g.Spec().Disks[i]), newSize); err != nil {
+	if err := vm.CheckDiskFileSizeLimit(g.DiskFile(g.Spec().Disks[i]), newSize); err != nil {
 		return nil, fmt.Errorf("resize disk %s of %s: %w", diskName, g.Name(), err)
 	}
 	if m != nil {
@@ -117,7 +117,7 @@ func checkDisksChangeable(g *guest.Guest, verb string) error {
 	case now.IsRunning() && !now.HasLease():
 		return api.Errorf(api.Unsafe, "%s a disk of %s: neither the peer nor the witness confirms that this node may run the guest", verb, g.Name()).
 			WithHint("See `vmctl ha why %s`.", g.Name())
-	case !now.IsRunning() && now.Failover() != nil: // its files are still a replica's
+	case !now.IsRunning() && now.PendingFailover() != nil: // its files are still a replica's
 		return api.Errorf(api.Conflict, "%s a disk of %s: the failover or switchover to this node has not finished", verb, g.Name()).WithHint("Try again in a moment.")
 	case !now.IsRunning() && now.ShouldRun():
 		return api.Errorf(api.Conflict, "%s a disk of %s: the guest is still starting", verb, g.Name()).
@@ -134,26 +134,28 @@ func checkDisksChangeable(g *guest.Guest, verb string) error {
 func awaitAdopted(g *guest.Guest) {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	_ = g.Await(ctx, func(s *state.State) bool { return s.Probed() && (!s.IsRunning() || s.Deadline() != 0) })
+	_ = g.Await(ctx, func(s *state.State) bool {
+		return s.CheckedForLeftoverQEMU() && (!s.IsRunning() || s.LeaseDeadline() != 0)
+	})
 }
 
 // growStopped enlarges a stopped guest's disk locally, in the spec and on the peer. An unreachable
 // peer catches up at the next resync or failover. That is safe because the existing data is
 // unchanged and the new range is empty.
-func (c *Commands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
+func (c *GuestCommands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
 	spec := g.Spec()
-	g.Ledger().CheckSeals()
-	if err := vm.GrowStoppedDisk(ctx, c.Host, spec.Disks[i], g.Disk(spec.Disks[i]), size); err != nil {
+	g.Ledger().CheckImageSeals()
+	if err := vm.GrowStoppedDisk(ctx, c.Host, spec.Disks[i], g.DiskFile(spec.Disks[i]), size); err != nil {
 		return err
 	}
-	if err := errors.Join(g.Ledger().Reseal(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
+	if err := errors.Join(g.Ledger().ResealImage(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
 		return err
 	}
 	if spec.Protection.Level == vm.ProtectNone || !c.Core.IsPeerReachable() {
 		return nil
 	}
 	sizes[i].Size = size
-	err := c.Exchange.Sync(ctx, c.Members.PartnerOf(g.ID))
+	err := c.Exchange.SyncWith(ctx, c.Members.PartnerOf(g.ID))
 	if err == nil {
 		err = g.Primary.GrowReplica(ctx, sizes)
 	}
@@ -165,16 +167,16 @@ func (c *Commands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes
 
 // admitGrowth returns an error if either host lacks the space to enlarge the disk, or if the peer
 // is too old to enlarge its replica.
-func (c *Commands) admitGrowth(ctx context.Context, g *guest.Guest, i int, more int64, force bool) (warnings []string, err error) {
+func (c *GuestCommands) admitGrowth(ctx context.Context, g *guest.Guest, i int, more int64, force bool) (warnings []string, err error) {
 	spec := g.Spec()
-	free, err := c.Space.Free(g.Disk(spec.Disks[i]).Path)
+	free, err := c.Space.UnreservedBytes(g.DiskFile(spec.Disks[i]).Path)
 	if err != nil {
 		return nil, err
 	}
-	spaces := []admission.FreeSpace{{Node: c.Node, Free: free}}
+	spaces := []admission.FreeDiskSpace{{Node: c.Node, Free: free}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
 		if c.Core.IsPeerReachable() {
-			if err := c.Exchange.Sync(ctx, c.Members.PartnerOf(g.ID)); err != nil {
+			if err := c.Exchange.SyncWith(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 				c.Log.Info("cannot exchange the list of guests with the peer before a disk is enlarged", "error", err)
 			}
 		}
@@ -184,10 +186,10 @@ func (c *Commands) admitGrowth(ctx context.Context, g *guest.Guest, i int, more 
 				WithHint("First upgrade vmctl on that node.")
 		}
 		if received != 0 {
-			spaces = append(spaces, admission.FreeSpace{Node: other.Name, Free: peerInfo.Room})
+			spaces = append(spaces, admission.FreeDiskSpace{Node: other.Name, Free: peerInfo.Room})
 		}
 	}
-	admitted, err := admission.CheckGrowth(spec.Name, spec.Disks[i].Name, more, spaces, force)
+	admitted, err := admission.CheckDiskGrowth(spec.Name, spec.Disks[i].Name, more, spaces, force)
 	c.recordForced(spec.Name, admitted)
 	return admitted.Warnings, err
 }

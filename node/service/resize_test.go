@@ -25,7 +25,7 @@ exit 1
 	return func(want vm.Size) {
 		n.t.Helper()
 		disk := g.Spec().Disks[0]
-		file, err := os.Stat(g.Disk(disk).Path)
+		file, err := os.Stat(g.DiskFile(disk).Path)
 		mustSucceed(n.t, err)
 		if vm.Size(file.Size()) != want || disk.Size != want {
 			n.t.Errorf("the file has %v and the spec says %v, want %v", vm.Size(file.Size()), disk.Size, want)
@@ -59,10 +59,10 @@ func TestResizeConsidersReplica(t *testing.T) {
 		wantSize := n.createWithDisk(vm.ProtectRestart)
 		info := currentPeerInfo()
 		info.Grows = false
-		n.syncFromPeer(cluster.SyncMessage{Node: info})
+		n.syncFromPeer(cluster.RecordSyncMessage{Node: info})
 		wantRefusal(t, n.resizeDisk("disk0", "8M", true), api.Conflict, "upgrade")
 		info.Grows, info.Room = true, 1<<20
-		n.syncFromPeer(cluster.SyncMessage{Node: info})
+		n.syncFromPeer(cluster.RecordSyncMessage{Node: info})
 		wantRefusal(t, n.resizeDisk("disk0", "8M", false), api.Unsafe, "b has only")
 		wantSize(4 * vm.MiB)
 		n.losePeer() // an unreachable peer enlarges its replica later

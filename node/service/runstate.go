@@ -40,7 +40,7 @@ func queryState(ctx context.Context, m *state.Machine, v *api.VM) { fillRunState
 // apply.
 func queryStateCached(ctx context.Context, m *state.Machine, v *api.VM) {
 	queriedAt := time.Now()
-	if leased := v.Lease != nil && (!v.Lease.Required || v.Lease.RemainingSeconds > 0); leased && m.StatusCache.IsRunning(queriedAt) {
+	if leased := v.Lease != nil && (!v.Lease.Required || v.Lease.RemainingSeconds > 0); leased && m.StatusCache.IsKnownRunning(queriedAt) {
 		v.State = string(vm.StateRunning)
 		return
 	}
@@ -66,7 +66,7 @@ func fillRunState(ctx context.Context, client guardClient, m runStater, v *api.V
 	}
 	switch {
 	case guardTimedOut:
-		v.Reason = guard.UnresponsiveHint(client.PID())
+		v.Reason = guard.DescribeUnresponsive(client.PID())
 	case runState != "" && err != nil:
 		v.Reason = err.Error()
 	case errors.Is(err, context.DeadlineExceeded):

@@ -22,16 +22,16 @@ type SpecChange struct {
 // cluster, it does so only if the peer is known to support them.
 func (b InternalAPI) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 	if _, paired := b.Members.Peer(); paired {
-		if peerInfo, _ := b.Exchange.PeerInfo(); peerInfo.CheckSupports(vm.WithCreationDefaults(vm.Spec{})) != nil {
+		if peerInfo, _ := b.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithCreationDefaults(vm.Spec{})) != nil {
 			return spec
 		}
 	}
 	return vm.WithCreationDefaults(spec)
 }
 
-// AdmitDisks returns an error if new disks do not fit on this host or, if replicated, on the peer.
-func (b InternalAPI) AdmitDisks(spec vm.Spec, images vm.SourceImages, force bool) ([]string, error) {
-	return b.admitDisks(spec, images, force)
+// CheckDiskSpace returns an error if new disks do not fit on this host or, if replicated, on the peer.
+func (b InternalAPI) CheckDiskSpace(spec vm.Spec, images vm.SourceImages, allowOvercommit bool) ([]string, error) {
+	return b.admitDisks(spec, images, allowOvercommit)
 }
 
 // checkHardwareChange returns an error if the guest's hardware cannot be changed in its current
@@ -41,11 +41,11 @@ func (b InternalAPI) checkHardwareChange(ctx context.Context, g *guest.Guest, ol
 	if err != nil || m == nil && len(old.Disks) == len(spec.Disks) {
 		return err
 	}
-	if err := cmp.Or(refuseIfDisksBusy("change", g), b.CheckSettled(ctx, g, "change")); err != nil || m == nil {
+	if err := cmp.Or(refuseIfDisksBusy("change", g), b.CheckGuestNotBusy(ctx, g, "change")); err != nil || m == nil {
 		return cmp.Or(err, checkDisksChangeable(g, "add or remove"))
 	}
-	why := vm.RestartReason(old, spec)
-	if g.Primary.Output.Strict() && len(spec.NICs) > len(old.NICs) {
+	why := vm.WhyChangeNeedsRestart(old, spec)
+	if g.Primary.Output.BlocksWhenUnprotected() && len(spec.NICs) > len(old.NICs) {
 		why = "with --degraded hold a NIC can be added only while it is stopped"
 	}
 	if why != "" {

@@ -14,7 +14,7 @@ import (
 // filter by default but cannot. requested are the NICs before defaults are applied, so that a
 // filter that the user turned off can be told from one left unset. NICs in before, which the guest
 // already had, are not reported again.
-func (c *Commands) warnUnfiltered(guest string, requested, before []vm.NIC) (warnings []string) {
+func (c *GuestCommands) warnUnfiltered(guest string, requested, before []vm.NIC) (warnings []string) {
 	for i, nic := range requested {
 		had := slices.ContainsFunc(before, func(old vm.NIC) bool { return reflect.DeepEqual(old, nic) })
 		if had || nic.Bridge+nic.Network == "" || nic.Filter != "" || len(nic.IP) > 0 {
@@ -30,12 +30,12 @@ func (c *Commands) warnUnfiltered(guest string, requested, before []vm.NIC) (war
 }
 
 // whyNoFilter returns why new NICs get no MAC filter, or "" if they get one.
-func (c *Commands) whyNoFilter() string {
-	if err := network.ProbeFilter(); err != nil {
+func (c *GuestCommands) whyNoFilter() string {
+	if err := network.CheckNICFilterSupport(); err != nil {
 		return fmt.Sprintf("node %s cannot load the filter (%s); see `vmctl doctor`", c.Node, events.OneLine(err.Error()))
 	}
 	if other, paired := c.Members.Peer(); paired {
-		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupports(vm.WithCreationDefaults(vm.Spec{})) != nil {
+		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithCreationDefaults(vm.Spec{})) != nil {
 			return fmt.Sprintf("node %s is not known to support the filter; it runs an earlier vmctl, or has not answered since this agent started", other.Name)
 		}
 	}

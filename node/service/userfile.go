@@ -41,9 +41,9 @@ func shownSpec(g *guest.Guest) vm.Spec {
 		if d.Path == "" {
 			continue
 		}
-		if file := g.Disk(d); now.IsOwner() && file.Path != d.Path {
+		if file := g.DiskFile(d); now.IsOwner() && file.Path != d.Path {
 			d.Path, d.Format, d.Size = "", file.Format, vm.Size(disk.VirtualSize(file.Path, file.Format))
-		} else if _, here := now.Local().UserFile(d.Name); here && !now.IsOwner() && now.Owner() != "" {
+		} else if _, here := now.LocalState().UserDiskFile(d.Name); here && !now.IsOwner() && now.Owner() != "" {
 			d.Path, d.Format, d.Size = "", vm.FormatRaw, vm.Size(disk.VirtualSize(d.Path, d.Format))
 		}
 		spec.Disks[i] = d
@@ -67,8 +67,8 @@ func storedDisks(changed, shown, stored []vm.Disk) []vm.Disk {
 func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 	now := g.State()
 	for _, d := range now.Record().Spec.Disks {
-		file := g.Disk(d)
-		user, _ := now.Local().UserFile(d.Name)
+		file := g.DiskFile(d)
+		user, _ := now.LocalState().UserDiskFile(d.Name)
 		files = append(files, api.DiskFile{
 			Name: d.Name, Path: file.Path, Format: file.Format, Displaced: d.Path != "" && file.Path != d.Path, Returning: user.Outdated,
 		})
@@ -78,19 +78,19 @@ func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
-	busy := now.Record().Move != nil || now.Failover() != nil || now.Local().Arriving != nil || now.PendingRestore() != nil || now.MigratingOffline() || now.PlannedStop() || now.Starting()
-	if len(now.Local().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !now.Probed() || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
+	busy := now.Record().Move != nil || now.PendingFailover() != nil || now.LocalState().Arriving != nil || now.PendingRestore() != nil || now.MigratingOffline() || now.InPlannedStop() || now.Starting()
+	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !now.CheckedForLeftoverQEMU() || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
 		return -1
 	}
 	return slices.IndexFunc(now.Record().Spec.Disks, func(d vm.Disk) bool {
-		f, _ := now.Local().UserFile(d.Name)
+		f, _ := now.LocalState().UserDiskFile(d.Name)
 		return f.Outdated && f.Path == d.Path
 	})
 }
 
-// RunDiskReturns copies path= disks back to the user's files after their guests have returned to
+// RunUserDiskCopyBack copies path= disks back to the user's files after their guests have returned to
 // this node, until ctx is done.
-func (d *DiskMover) RunDiskReturns(ctx context.Context) {
+func (d *DiskMover) RunUserDiskCopyBack(ctx context.Context) {
 	var active sync.Map // UUIDs of the guests whose disks are being copied back
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
@@ -123,27 +123,27 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	}
 	now := g.State()
 	i := dueToReturn(now)
-	begun := i >= 0 && g.Primary.Relocator.TryBeginBackground(cancel)
+	begun := i >= 0 && g.Primary.Relocator.TryReserveForBackground(cancel)
 	g.OpLock.Unlock() // unlock before the copy: a command may take the lock and then wait for the copy to end
 	if !begun {
 		return nil
 	}
-	defer g.Primary.Relocator.End()
+	defer g.Primary.Relocator.ReleaseDisks()
 	diskSpec := now.Record().Spec.Disks[i]
 	if !now.IsRunning() {
-		g.Primary.Relocator.Sweep()
+		g.Primary.Relocator.RemoveLeftoverFiles()
 	}
-	if len(g.State().Local().Unused) > 0 { // an earlier relocation is still being cleaned up
+	if len(g.State().LocalState().Unused) > 0 { // an earlier relocation is still being cleaned up
 		return nil
 	}
-	if err := g.ReinstateUserFiles(); err != nil {
+	if err := g.RestoreUserDiskFileNames(); err != nil {
 		return err
 	}
-	if f, _ := now.Local().UserFile(diskSpec.Name); !f.Overwritable() && !disk.IsMissing(f.Path) {
+	if f, _ := now.LocalState().UserDiskFile(diskSpec.Name); !f.IsSafeToOverwrite() && !disk.IsMissing(f.Path) {
 		d.Commands.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
 			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; `vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
-			diskSpec.Name, g.Name(), g.Disk(diskSpec).Path, f.Path, g.Name(), diskSpec.Name, api.OriginalFile))
-		return g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserFile(diskSpec.Name) })
+			diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, f.Path, g.Name(), diskSpec.Name, api.OriginalFile))
+		return g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserDiskFile(diskSpec.Name) })
 	}
 	status, relocation, err := d.planReturn(ctx, g, i, api.DiskMoveOptions{})
 	if err == nil {
@@ -156,7 +156,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 }
 
 // planReturn plans the relocation of a disk to the file that its spec names.
-func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.Relocation, err error) {
+func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
 	diskSpec := g.Spec().Disks[i]
 	refuse := func(code api.Code, why any) error {
 		return api.Errorf(code, "move disk %s of %s: %v", diskSpec.Name, g.Name(), why)
@@ -167,7 +167,7 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	case options.Format != "" && options.Format != diskSpec.Format:
 		return status, relocation, refuse(api.Usage, "its original file has the format "+diskSpec.Format)
 	}
-	status = api.DiskMove{VM: g.Name(), Disk: diskSpec.Name, Node: d.Commands.Node, From: g.Disk(diskSpec).Path, To: diskSpec.Path, Format: diskSpec.Format, State: api.DiskCopying}
+	status = api.DiskMove{VM: g.Name(), Disk: diskSpec.Name, Node: d.Commands.Node, From: g.DiskFile(diskSpec).Path, To: diskSpec.Path, Format: diskSpec.Format, State: api.DiskCopying}
 	if status.From == status.To {
 		status.State, status.Progress, status.Warnings = api.DiskMoved, 1, []string{"the disk is there already"}
 		return status, relocation, nil
@@ -175,19 +175,19 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	if err := d.checkReplaceable(g, diskSpec.Path); err != nil {
 		return status, relocation, refuse(api.Conflict, err)
 	}
-	if err := g.ReinstateUserFiles(); err != nil {
+	if err := g.RestoreUserDiskFileNames(); err != nil {
 		return status, relocation, err
 	}
-	f, known := g.State().Local().UserFile(diskSpec.Name)
-	relocation = replication.Relocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
-	relocation.KeepOutdated = !disk.IsMissing(diskSpec.Path) && (!known || !f.Overwritable() || disk.HasSnapshots(diskSpec.Path, diskSpec.Format))
+	f, known := g.State().LocalState().UserDiskFile(diskSpec.Name)
+	relocation = replication.DiskRelocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
+	relocation.KeepOutdated = !disk.IsMissing(diskSpec.Path) && (!known || !f.IsSafeToOverwrite() || disk.HasInternalSnapshots(diskSpec.Path, diskSpec.Format))
 	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may have renamed the user's file with OutdatedSuffix
-		relocation.KeepOutdated = !disk.IsMissing(disk.LinkTarget(diskSpec.Path) + state.OutdatedSuffix)
+		relocation.KeepOutdated = !disk.IsMissing(disk.FollowSymlinks(diskSpec.Path) + state.OutdatedSuffix)
 	}
 	if err := d.admit(ctx, g, &status, &relocation, options.Force); err != nil {
 		return status, relocation, err
 	}
-	if other := disk.ReferencedFile(diskSpec.Path, diskSpec.Format); other != "" {
+	if other := disk.BackingOrDataFile(diskSpec.Path, diskSpec.Format); other != "" {
 		status.Warnings = append(status.Warnings, fmt.Sprintf("%s holds the whole disk, and does not depend on %q any more", diskSpec.Path, other))
 	}
 	return status, relocation, nil
@@ -195,7 +195,7 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 
 // checkReplaceable returns an error if the file at path cannot be replaced by a disk.
 func (d *DiskMover) checkReplaceable(g *guest.Guest, path string) error {
-	if _, err := os.Stat(filepath.Dir(disk.LinkTarget(path))); err != nil {
+	if _, err := os.Stat(filepath.Dir(disk.FollowSymlinks(path))); err != nil {
 		return fmt.Errorf("look for the directory on node %s: %w", d.Commands.Node, err)
 	}
 	info, err := os.Stat(path)
@@ -207,7 +207,7 @@ func (d *DiskMover) checkReplaceable(g *guest.Guest, path string) error {
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("%s is not a regular file", path)
 	}
-	if other, err := disk.FindSameFile(path, d.Commands.Guests.UsedDisks(g.ID)); err != nil || other != "" {
+	if other, err := disk.FindSameFile(path, d.Commands.Guests.UsedDiskPaths(g.ID)); err != nil || other != "" {
 		return errors.Join(err, fmt.Errorf("%s is a disk of another guest", path))
 	}
 	file, err := os.Open(path)
@@ -224,8 +224,8 @@ func (d *DiskMover) checkReplaceable(g *guest.Guest, path string) error {
 // retainOutdated gives a permanent name to the user's outdated file after a disk was copied back to
 // its path. It returns a message with that name.
 func retainOutdated(path string) string {
-	name := disk.LinkTarget(path) + state.OutdatedSuffix
-	if old := disk.UnusedPath(disk.LinkTarget(path) + ".old"); disk.Rename(name, old) == nil {
+	name := disk.FollowSymlinks(path) + state.OutdatedSuffix
+	if old := disk.UnusedPath(disk.FollowSymlinks(path) + ".old"); disk.DurableRenameNoReplace(name, old) == nil {
 		name = old
 	}
 	return fmt.Sprintf("the file that was at %s is now %s; delete it when you do not need it", path, name)
@@ -253,7 +253,7 @@ func (j *migrationJob) awaitReturned(ctx context.Context) (warnings []string) {
 		task.Sleep(ctx, returnPollInterval)
 	}
 	for _, f := range files {
-		switch user, here := j.guest.State().Local().UserFile(f.Name); {
+		switch user, here := j.guest.State().LocalState().UserDiskFile(f.Name); {
 		case f.Returning:
 			warnings = append(warnings, fmt.Sprintf("disk %s is in %s until it is copied back to the file given with path=; `vmctl vm show %s` says when that is done", f.Name, f.Path, j.status.VM))
 		case here:

@@ -24,23 +24,23 @@ func isWithin(path, dir string) bool {
 	})
 }
 
-// CheckUserPath returns an error if a user-supplied path is inside a guest's directory. vmctl
+// CheckOutsideGuestDirs returns an error if a user-supplied path is inside a guest's directory. vmctl
 // deletes such a directory entirely, with the guest or after a migration.
-func (b InternalAPI) CheckUserPath(what, path string) error {
+func (b InternalAPI) CheckOutsideGuestDirs(operation, path string) error {
 	if isWithin(path, filepath.Dir(vm.NewLayout(b.StateDir, "", "", "any").State)) {
-		return api.Errorf(api.Conflict, "%s: %s is in the directory of a guest, whose files vmctl deletes", what, path).WithHint("Use another directory.")
+		return api.Errorf(api.Conflict, "%s: %s is in the directory of a guest, whose files vmctl deletes", operation, path).WithHint("Use another directory.")
 	}
 	return nil
 }
 
-// CheckUserDisks rejects new path= disks that vmctl would delete, and those that another disk uses
+// CheckUserDiskPaths rejects new path= disks that vmctl would delete, and those that another disk uses
 // as its backing file or data file.
-func (b InternalAPI) CheckUserDisks(what string, added ...vm.Disk) error {
+func (b InternalAPI) CheckUserDiskPaths(operation string, added ...vm.Disk) error {
 	added = slices.DeleteFunc(slices.Clone(added), func(d vm.Disk) bool { return d.Path == "" })
 	if len(added) == 0 {
 		return nil
 	}
-	all, used := slices.Clone(added), b.Guests.UsedDisks("")
+	all, used := slices.Clone(added), b.Guests.UsedDiskPaths("")
 	for _, g := range b.Guests.List() {
 		all = append(all, g.Spec().Disks...)
 	}
@@ -52,12 +52,12 @@ func (b InternalAPI) CheckUserDisks(what string, added ...vm.Disk) error {
 			continue // the caller reports a file that is already in use as a disk
 		}
 		const hint = "Use image= for a copy of it, or move the file to a directory of your own."
-		if b.CheckUserPath(what, d.Path) != nil || disk.IsDownloaded(d.Path) {
-			return api.Errorf(api.Conflict, "%s: %s is in a directory whose files vmctl deletes", what, d.Path).WithHint(hint)
+		if b.CheckOutsideGuestDirs(operation, d.Path) != nil || disk.IsLibraryDownload(d.Path) {
+			return api.Errorf(api.Conflict, "%s: %s is in a directory whose files vmctl deletes", operation, d.Path).WithHint(hint)
 		}
 		for _, overlay := range all {
 			if readsFrom(overlay, d.Path) {
-				return api.Errorf(api.Conflict, "%s: %s is a backing file or data file of the disk %s, which a write to it would corrupt", what, d.Path, overlay.Path).
+				return api.Errorf(api.Conflict, "%s: %s is a backing file or data file of the disk %s, which a write to it would corrupt", operation, d.Path, overlay.Path).
 					WithHint("Use image= for a copy of it.")
 			}
 		}
@@ -71,17 +71,17 @@ func readsFrom(d vm.Disk, path string) bool {
 	if d.Path == "" {
 		return false
 	}
-	needs, _ := disk.ResolveDependencies(d.Path, d.Format, nil)
+	needs, _ := disk.ResolveReferencedFiles(d.Path, d.Format, nil)
 	same, _ := disk.FindSameFile(path, slices.Concat(needs.ReadOnly, needs.Writable))
 	return same != ""
 }
 
 // refuseHoldingUserDisks refuses to remove a guest whose directory contains a path= disk. Older
 // versions of vmctl accepted such disks.
-func (c *Commands) refuseHoldingUserDisks(g *guest.Guest) error {
+func (c *GuestCommands) refuseHoldingUserDisks(g *guest.Guest) error {
 	for _, user := range c.Guests.List() {
 		for _, d := range user.Spec().Disks {
-			if d.Path != "" && user.Disk(d).Path == d.Path && !disk.IsMissing(d.Path) && isWithin(d.Path, g.Layout.State) {
+			if d.Path != "" && user.DiskFile(d).Path == d.Path && !disk.IsMissing(d.Path) && isWithin(d.Path, g.Layout.State) {
 				return api.Errorf(api.Conflict, "remove %s: its directory has %s, your file of disk %s of %s", g.Name(), d.Path, d.Name, user.Name()).
 					WithHint("First move that disk elsewhere: `vmctl vm disk move %s %s DIR`.", user.Name(), d.Name)
 			}

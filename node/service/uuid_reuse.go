@@ -34,7 +34,7 @@ func (b InternalAPI) AwaitUUIDFree(ctx context.Context, uuid string) (free bool,
 		}
 	}
 	if err == nil {
-		err = b.Guests.AwaitCleaned(ctx, uuid)
+		err = b.Guests.WaitForCleanup(ctx, uuid)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return false, nil
@@ -43,7 +43,7 @@ func (b InternalAPI) AwaitUUIDFree(ctx context.Context, uuid string) (free bool,
 }
 
 // isUUIDRetiring reports whether uuid belongs to a removed guest and cannot be reused yet.
-func isUUIDRetiring(ctx context.Context, c *Commands, uuid string) (taken bool, err error) {
+func isUUIDRetiring(ctx context.Context, c *GuestCommands, uuid string) (taken bool, err error) {
 	if uuid == "" {
 		return false, nil
 	}
@@ -56,11 +56,11 @@ func isUUIDRetiring(ctx context.Context, c *Commands, uuid string) (taken bool, 
 }
 
 func (b InternalAPI) isUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
-	if _, alive, err := lastRecordedEpoch(b.Commands, uuid); alive || err != nil {
+	if _, alive, err := lastRecordedEpoch(b.GuestCommands, uuid); alive || err != nil {
 		return false, err
 	}
 	free = true
-	err = b.Core.Inspect(ctx, func(c *ha.Core) {
+	err = b.Core.WithCore(ctx, func(c *ha.LeaseCore) {
 		for _, g := range c.Status().Guests { // a removed guest is listed until the peer and the witness know
 			free = free && string(g.Guest) != uuid
 		}
@@ -69,7 +69,7 @@ func (b InternalAPI) isUUIDFree(ctx context.Context, uuid string) (free bool, er
 }
 
 // lastRecordedEpoch returns the epoch of the guest that has or had uuid, or 0 if there was none.
-func lastRecordedEpoch(c *Commands, uuid string) (epoch uint64, alive bool, err error) {
+func lastRecordedEpoch(c *GuestCommands, uuid string) (epoch uint64, alive bool, err error) {
 	err = c.DB.View(func(tx *store.Tx) error {
 		row, err := records.Guests.Get(tx, uuid)
 		epoch, alive = row.Value.Epoch, err == nil && !row.Value.Removed

@@ -12,12 +12,12 @@ import (
 )
 
 // Verify compares a guest's replica with the owner's copy and repairs any differences.
-func (c *Commands) Verify(ctx context.Context, name string, progress func(api.Verification)) (api.Verification, error) {
-	g, err := c.ownGuest(name)
+func (c *GuestCommands) Verify(ctx context.Context, guestName string, progress func(api.Verification)) (api.Verification, error) {
+	g, err := c.ownGuest(guestName)
 	if err != nil {
 		return api.Verification{}, err
 	}
-	return g.Primary.Verify(ctx, progress, false)
+	return g.Primary.VerifyReplica(ctx, progress, false)
 }
 
 // Each replica is verified automatically once per verifyInterval. Due replicas are looked for every
@@ -28,9 +28,9 @@ const (
 	verifyRetryInterval = time.Hour
 )
 
-// RunVerification periodically verifies the replicas of this node's guests, one at a time, until
+// RunReplicaVerification periodically verifies the replicas of this node's guests, one at a time, until
 // ctx is done.
-func (c *Commands) RunVerification(ctx context.Context) {
+func (c *GuestCommands) RunReplicaVerification(ctx context.Context) {
 	ticker := time.NewTicker(verifyPollInterval)
 	defer ticker.Stop()
 	tried, unclean := map[string]time.Time{}, map[string]time.Time{}
@@ -47,8 +47,8 @@ func (c *Commands) RunVerification(ctx context.Context) {
 	}
 }
 
-func (c *Commands) verifyInBackground(ctx context.Context, g *guest.Guest) {
-	v, err := g.Primary.Verify(ctx, func(api.Verification) {}, true)
+func (c *GuestCommands) verifyInBackground(ctx context.Context, g *guest.Guest) {
+	v, err := g.Primary.VerifyReplica(ctx, func(api.Verification) {}, true)
 	switch {
 	case err != nil && ctx.Err() == nil:
 		c.Log.Info("cannot verify a replica; vmctl tries again later", "vm", g.Name(), "error", err)
@@ -59,11 +59,11 @@ func (c *Commands) verifyInBackground(ctx context.Context, g *guest.Guest) {
 
 // dueForVerify returns a guest of this node whose replica is in sync and due for verification, or
 // nil.
-func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
+func (c *GuestCommands) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
 	for _, g := range c.Guests.List() {
 		s := g.State()
-		eligible, last := s.IsOwner() && s.IsRunning() && s.Phase() == state.Synced, s.Record().Created
-		if v := g.Primary.LastVerified(); v != nil {
+		eligible, last := s.IsOwner() && s.IsRunning() && s.ReplicationPhase() == state.Synced, s.Record().Created
+		if v := g.Primary.LastVerification(); v != nil {
 			last = v.Time.Time
 		} else {
 			last = last.Add(-verifyOffset(g.ID))

@@ -18,7 +18,7 @@ import (
 )
 
 // view describes a guest as this node sees it.
-func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
+func (c *GuestCommands) view(ctx context.Context, g *guest.Guest) api.VM {
 	v := viewBrief(ctx, c, g, queryState)
 	if now := g.State(); v.PID != 0 && now.IsRunning() {
 		v.Addresses = guestAddresses(g.Spec(), now.Machine().Addresses.NICs())
@@ -32,15 +32,15 @@ const reasonTakingOver = "this node is taking it over"
 
 // viewBrief is like view without the IP addresses, which require reading the kernel's whole
 // neighbour table.
-func viewBrief(ctx context.Context, c *Commands, g *guest.Guest, query stateQuery) api.VM {
+func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stateQuery) api.VM {
 	now := g.State()
 	spec := now.Record().Spec
 	v := api.VM{
-		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.Failure(), Owner: string(now.Owner()), Epoch: now.Epoch(),
-		Node: c.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPU(spec.CPU), Memory: spec.Memory.String(), Spec: vm.WithExplicitFilters(shownSpec(g)),
+		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.FailureReason(), Owner: string(now.Owner()), Epoch: now.Epoch(),
+		Node: c.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPUModel(spec.CPU), Memory: spec.Memory.String(), Spec: vm.WithExplicitNICFilters(shownSpec(g)),
 		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
-		SerialLog: g.Layout.SerialLog(), Restarts: len(now.Restarts()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
+		SerialLog: g.Layout.SerialLogPath(), Restarts: len(now.RestartTimes()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
 	}
 	if c.Backup != nil {
 		v.Backup = c.Backup(g.ID)
@@ -48,40 +48,40 @@ func viewBrief(ctx context.Context, c *Commands, g *guest.Guest, query stateQuer
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
 		v.Replica = &api.Replica{
-			Node: c.Node, State: "standby", SyncedSequence: now.Sequence(),
-			Standby: now.Standby().State, StandbyReason: now.Standby().Reason, Fallback: c.viewFallback(g),
+			Node: c.Node, State: "standby", SyncedSequence: now.CheckpointSequence(),
+			Standby: now.StandbyStatus().State, StandbyReason: now.StandbyStatus().Reason, Fallback: c.viewFallback(g),
 		}
 		return v
 	}
 	v.Disks = diskFiles(g)
-	if now.Deadline() != 0 {
-		v.Lease = &api.Lease{Required: now.Deadline() != guard.Forever}
+	if now.LeaseDeadline() != 0 {
+		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.Forever}
 		if v.Lease.Required {
-			v.Lease.RemainingSeconds = float64(now.Deadline()-guard.Now()) / 1e9
+			v.Lease.RemainingSeconds = float64(now.LeaseDeadline()-guard.BoottimeNS()) / 1e9
 		}
 	}
 	if now.IsRunning() {
 		c.viewMachine(ctx, g, now.Machine(), query, &v)
 		v.Booted = !now.Machine().Adopted && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
 	}
-	start := c.Planner.State(g.ID)
+	start := c.Planner.GuestState(g.ID)
 	v.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}
-	if !now.IsRunning() && !v.Run && (now.Failover() != nil || now.Local().Prepared != 0) { // Prepared covers the time before the first lease, when no failover is pending yet
+	if !now.IsRunning() && !v.Run && (now.PendingFailover() != nil || now.LocalState().Prepared != 0) { // Prepared covers the time before the first lease, when no failover is pending yet
 		v.Reason = cmp.Or(v.Reason, reasonTakingOver)
 	}
 	return v
 }
 
-func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, query stateQuery, v *api.VM) {
+func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, query stateQuery, v *api.VM) {
 	ctx, cancel := context.WithTimeout(ctx, stateQueryTimeout)
 	defer cancel()
-	v.PID, v.QMPSocket, v.Reason = m.Guard().PID(), g.Layout.AgentQMP(), ""
+	v.PID, v.QMPSocket, v.Reason = m.Guard().PID(), g.Layout.AgentQMPSocket(), ""
 	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.Clock), viewPostCopy(g, m)
 	if g.Spec().Display == vm.DisplayVNC {
-		v.VNCSocket = g.Layout.VNC()
+		v.VNCSocket = g.Layout.VNCSocket()
 	}
 	query(ctx, m, v)
 	if v.Protection.Level != vm.ProtectNone {
@@ -89,32 +89,32 @@ func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Mac
 	}
 }
 
-func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
+func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	other, _ := c.Members.Peer()
 	peerInfo, _ := c.Exchange.PeerInfo()
 	standby, now := peerInfo.Standbys[g.ID], g.State()
 	replica := viewReplica(now, c.Core.IsPeerReachable())
 	replica.Lacks = peerInfo.Lacks[g.ID]
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
-	if g.Spec().Protection.Resumes() {
-		compat := now.CompatCheck()
+	if g.Spec().Protection.ResumesOnFailover() {
+		compat := now.CompatCheckResult()
 		replica.Trial = &compat
 	}
 	v.Replica = &replica
-	if median, p99, buffered := g.Primary.Output.Delay(); buffered {
+	if median, p99, buffered := g.Primary.Output.PacketDelay(); buffered {
 		v.Protection.Output = &api.Output{MedianMS: milliseconds(median), P99MS: milliseconds(p99), DroppedBytes: g.Primary.Output.DroppedBytes()}
 	}
 	v.Protection.Now = v.Covered()
-	v.Verified = g.Primary.LastVerified()
+	v.Verified = g.Primary.LastVerification()
 	if now.Protector() == nil {
 		return
 	}
-	tracking := now.Protector().Tracking()
-	v.Protection.DirtyTracking, v.Protection.BufferBytes, v.Protection.Strain = tracking.Name, now.Protector().Buffered(), now.Protector().Strain()
+	tracking := now.Protector().DirtyPageTracking()
+	v.Protection.DirtyTracking, v.Protection.BufferBytes, v.Protection.Strain = tracking.Name, now.Protector().PageBufferBytes(), now.Protector().SlowCheckpointReason()
 	if tracking.Reason != nil {
 		v.Protection.DirtyTrackingReason = events.OneLine(tracking.Reason.Error())
 	}
-	if last := now.Protector().Last(); last.Sequence != 0 {
+	if last := now.Protector().LastCheckpoint(); last.Sequence != 0 {
 		v.Checkpoint = &api.Checkpoint{
 			Epoch: m.Epoch, Sequence: last.Sequence, Time: api.Time{Time: last.Time},
 			PauseMS: milliseconds(last.Pause), Bytes: last.Bytes,
@@ -131,9 +131,9 @@ func viewReplica(now state.State, peerReachable bool) api.Replica {
 	if now.Protector() == nil {
 		return view
 	}
-	view.Resync, view.Verifying = viewResync(status.Disks), now.Verifying()
-	if log := now.Protector().Activity(); log != nil {
-		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record().Spec.Protection.HotSetLimit(), Reason: log.Reason}
+	view.Resync, view.Verifying = viewResync(status.Disks), now.ActiveVerification()
+	if log := now.Protector().ActivityLogStatus(); log != nil {
+		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.Reason}
 	}
 	return view
 }
@@ -149,7 +149,7 @@ func viewResync(s mirror.State) *api.Resync {
 		kind = api.ResyncFull
 	}
 	return &api.Resync{Kind: kind, TotalBytes: s.Total, ComparedBytes: s.Compared, SentBytes: s.Sent, DirtyBytes: s.Dirty,
-		HoleBytes: s.Skipped, BytesPerSecond: int64(s.Rate(time.Now())), Reason: s.Reason}
+		HoleBytes: s.Skipped, BytesPerSecond: int64(s.ResyncRate(time.Now())), Reason: s.Reason}
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
@@ -157,7 +157,7 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 // viewPostCopy returns the progress of an incoming post-copy migration, or nil if all memory has
 // arrived.
 func viewPostCopy(g *guest.Guest, m *state.Machine) *api.Arriving {
-	memory := g.State().Local().Arriving
+	memory := g.State().LocalState().Arriving
 	if m.PostCopy == nil || memory == nil {
 		return nil
 	}
@@ -170,7 +170,7 @@ func viewAgent(k *clock.Syncer) *api.GuestAgent {
 	if k == nil {
 		return nil
 	}
-	status := k.Status()
+	status := k.GuestAgentStatus()
 	view := &api.GuestAgent{Answers: status.Responding, Reason: events.OneLine(status.Reason)}
 	if !status.LastSeen.IsZero() {
 		behind := status.Behind.Seconds()
@@ -181,13 +181,13 @@ func viewAgent(k *clock.Syncer) *api.GuestAgent {
 
 // viewFallback returns the earlier state from which the guest would start if its out-of-sync
 // replica were promoted, or nil if there is nothing to report. It works on both nodes.
-func (c *Commands) viewFallback(g *guest.Guest) *api.Fallback {
+func (c *GuestCommands) viewFallback(g *guest.Guest) *api.Fallback {
 	now := g.State()
-	fallback, ok := replication.Fallback(&now)
+	fallback, ok := replication.LastConsistentState(&now)
 	if now.IsOwner() {
 		peerInfo, _ := c.Exchange.PeerInfo()
 		fallback, ok = peerInfo.Fallbacks[g.ID]
-		ok = ok && now.Phase() != state.Synced && now.Record().Spec.Protection.Level != vm.ProtectNone
+		ok = ok && now.ReplicationPhase() != state.Synced && now.Record().Spec.Protection.Level != vm.ProtectNone
 	}
 	if !ok {
 		return nil

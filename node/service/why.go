@@ -13,10 +13,10 @@ import (
 )
 
 // HA returns the state of the lease protocol as this node sees it.
-func (c *Commands) HA(ctx context.Context) (api.HAStatus, error) {
+func (c *GuestCommands) HA(ctx context.Context) (api.HAStatus, error) {
 	cluster, _ := c.Cluster.Cluster(ctx)
-	var core ha.Status
-	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() }); err != nil {
+	var core ha.CoreStatus
+	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
 		return api.HAStatus{}, err
 	}
 	status := api.HAStatus{Node: c.Node, Mode: string(core.Cluster.Mode), Witness: cluster.Witness, Guests: []api.HAGuest{}}
@@ -31,10 +31,10 @@ func (c *Commands) HA(ctx context.Context) (api.HAStatus, error) {
 	return status, nil
 }
 
-func (c *Commands) haGuest(g *guest.Guest, core ha.Status) api.HAGuest {
+func (c *GuestCommands) haGuest(g *guest.Guest, core ha.CoreStatus) api.HAGuest {
 	v := c.view(context.Background(), g)
 	out := api.HAGuest{VM: v.Name, Owner: v.Owner, Epoch: v.Epoch, Run: v.Run, Protection: v.Protection.Level, Lease: v.Lease}
-	verdict := g.State().Verdict()
+	verdict := g.State().LeaseVerdict()
 	out.Verdict, out.Reason = string(verdict.Verdict), currentReason(verdict, v.Owner, core)
 	for _, k := range core.Guests {
 		if string(k.Guest) == g.ID {
@@ -49,19 +49,19 @@ func (c *Commands) haGuest(g *guest.Guest, core ha.Status) api.HAGuest {
 }
 
 // Why explains why a guest does or does not run on this node.
-func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
-	g, err := c.Guests.Lookup(name)
+func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Why, error) {
+	g, err := c.Guests.Lookup(guestName)
 	if err != nil {
 		return api.Why{}, err
 	}
 	now := g.State()
 	spec := now.Record().Spec
-	var core ha.Status
-	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() }); err != nil {
+	var core ha.CoreStatus
+	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
 		return api.Why{}, err
 	}
-	why := api.Why{VM: spec.Name, Verdict: string(now.Verdict().Verdict), Reason: currentReason(now.Verdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
-	if start := c.Planner.State(g.ID); now.IsOwner() {
+	why := api.Why{VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
+	if start := c.Planner.GuestState(g.ID); now.IsOwner() {
 		why.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
 	}
 	if note := c.maintenanceNote(g); note != "" {
@@ -83,7 +83,7 @@ func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
 // currentReason returns the lease core's explanation of its latest decision about a guest, with
 // up-to-date times. The stored text dates from the decision, so it would claim that an unreachable
 // owner was seen 0.0 s ago.
-func currentReason(verdict ha.Note, owner string, core ha.Status) string {
+func currentReason(verdict ha.Note, owner string, core ha.CoreStatus) string {
 	if verdict.Verdict != ha.LeaseAlive || core.PeerLastSeen == 0 {
 		return verdict.Reason
 	}
@@ -107,8 +107,8 @@ func describeIsolation(spec vm.Spec) string {
 
 // maintenanceNote describes how maintenance or shutdown of either node affects a guest, or returns
 // "".
-func (c *Commands) maintenanceNote(g *guest.Guest) string {
-	peer, inMaintenance := c.Peer.DescribeState(), c.Self.InMaintenance()
+func (c *GuestCommands) maintenanceNote(g *guest.Guest) string {
+	peer, inMaintenance := c.Peer.DescribeMaintenanceOrShutdown(), c.Self.InMaintenance()
 	switch own := g.IsOwner(); {
 	case own && peer != "":
 		return fmt.Sprintf("%s: guests cannot be switched over to it, but %s would still fail over to it if this node died", peer, g.Name())

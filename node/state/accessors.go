@@ -13,8 +13,8 @@ import (
 // Record returns the guest record that both nodes share.
 func (s State) Record() records.Guest { return s.record }
 
-// Local returns the stored state of the guest's files on this node.
-func (s State) Local() records.LocalState { return s.local }
+// LocalState returns the stored state of the guest's files on this node.
+func (s State) LocalState() records.LocalState { return s.local }
 
 // Owner returns the node that owns the guest, or "" if that is not known yet.
 func (s State) Owner() ha.NodeID { return s.owner }
@@ -22,31 +22,31 @@ func (s State) Owner() ha.NodeID { return s.owner }
 // Epoch returns the current ownership epoch.
 func (s State) Epoch() uint64 { return s.epoch }
 
-// Deadline returns the lease expiry in CLOCK_BOOTTIME, or 0 if there is no lease yet.
-func (s State) Deadline() int64 { return s.deadline }
+// LeaseDeadline returns the lease expiry in CLOCK_BOOTTIME, or 0 if there is no lease yet.
+func (s State) LeaseDeadline() int64 { return s.deadline }
 
-// Arm returns the ID of the lease core's pending request to make the guard enforce a lease, or 0 if
+// PendingArmRequest returns the ID of the lease core's pending request to make the guard enforce a lease, or 0 if
 // there is none. The core makes this request when a guest that ran without a lease gets one.
-func (s State) Arm() uint64 { return s.arm }
+func (s State) PendingArmRequest() uint64 { return s.arm }
 
-// Failover returns the pending failover to this node, or nil.
-func (s State) Failover() *ha.TakeOver { return s.failover }
+// PendingFailover returns the pending failover to this node, or nil.
+func (s State) PendingFailover() *ha.TakeOver { return s.failover }
 
-// Detached reports whether the peer's replica is durably marked outdated, so that it cannot take
+// IsReplicaDetached reports whether the peer's replica is durably marked outdated, so that it cannot take
 // over.
-func (s State) Detached() bool { return s.detached }
+func (s State) IsReplicaDetached() bool { return s.detached }
 
-// Attached reports whether the peer's replica is eligible for failover, and the peer knows.
-func (s State) Attached() bool { return s.attached }
+// IsReplicaAttached reports whether the peer's replica is eligible for failover, and the peer knows.
+func (s State) IsReplicaAttached() bool { return s.attached }
 
-// Settled returns the number of lease record changes that the peer or the witness has acknowledged.
-func (s State) Settled() uint64 { return s.settled }
+// AckedLeaseChanges returns the number of lease record changes that the peer or the witness has acknowledged.
+func (s State) AckedLeaseChanges() uint64 { return s.settled }
 
-// Verdict returns the lease core's explanation of its latest decision.
-func (s State) Verdict() ha.Note { return s.verdict }
+// LeaseVerdict returns the lease core's explanation of its latest decision.
+func (s State) LeaseVerdict() ha.Note { return s.verdict }
 
-// Plan returns the start that the planner has permitted and that has not begun yet, or nil.
-func (s State) Plan() *scheduler.Start { return s.plan }
+// PermittedStart returns the start that the planner has permitted and that has not begun yet, or nil.
+func (s State) PermittedStart() *scheduler.AttemptStart { return s.plan }
 
 // Machine returns the guest's QEMU process on this node, or nil.
 func (s State) Machine() *Machine { return s.machine }
@@ -58,8 +58,8 @@ func (s State) Protector() *checkpoint.Protector { return s.protector }
 // Replica returns the open replica of a peer's guest, or nil.
 func (s State) Replica() *checkpoint.Replica { return s.replica }
 
-// Probed reports whether the agent has checked for a QEMU process that a previous agent left.
-func (s State) Probed() bool { return s.probed }
+// CheckedForLeftoverQEMU reports whether the agent has checked for a QEMU process that a previous agent left.
+func (s State) CheckedForLeftoverQEMU() bool { return s.probed }
 
 // Starting reports whether a start attempt is in progress.
 func (s State) Starting() bool { return s.starting }
@@ -73,32 +73,32 @@ func (s State) Removed() bool { return s.removed }
 // LeftCluster reports whether the guest was removed because this node left the cluster.
 func (s State) LeftCluster() bool { return s.leftCluster }
 
-// PlannedStop reports whether a switchover, restore or node shutdown suspends the restart policy.
-func (s State) PlannedStop() bool { return s.plannedStop }
+// InPlannedStop reports whether a switchover, restore or node shutdown suspends the restart policy.
+func (s State) InPlannedStop() bool { return s.plannedStop }
 
 // MigratingOffline reports whether an offline migration blocks starts.
 func (s State) MigratingOffline() bool { return s.migratingOffline }
 
-// Failure returns why the guest is not running although it should, or "".
-func (s State) Failure() string { return s.failure }
+// FailureReason returns why the guest is not running although it should, or "".
+func (s State) FailureReason() string { return s.failure }
 
-// Restarts returns the times of the automatic restarts.
-func (s State) Restarts() []time.Time { return s.restarts }
+// RestartTimes returns the times of the automatic restarts.
+func (s State) RestartTimes() []time.Time { return s.restarts }
 
 // NoStartBefore returns the time before which the guest is not started.
 func (s State) NoStartBefore() time.Time { return s.noStartBefore }
 
-// Alarm returns the text of an active alarm about the guest, or "".
-func (s State) Alarm() string { return s.alarm }
+// AlarmText returns the text of an active alarm about the guest, or "".
+func (s State) AlarmText() string { return s.alarm }
 
-// StreamedFraction returns the fraction of the disks that an instant restore has streamed.
-func (s State) StreamedFraction() float64 { return s.streamedFraction }
+// InstantRestoreProgress returns the fraction of the disks that an instant restore has streamed.
+func (s State) InstantRestoreProgress() float64 { return s.streamedFraction }
 
-// Phase returns the replication state of the peer's replica.
-func (s State) Phase() Phase { return s.phase }
+// ReplicationPhase returns the replication state of the peer's replica.
+func (s State) ReplicationPhase() ReplicationPhase { return s.phase }
 
-// Reason returns why replication is in its current phase, such as why the replica is outdated.
-func (s State) Reason() string { return s.reason }
+// ReplicationReason returns why replication is in its current phase, such as why the replica is outdated.
+func (s State) ReplicationReason() string { return s.reason }
 
 // ResyncFailure returns why the resync keeps failing, or "".
 func (s State) ResyncFailure() string { return s.resyncFailure }
@@ -106,32 +106,32 @@ func (s State) ResyncFailure() string { return s.resyncFailure }
 // ReplicaDiffers reports whether an in-sync replica was found to differ and is not repaired yet.
 func (s State) ReplicaDiffers() bool { return s.replicaDiffers }
 
-// Verifying returns the replica verification in progress, or nil.
-func (s State) Verifying() *model.Verification { return s.verifying }
+// ActiveVerification returns the replica verification in progress, or nil.
+func (s State) ActiveVerification() *model.Verification { return s.verifying }
 
-// CompatCheck returns the result of the check whether the peer can resume the guest.
-func (s State) CompatCheck() model.Trial { return s.compatCheck }
+// CompatCheckResult returns the result of the check whether the peer can resume the guest.
+func (s State) CompatCheckResult() model.Trial { return s.compatCheck }
 
-// Pace returns the checkpoint interval and CPU throttling that the guest's migration requests, or
+// MigrationPace returns the checkpoint interval and CPU throttling that the guest's migration requests, or
 // nil if there is no migration.
-func (s State) Pace() *checkpoint.MigrationPace { return s.pace }
+func (s State) MigrationPace() *checkpoint.MigrationPace { return s.pace }
 
-// Sequence returns the sequence number of the replica's newest checkpoint.
-func (s State) Sequence() uint64 { return s.sequence }
+// CheckpointSequence returns the sequence number of the replica's newest checkpoint.
+func (s State) CheckpointSequence() uint64 { return s.sequence }
 
-// ImageSize returns the bytes that the replica's memory image occupies.
-func (s State) ImageSize() int64 { return s.imageSize }
+// ReplicaMemoryBytes returns the bytes that the replica's memory image occupies.
+func (s State) ReplicaMemoryBytes() int64 { return s.imageSize }
 
-// MemoryLost reports whether a host reboot lost the replica's memory, so the guest can only boot.
-func (s State) MemoryLost() bool { return s.memoryLost }
+// ReplicaMemoryLost reports whether a host reboot lost the replica's memory, so the guest can only boot.
+func (s State) ReplicaMemoryLost() bool { return s.memoryLost }
 
-// Standby returns the status of the standby, the QEMU process on this node that waits to take the
+// StandbyStatus returns the status of the standby, the QEMU process on this node that waits to take the
 // guest over.
-func (s State) Standby() records.Standby { return s.standby }
+func (s State) StandbyStatus() records.StandbyStatus { return s.standby }
 
-// Fallback returns the earlier state from which the guest would start if its out-of-sync replica
+// ReplicaFallback returns the earlier state from which the guest would start if its out-of-sync replica
 // were promoted.
-func (s State) Fallback() records.Fallback { return s.fallback }
+func (s State) ReplicaFallback() records.ReplicaFallback { return s.fallback }
 
 // MissingPrerequisites returns what this host is missing to run the guest, or "".
 func (s State) MissingPrerequisites() string { return s.missingPrerequisites }

@@ -23,14 +23,14 @@ func (c fakeCore) Submit(e ha.Event) {
 // unprotected.
 func TestAttachWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, began := statetest.New(t, "a"), time.Now()
+		g, began := statetest.NewGuest(t, "a"), time.Now()
 		core := fakeCore(func(request ha.ReplicaState) {
 			time.AfterFunc(2*time.Second, func() { g.ConfirmReplicaState(request.Epoch, request.InSync) })
 		})
-		if err := g.Attach(t.Context(), core); err != nil || time.Since(began) != 2*time.Second {
+		if err := g.AttachReplica(t.Context(), core); err != nil || time.Since(began) != 2*time.Second {
 			t.Errorf("said to count after %v, want the 2s that the peer took: %v", time.Since(began), err)
 		}
-		if err := g.Attach(t.Context(), fakeCore(func(ha.ReplicaState) {})); err == nil || time.Since(began) > time.Minute {
+		if err := g.AttachReplica(t.Context(), fakeCore(func(ha.ReplicaState) {})); err == nil || time.Since(began) > time.Minute {
 			t.Errorf("after %v without a word of the peer: %v", time.Since(began), err)
 		}
 	})
@@ -40,8 +40,8 @@ func TestAttachWaitsForPeer(t *testing.T) {
 // the peer has confirmed.
 func TestOutdatedDuringAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := statetest.New(t, "a")
-		if err := g.Attach(t.Context(), fakeCore(func(ha.ReplicaState) { go g.DetachAsync(fakeCore(func(ha.ReplicaState) {})) })); err == nil {
+		g := statetest.NewGuest(t, "a")
+		if err := g.AttachReplica(t.Context(), fakeCore(func(ha.ReplicaState) { go g.DetachReplicaAsync(fakeCore(func(ha.ReplicaState) {})) })); err == nil {
 			t.Error("it is said to count")
 		}
 	})
@@ -52,23 +52,23 @@ func TestOutdatedDuringAttach(t *testing.T) {
 // failover.
 func TestLateAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, requests := statetest.New(t, "a"), []bool(nil)
+		g, requests := statetest.NewGuest(t, "a"), []bool(nil)
 		core := fakeCore(func(request ha.ReplicaState) {
 			requests = append(requests, request.InSync)
 			g.ConfirmReplicaState(request.Epoch, !request.InSync)
 			g.ConfirmReplicaState(request.Epoch, request.InSync)
 		})
 		silent := fakeCore(func(ha.ReplicaState) {})
-		g.DetachAsync(silent)
-		go func() { _ = g.Attach(t.Context(), silent) }()
+		g.DetachReplicaAsync(silent)
+		go func() { _ = g.AttachReplica(t.Context(), silent) }()
 		synctest.Wait()
-		g.ConfirmReplicaState(1, false) // the late answer to DetachAsync
-		statetest.SetQuietly(g, func(s *statetest.Fields) {
+		g.ConfirmReplicaState(1, false) // the late answer to DetachReplicaAsync
+		statetest.SetStateWithoutWaking(g, func(s *statetest.StateFields) {
 			if s.Detached {
 				t.Error("the replica is taken for outdated, and counts")
 			}
 		})
-		if err := g.Detach(t.Context(), core); err != nil || len(requests) != 1 || requests[0] {
+		if err := g.DetachReplica(t.Context(), core); err != nil || len(requests) != 1 || requests[0] {
 			t.Errorf("the lease core was told %v: %v", requests, err)
 		}
 	})

@@ -19,16 +19,16 @@ var ErrSerialInUse = errors.New("its serial console is in use by another client"
 // reload.
 const serialWaitTimeout = 2 * time.Second
 
-// Serial connects to the machine's serial console. Only one client is allowed at a time: QEMU would
+// DialSerial connects to the machine's serial console. Only one client is allowed at a time: QEMU would
 // accept a second connection, send it no output, and deliver its input to the guest after the first
 // client disconnects.
-func (m *Machine) Serial(ctx context.Context, socket string) (io.ReadWriteCloser, error) {
+func (m *Machine) DialSerial(ctx context.Context, socketPath string) (io.ReadWriteCloser, error) {
 	for end := time.Now().Add(serialWaitTimeout); !m.serialInUse.CompareAndSwap(false, true); task.Sleep(ctx, serialWaitTimeout/100) {
 		if time.Now().After(end) || ctx.Err() != nil {
 			return nil, ErrSerialInUse
 		}
 	}
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socketPath)
 	if err != nil {
 		m.serialInUse.Store(false)
 		return nil, err
@@ -46,11 +46,11 @@ func (l serialConn) Close() error {
 	return l.UnixConn.Close()
 }
 
-// Screen connects to the machine's VNC display.
-func (m *Machine) Screen(ctx context.Context, socket string) (io.ReadWriteCloser, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+// DialVNC connects to the machine's VNC display.
+func (m *Machine) DialVNC(ctx context.Context, socketPath string) (io.ReadWriteCloser, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socketPath)
 	if err != nil {
 		return nil, err
 	}
-	return vm.NewVNCConn(ctx, m, conn), nil
+	return vm.NewPauseAwareVNCConn(ctx, m, conn), nil
 }

@@ -10,7 +10,7 @@ import (
 
 func TestSerialConsoleIsExclusive(t *testing.T) {
 	socket, m := filepath.Join(t.TempDir(), "s"), &Machine{}
-	if _, err := m.Serial(t.Context(), socket); err == nil {
+	if _, err := m.DialSerial(t.Context(), socket); err == nil {
 		t.Fatal("there is no socket yet")
 	}
 	qemu, err := net.Listen("unix", socket)
@@ -21,11 +21,11 @@ func TestSerialConsoleIsExclusive(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 2 {
-		first, err := m.Serial(t.Context(), socket)
+		first, err := m.DialSerial(t.Context(), socket)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := m.Serial(canceled, socket); !errors.Is(err, ErrSerialInUse) {
+		if _, err := m.DialSerial(canceled, socket); !errors.Is(err, ErrSerialInUse) {
 			t.Errorf("a second one: %v", err)
 		}
 		first.Close()

@@ -19,7 +19,7 @@ type Guest struct {
 	Layout vm.Layout
 	Log    *slog.Logger
 
-	host     Host
+	host     NodeDeps
 	onChange func(*State)
 	storeMu  sync.Mutex // serializes writes of the guest's stored records
 
@@ -32,8 +32,8 @@ type Guest struct {
 	state   State
 }
 
-// Host holds the node-level dependencies of a Guest.
-type Host struct {
+// NodeDeps holds the node-level dependencies of a Guest.
+type NodeDeps struct {
 	Name   string
 	Layout func(id string) vm.Layout
 	DB     *store.DB
@@ -44,9 +44,9 @@ type Host struct {
 
 // New returns a Guest with the given stored state. onChange is called for every update, in order
 // and under the lock, so it must not block or call methods of the Guest.
-func New(host Host, id string, record records.Guest, local records.LocalState, onChange func(*State)) *Guest {
+func New(host NodeDeps, uuid string, record records.Guest, local records.LocalState, onChange func(*State)) *Guest {
 	g := &Guest{
-		ID: id, Layout: host.Layout(id), Log: host.Log.With("vm", record.Spec.Name), host: host, onChange: onChange, changed: make(chan struct{}),
+		ID: uuid, Layout: host.Layout(uuid), Log: host.Log.With("vm", record.Spec.Name), host: host, onChange: onChange, changed: make(chan struct{}),
 		state: State{record: record, local: local, phase: Unreplicated, self: ha.NodeID(host.Name)},
 	}
 	g.Ledger = sync.OnceValue(func() *ledger.Ledger { return g.openLedger(local) })
@@ -78,8 +78,8 @@ func (g *Guest) updateQuietly(change func(*State)) {
 	change(&g.state)
 }
 
-// Wake wakes all waiters without a change, for conditions that depend on more than the state.
-func (g *Guest) Wake() { g.update(func(*State) {}) }
+// WakeWaiters wakes all waiters without a change, for conditions that depend on more than the state.
+func (g *Guest) WakeWaiters() { g.update(func(*State) {}) }
 
 // Watch returns the current state and a channel that is closed on the next update.
 func (g *Guest) Watch() (State, <-chan struct{}) {
@@ -89,10 +89,10 @@ func (g *Guest) Watch() (State, <-chan struct{}) {
 }
 
 // Await waits until condition returns true or ctx is done. condition is called under the lock.
-func (g *Guest) Await(ctx context.Context, test func(*State) bool) error {
+func (g *Guest) Await(ctx context.Context, condition func(*State) bool) error {
 	for {
 		g.mu.Lock()
-		ok, changed := test(&g.state), g.changed
+		ok, changed := condition(&g.state), g.changed
 		g.mu.Unlock()
 		if ok {
 			return nil
@@ -126,8 +126,10 @@ func (g *Guest) DiskLayout() vm.Layout {
 	return layout
 }
 
-// Disk returns the file that backs disk d on this host.
-func (g *Guest) Disk(d vm.Disk) vm.DiskFile { return g.DiskLayout().Disk(d, g.State().local.Replica) }
+// DiskFile returns the file that backs disk d on this host.
+func (g *Guest) DiskFile(d vm.Disk) vm.DiskFile {
+	return g.DiskLayout().DiskFile(d, g.State().local.Replica)
+}
 
 // MergeRecord applies an already stored record if it is newer than the current one. Records may
 // arrive out of order.
@@ -180,11 +182,11 @@ func (g *Guest) UpdateLocal(change func(*records.LocalState)) error {
 
 // UpdateLocalIf is like UpdateLocal, but first calls check and returns its error, if any. No other
 // write of the record or the local state can happen between the check and the update.
-func (g *Guest) UpdateLocalIf(allowed func(State) error, change func(*records.LocalState)) error {
+func (g *Guest) UpdateLocalIf(check func(State) error, change func(*records.LocalState)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	st := g.State()
-	if err := allowed(st); err != nil {
+	if err := check(st); err != nil {
 		return err
 	}
 	local := st.local
@@ -200,9 +202,9 @@ func (g *Guest) UpdateLocalIf(allowed func(State) error, change func(*records.Lo
 	return nil
 }
 
-// EndedInSync reports whether the node that took the guest over after epoch had every acknowledged
+// EpochEndedInSync reports whether the node that took the guest over after epoch had every acknowledged
 // write. It returns false if that is unknown.
-func (g *Guest) EndedInSync(epoch uint64) bool {
+func (g *Guest) EpochEndedInSync(epoch uint64) bool {
 	inSync := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {
 		row, err := records.EpochEnds.Get(tx, g.ID)

@@ -23,7 +23,7 @@ func TestUpdateRecordKeepsPeerChanges(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g := statetest.New(t, "a")
+			g := statetest.NewGuest(t, "a")
 			theirs := g.State().Record()
 			theirs.Epoch, theirs.Version, theirs.Spec.CPUs = 1, 5, 7
 			err := g.Host.DB.Update(func(tx *store.Tx) error {
@@ -56,10 +56,10 @@ func TestUpdateRecordKeepsPeerChanges(t *testing.T) {
 // TestLatestOwnerWins checks that late news of an earlier owner does not replace the current owner.
 func TestLatestOwnerWins(t *testing.T) {
 	t.Parallel()
-	g := statetest.New(t, "b")
+	g := statetest.NewGuest(t, "b")
 	for epoch := uint64(2); epoch < 2000; epoch += 2 {
 		var late sync.WaitGroup
-		statetest.SetQuietly(g, func(*statetest.Fields) { // hold the lock so that all goroutines queue up
+		statetest.SetStateWithoutWaking(g, func(*statetest.StateFields) { // hold the lock so that all goroutines queue up
 			for range 4 {
 				late.Go(func() { g.SetOwner("b", epoch) })
 			}
@@ -76,7 +76,7 @@ func TestLatestOwnerWins(t *testing.T) {
 // TestProtectionLevel checks that an unprotected guest stays unprotected while its migration to
 // this node is finalized, unless a previous agent may have been protecting it.
 func TestProtectionLevel(t *testing.T) {
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	for _, test := range []struct {
 		from, keeps string
 		adopted     bool
@@ -88,7 +88,7 @@ func TestProtectionLevel(t *testing.T) {
 		{"b", vm.ProtectResume, false, vm.ProtectResume},
 		{"a", vm.ProtectNone, false, vm.ProtectResume},
 	} {
-		statetest.Set(g, func(s *statetest.Fields) {
+		statetest.SetState(g, func(s *statetest.StateFields) {
 			s.Machine, s.Record.Move = &state.Machine{Adopted: test.adopted}, nil
 			if test.from != "" {
 				s.Record.Move = &records.Migration{From: test.from, Protection: vm.Protection{Level: test.keeps}}

@@ -28,47 +28,47 @@ func (g *Guest) SetOwner(owner ha.NodeID, epoch uint64) {
 	})
 }
 
-// Renew records a new lease deadline. The machine's lease goroutine forwards the deadline to the
+// RenewLease records a new lease deadline. The machine's lease goroutine forwards the deadline to the
 // guard.
-func (g *Guest) Renew(a ha.Renew) {
+func (g *Guest) RenewLease(renewal ha.Renew) {
 	// Nothing waits for the renewal of a stopped guest's lease, so do not wake any waiters.
 	extended := false
 	g.updateQuietly(func(s *State) {
-		if extended = s.IsDormant() && s.HasLease() && s.epoch == a.Epoch && a.Arm == 0; extended {
-			s.deadline = int64(a.Deadline)
+		if extended = s.IsStoppedAndIdle() && s.HasLease() && s.epoch == renewal.Epoch && renewal.Arm == 0; extended {
+			s.deadline = int64(renewal.Deadline)
 		}
 	})
 	if extended {
 		return
 	}
 	g.update(func(s *State) {
-		if s.epoch != a.Epoch {
+		if s.epoch != renewal.Epoch {
 			s.detached, s.attached, s.plan = false, false, nil
 		}
-		s.owner, s.epoch, s.deadline = s.self, a.Epoch, int64(a.Deadline)
-		if a.Arm != 0 {
-			s.arm = a.Arm
+		s.owner, s.epoch, s.deadline = s.self, renewal.Epoch, int64(renewal.Deadline)
+		if renewal.Arm != 0 {
+			s.arm = renewal.Arm
 		}
 	})
 }
 
 // TakeOver makes this node the owner of a guest whose replica it holds, and marks the failover as
 // pending.
-func (g *Guest) TakeOver(a ha.TakeOver) {
+func (g *Guest) TakeOver(failover ha.TakeOver) {
 	g.update(func(s *State) {
-		s.owner, s.epoch, s.deadline = s.self, a.Epoch, int64(a.Deadline)
+		s.owner, s.epoch, s.deadline = s.self, failover.Epoch, int64(failover.Deadline)
 		s.detached, s.attached = true, false
-		s.failover, s.plan, s.noStartBefore = &a, nil, time.Time{}
+		s.failover, s.plan, s.noStartBefore = &failover, nil, time.Time{}
 	})
 }
 
-// Yield kills the guest immediately and records that another node owns it.
-func (g *Guest) Yield(a ha.Yield) {
+// YieldOwnership kills the guest immediately and records that another node owns it.
+func (g *Guest) YieldOwnership(yield ha.Yield) {
 	if m := g.State().machine; m != nil {
 		_ = m.Guard().KillNow()
 	}
 	g.update(func(s *State) {
-		s.owner, s.epoch, s.deadline, s.failover, s.plan = a.Owner, a.Epoch, 0, nil, nil
+		s.owner, s.epoch, s.deadline, s.failover, s.plan = yield.Owner, yield.Epoch, 0, nil, nil
 		s.detached, s.attached = false, false
 	})
 }
@@ -89,29 +89,29 @@ func (g *Guest) ConfirmReplicaState(epoch uint64, attached bool) {
 	})
 }
 
-// EventSink accepts events for the lease core.
-type EventSink interface{ Submit(ha.Event) }
+// LeaseEventSink accepts events for the lease core.
+type LeaseEventSink interface{ Submit(ha.Event) }
 
 // requestReplicaState tells the lease core whether the replica is in sync. The answer arrives later
 // through ConfirmReplicaState.
-func (g *Guest) requestReplicaState(core EventSink, inSync bool) (epoch uint64) {
+func (g *Guest) requestReplicaState(leaseCore LeaseEventSink, inSync bool) (epoch uint64) {
 	g.updateQuietly(func(s *State) {
 		epoch, s.requestedInSync = s.epoch, inSync
 		s.attached, s.detached = false, false
 	})
-	core.Submit(ha.ReplicaState{Guest: ha.GuestID(g.ID), Epoch: epoch, InSync: inSync})
+	leaseCore.Submit(ha.ReplicaState{Guest: ha.GuestID(g.ID), Epoch: epoch, InSync: inSync})
 	return epoch
 }
 
-// DetachAsync marks the peer's replica outdated without waiting for confirmation.
-func (g *Guest) DetachAsync(core EventSink) { g.requestReplicaState(core, false) }
+// DetachReplicaAsync marks the peer's replica outdated without waiting for confirmation.
+func (g *Guest) DetachReplicaAsync(leaseCore LeaseEventSink) { g.requestReplicaState(leaseCore, false) }
 
-// Detach marks the peer's replica outdated and waits until that is durable.
-func (g *Guest) Detach(ctx context.Context, core EventSink) error {
+// DetachReplica marks the peer's replica outdated and waits until that is durable.
+func (g *Guest) DetachReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	if g.State().detached {
 		return nil
 	}
-	epoch := g.requestReplicaState(core, false)
+	epoch := g.requestReplicaState(leaseCore, false)
 	if err := g.Await(ctx, func(s *State) bool { return s.detached && s.epoch == epoch }); err != nil {
 		return fmt.Errorf("mark the peer's replica outdated: %w", err)
 	}
@@ -121,12 +121,12 @@ func (g *Guest) Detach(ctx context.Context, core EventSink) error {
 // attachTimeout is how long the peer may take to store that its replica is in sync.
 const attachTimeout = 10 * time.Second
 
-// Attach marks the peer's replica in sync and waits until the peer knows. If this node fails any
+// AttachReplica marks the peer's replica in sync and waits until the peer knows. If this node fails any
 // time after the call succeeds, the peer takes the guest over.
-func (g *Guest) Attach(ctx context.Context, core EventSink) error {
+func (g *Guest) AttachReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
-	epoch := g.requestReplicaState(core, true)
+	epoch := g.requestReplicaState(leaseCore, true)
 	err := g.Await(ctx, func(s *State) bool { return s.epoch != epoch || !s.requestedInSync || s.attached })
 	if err != nil {
 		return fmt.Errorf("wait until the peer knows that its replica is in sync: %w", err)
@@ -137,19 +137,19 @@ func (g *Guest) Attach(ctx context.Context, core EventSink) error {
 	return nil
 }
 
-// ClearArm records that the guard now enforces the lease, as the lease core asked in the request
+// ClearArmRequest records that the guard now enforces the lease, as the lease core asked in the request
 // with the given ID.
-func (g *Guest) ClearArm(arm uint64) {
+func (g *Guest) ClearArmRequest(requestID uint64) {
 	g.updateQuietly(func(s *State) {
-		if s.arm == arm {
+		if s.arm == requestID {
 			s.arm = 0
 		}
 	})
 }
 
-// CountSettled records that the peer or the witness has acknowledged the latest change of the lease
+// CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of the lease
 // record.
-func (g *Guest) CountSettled() { g.update(func(s *State) { s.settled++ }) }
+func (g *Guest) CountAckedLeaseChange() { g.update(func(s *State) { s.settled++ }) }
 
-// SetVerdict stores the lease core's explanation of its latest decision.
-func (g *Guest) SetVerdict(note ha.Note) { g.update(func(s *State) { s.verdict = note }) }
+// SetLeaseVerdict stores the lease core's explanation of its latest decision.
+func (g *Guest) SetLeaseVerdict(note ha.Note) { g.update(func(s *State) { s.verdict = note }) }

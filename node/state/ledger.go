@@ -17,8 +17,8 @@ import (
 // previous agent left. local must be the local state as that agent left it.
 func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
-		Dir: g.Layout.State, LogName: filepath.Base(g.Layout.ActivityLog()), Guest: g.ID, Log: g.Log,
-		Boot: vm.BootID(), Booted: time.Now().Add(-time.Duration(guard.Now())), HasRun: local.Epoch != 0, Path: g.diskPath, ReferencedFiles: g.referencedFiles,
+		Dir: g.Layout.State, LogName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
+		Boot: vm.HostBootID(), Booted: time.Now().Add(-time.Duration(guard.BoottimeNS())), HasRun: local.Epoch != 0, Path: g.diskPath, ReferencedFiles: g.referencedFiles,
 	})
 }
 
@@ -26,31 +26,31 @@ func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 func (g *Guest) diskPath(name string) string {
 	for _, d := range g.Spec().Disks {
 		if d.Name == name {
-			return g.Disk(d).Path
+			return g.DiskFile(d).Path
 		}
 	}
-	return g.Disk(vm.Disk{Name: name}).Path
+	return g.DiskFile(vm.Disk{Name: name}).Path
 }
 
 // referencedFiles returns the data files and backing files that a disk's image refers to. Only a
 // path= disk may have any.
 func (g *Guest) referencedFiles(name string) (data, backing []string) {
 	for _, d := range g.Spec().Disks {
-		if file := g.Disk(d); d.Name == name && file.Path == d.Path {
-			needs, _ := disk.ResolveDependencies(file.Path, file.Format, nil) // on error the guest would not start anyway
+		if file := g.DiskFile(d); d.Name == name && file.Path == d.Path {
+			needs, _ := disk.ResolveReferencedFiles(file.Path, file.Format, nil) // on error the guest would not start anyway
 			return needs.Writable, needs.ReadOnly
 		}
 	}
 	return nil, nil
 }
 
-// Stamp returns a string that changes whenever the disk's image, data file or backing file changes.
+// DiskChangeStamp returns a string that changes whenever the disk's image, data file or backing file changes.
 // It returns "" if changes of one of these files cannot be detected.
-func (g *Guest) Stamp(d vm.Disk) string {
+func (g *Guest) DiskChangeStamp(d vm.Disk) string {
 	data, backing := g.referencedFiles(d.Name)
 	var stamps []string
-	for _, path := range slices.Concat([]string{g.Disk(d).Path}, data, backing) {
-		stamps = append(stamps, disk.ChangeStamp(path))
+	for _, path := range slices.Concat([]string{g.DiskFile(d).Path}, data, backing) {
+		stamps = append(stamps, disk.InodeChangeStamp(path))
 	}
 	if slices.Contains(stamps, "") {
 		return ""

@@ -7,27 +7,27 @@ import (
 	"vmctl/node/records"
 )
 
-// Lifecycle is the stage of a guest's life on this node. The package comment lists the transitions.
-type Lifecycle string
+// LifecycleStage is the stage of a guest's life on this node. The package comment lists the transitions.
+type LifecycleStage string
 
 // Values of LifecycleStage.
 const (
-	Probing          Lifecycle = "probing"           // a previous agent's QEMU process may still exist
-	Remote           Lifecycle = "remote"            // this node is not known to own the guest
-	Stopped          Lifecycle = "stopped"           // the guest should not run
-	StartPending     Lifecycle = "start pending"     // the guest waits for a lease, a delay or the planner
-	Starting         Lifecycle = "starting"          // a start attempt is in progress
-	Running          Lifecycle = "running"           // QEMU runs, although the guest may be paused
-	Stopping         Lifecycle = "stopping"          // QEMU still runs, but is meant to exit
-	Exiting          Lifecycle = "exiting"           // QEMU has exited, and the exit is being handled
-	Failed           Lifecycle = "failed"            // the guest should run, but could not; a retry may follow
-	MigratingOffline Lifecycle = "migrating offline" // the stopped guest's disks are copied to the peer
-	Removed          Lifecycle = "removed"           // final; QEMU and the files may not be gone yet
+	Probing          LifecycleStage = "probing"           // a previous agent's QEMU process may still exist
+	Remote           LifecycleStage = "remote"            // this node is not known to own the guest
+	Stopped          LifecycleStage = "stopped"           // the guest should not run
+	StartPending     LifecycleStage = "start pending"     // the guest waits for a lease, a delay or the planner
+	Starting         LifecycleStage = "starting"          // a start attempt is in progress
+	Running          LifecycleStage = "running"           // QEMU runs, although the guest may be paused
+	Stopping         LifecycleStage = "stopping"          // QEMU still runs, but is meant to exit
+	Exiting          LifecycleStage = "exiting"           // QEMU has exited, and the exit is being handled
+	Failed           LifecycleStage = "failed"            // the guest should run, but could not; a retry may follow
+	MigratingOffline LifecycleStage = "migrating offline" // the stopped guest's disks are copied to the peer
+	Removed          LifecycleStage = "removed"           // final; QEMU and the files may not be gone yet
 )
 
 // Lifecycle derives the guest's stage. The underlying facts overlap, for example when a running
 // guest is removed, so the first case that applies wins.
-func (s State) Lifecycle() Lifecycle {
+func (s State) Lifecycle() LifecycleStage {
 	switch {
 	case s.removed:
 		return Removed
@@ -53,12 +53,12 @@ func (s State) Lifecycle() Lifecycle {
 	return StartPending
 }
 
-// FinishProbe records that the check for a previous agent's QEMU process is done.
-func (g *Guest) FinishProbe() { g.update(func(s *State) { s.probed = true }) }
+// FinishLeftoverCheck records that the check for a previous agent's QEMU process is done.
+func (g *Guest) FinishLeftoverCheck() { g.update(func(s *State) { s.probed = true }) }
 
 // PermitStart stores the planner's permission to start the guest. It ignores a permission for
 // another epoch, or for a guest that this node does not own.
-func (g *Guest) PermitStart(plan scheduler.Start) {
+func (g *Guest) PermitStart(plan scheduler.AttemptStart) {
 	g.update(func(s *State) {
 		if s.epoch == plan.Epoch && s.IsOwner() {
 			s.plan = &plan
@@ -70,7 +70,7 @@ func (g *Guest) PermitStart(plan scheduler.Start) {
 // permission if so. It refuses if the permission was withdrawn, the guest is meant to be stopped,
 // or an offline migration is in progress. Once the start has begun, a stop request waits for it to
 // finish.
-func (g *Guest) BeginStart(plan *scheduler.Start) (begun bool) {
+func (g *Guest) BeginStart(plan *scheduler.AttemptStart) (begun bool) {
 	g.update(func(s *State) {
 		if begun = s.plan == plan && s.ShouldRun() && !s.migratingOffline; begun {
 			s.plan, s.starting = nil, true
@@ -92,15 +92,15 @@ func (g *Guest) FinishFailover() { g.update(func(s *State) { s.failover = nil })
 
 // ReleaseMachine records that the agent no longer supervises QEMU. If QEMU has exited, the caller
 // must handle the exit and then call FinishExit.
-func (g *Guest) ReleaseMachine(exited bool) {
-	g.update(func(s *State) { s.machine, s.phase, s.handlingExit = nil, Unreplicated, exited })
+func (g *Guest) ReleaseMachine(qemuExited bool) {
+	g.update(func(s *State) { s.machine, s.phase, s.handlingExit = nil, Unreplicated, qemuExited })
 }
 
 // FinishExit records that QEMU's exit has been handled.
 func (g *Guest) FinishExit() { g.update(func(s *State) { s.handlingExit = false }) }
 
-// Fail records why the guest is not running.
-func (g *Guest) Fail(reason string) { g.update(func(s *State) { s.failure = reason }) }
+// MarkFailed records why the guest is not running.
+func (g *Guest) MarkFailed(reason string) { g.update(func(s *State) { s.failure = reason }) }
 
 // FailAndDelayStart records why the guest is not running, and delays the next start.
 func (g *Guest) FailAndDelayStart(reason string, delay time.Duration) {
@@ -167,11 +167,11 @@ func (g *Guest) EndOfflineMigration() { g.update(func(s *State) { s.migratingOff
 // MarkRemoved starts the local cleanup of a guest that its owner has removed.
 func (g *Guest) MarkRemoved() { g.update(func(s *State) { s.removed = true }) }
 
-// Leave drops a guest of a cluster that this node has left. The guest's files are not deleted.
-func (g *Guest) Leave() { g.update(func(s *State) { s.removed, s.leftCluster = true, true }) }
+// MarkLeftCluster drops a guest of a cluster that this node has left. The guest's files are not deleted.
+func (g *Guest) MarkLeftCluster() { g.update(func(s *State) { s.removed, s.leftCluster = true, true }) }
 
-// SetAlarm stores the text of the active alarm about the guest, or "" if there is none.
-func (g *Guest) SetAlarm(text string) { g.update(func(s *State) { s.alarm = text }) }
+// SetAlarmText stores the text of the active alarm about the guest, or "" if there is none.
+func (g *Guest) SetAlarmText(text string) { g.update(func(s *State) { s.alarm = text }) }
 
 // SetInstantRestore sets the instant restore in the record of a guest that is not stored yet. It
 // wakes no waiters.
@@ -179,7 +179,7 @@ func (g *Guest) SetInstantRestore(restore *records.InstantRestore) {
 	g.updateQuietly(func(s *State) { s.record.Filling = restore })
 }
 
-// SetStreamedFraction stores the progress of an instant restore. It wakes no waiters.
-func (g *Guest) SetStreamedFraction(fraction float64) {
+// SetInstantRestoreProgress stores the progress of an instant restore. It wakes no waiters.
+func (g *Guest) SetInstantRestoreProgress(fraction float64) {
 	g.updateQuietly(func(s *State) { s.streamedFraction = fraction })
 }

@@ -20,9 +20,9 @@ func setRun(t *testing.T, g *statetest.Guest, run bool) {
 }
 
 // permit returns the planner's permission to start in epoch 1.
-func permit(g *statetest.Guest) *scheduler.Start {
-	g.PermitStart(scheduler.Start{Epoch: 1})
-	return g.State().Plan()
+func permit(g *statetest.Guest) *scheduler.AttemptStart {
+	g.PermitStart(scheduler.AttemptStart{Epoch: 1})
+	return g.State().PermittedStart()
 }
 
 // wakes reports whether transition wakes the guest's waiters.
@@ -40,20 +40,20 @@ func wakes(g *statetest.Guest, transition func()) bool {
 // TestLifecycle takes one guest through every stage.
 func TestLifecycle(t *testing.T) {
 	t.Parallel()
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	start := func() { g.BeginStart(permit(g)) }
 	for i, step := range []struct {
 		transition func()
-		want       state.Lifecycle
+		want       state.LifecycleStage
 	}{
-		{g.Wake, state.Probing},
-		{g.FinishProbe, state.Stopped},
+		{g.WakeWaiters, state.Probing},
+		{g.FinishLeftoverCheck, state.Stopped},
 		{func() { g.BeginOfflineMigration() }, state.MigratingOffline},
 		{g.EndOfflineMigration, state.Stopped},
 		{func() { setRun(t, g, true) }, state.StartPending},
 		{start, state.Starting},
 		{g.AbortStart, state.StartPending},
-		{func() { g.Fail("no room") }, state.Failed},
+		{func() { g.MarkFailed("no room") }, state.Failed},
 		{g.ResetFailures, state.StartPending},
 		{func() { g.FailAndDelayStart("no room", time.Second) }, state.Failed},
 		{start, state.Starting},
@@ -62,7 +62,7 @@ func TestLifecycle(t *testing.T) {
 		{func() { g.EndPlannedStop(true) }, state.Running},
 		{func() { g.ReleaseMachine(true) }, state.Exiting},
 		{g.FinishExit, state.StartPending}, // the successful start has cleared the failure
-		{func() { g.Yield(ha.Yield{Owner: "b", Epoch: 2}) }, state.Remote},
+		{func() { g.YieldOwnership(ha.Yield{Owner: "b", Epoch: 2}) }, state.Remote},
 		{func() { g.TakeOver(ha.TakeOver{Epoch: 3, Run: true}) }, state.StartPending},
 		{g.MarkRemoved, state.Removed},
 	} {
@@ -88,8 +88,8 @@ func TestBeginStartRefuses(t *testing.T) {
 			setRun(t, g, true)
 		},
 	} {
-		g := statetest.New(t, "a")
-		g.FinishProbe()
+		g := statetest.NewGuest(t, "a")
+		g.FinishLeftoverCheck()
 		setRun(t, g, true)
 		plan := permit(g)
 		if event(g); g.BeginStart(plan) || g.State().Starting() {
@@ -101,10 +101,10 @@ func TestBeginStartRefuses(t *testing.T) {
 // TestPermitStartIgnoresStalePlans checks that only the owner's current epoch gets a start.
 func TestPermitStartIgnoresStalePlans(t *testing.T) {
 	t.Parallel()
-	if permit(statetest.New(t, "b")) != nil {
+	if permit(statetest.NewGuest(t, "b")) != nil {
 		t.Error("the peer's guest may start")
 	}
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	if g.SetOwner("a", 2); permit(g) != nil {
 		t.Error("the plan of an earlier epoch is accepted")
 	}
@@ -113,15 +113,15 @@ func TestPermitStartIgnoresStalePlans(t *testing.T) {
 // TestBeginOfflineMigrationRefuses checks that only a guest that stays stopped migrates offline.
 func TestBeginOfflineMigrationRefuses(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(*statetest.Fields){
-		"probing":    func(s *statetest.Fields) { s.Probed = false },
-		"should run": func(s *statetest.Fields) { s.Record.Run = true },
-		"starting":   func(s *statetest.Fields) { s.Starting = true },
-		"running":    func(s *statetest.Fields) { s.Machine = &state.Machine{} },
+	for name, change := range map[string]func(*statetest.StateFields){
+		"probing":    func(s *statetest.StateFields) { s.Probed = false },
+		"should run": func(s *statetest.StateFields) { s.Record.Run = true },
+		"starting":   func(s *statetest.StateFields) { s.Starting = true },
+		"running":    func(s *statetest.StateFields) { s.Machine = &state.Machine{} },
 	} {
-		g := statetest.New(t, "a")
-		g.FinishProbe()
-		if statetest.Set(g, change); g.BeginOfflineMigration() || g.State().MigratingOffline() {
+		g := statetest.NewGuest(t, "a")
+		g.FinishLeftoverCheck()
+		if statetest.SetState(g, change); g.BeginOfflineMigration() || g.State().MigratingOffline() {
 			t.Errorf("%s: the migration begins", name)
 		}
 	}
@@ -130,7 +130,7 @@ func TestBeginOfflineMigrationRefuses(t *testing.T) {
 // TestStartDelay checks which transitions keep the start delay and count a restart.
 func TestStartDelay(t *testing.T) {
 	t.Parallel()
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	for i, step := range []struct {
 		transition func()
 		delayed    bool
@@ -147,8 +147,8 @@ func TestStartDelay(t *testing.T) {
 		{g.ResetFailures, false, 0},
 	} {
 		step.transition()
-		if s := g.State(); s.NoStartBefore().After(time.Now()) != step.delayed || len(s.Restarts()) != step.restarts {
-			t.Errorf("step %d: no start before %v, %d restarts", i, s.NoStartBefore(), len(s.Restarts()))
+		if s := g.State(); s.NoStartBefore().After(time.Now()) != step.delayed || len(s.RestartTimes()) != step.restarts {
+			t.Errorf("step %d: no start before %v, %d restarts", i, s.NoStartBefore(), len(s.RestartTimes()))
 		}
 	}
 }
@@ -157,22 +157,22 @@ func TestStartDelay(t *testing.T) {
 // the previous attempt set it.
 func TestReplicationPhases(t *testing.T) {
 	t.Parallel()
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	for i, step := range []struct {
 		transition func()
-		phase      state.Phase
+		phase      state.ReplicationPhase
 		reason     string
 	}{
-		{func() { g.MarkOutdated("lost") }, state.Outdated, "lost"},
+		{func() { g.MarkReplicaOutdated("lost") }, state.Outdated, "lost"},
 		{func() { g.BeginReplicationAttempt(state.Connecting, false, "lost") }, state.Connecting, "lost"},
 		{func() { g.BeginReplicationAttempt(state.Connecting, true, "other") }, state.Connecting, "lost"},
 		{func() { g.BeginReplicationAttempt(state.Resync, true, "lost") }, state.Resync, ""},
-		{g.MarkSynced, state.Synced, ""},
+		{g.MarkReplicaSynced, state.Synced, ""},
 		{g.MarkUnreplicated, state.Unreplicated, ""},
 	} {
 		step.transition()
-		if s := g.State(); s.Phase() != step.phase || s.Reason() != step.reason {
-			t.Errorf("step %d: phase %s, reason %q", i, s.Phase(), s.Reason())
+		if s := g.State(); s.ReplicationPhase() != step.phase || s.ReplicationReason() != step.reason {
+			t.Errorf("step %d: phase %s, reason %q", i, s.ReplicationPhase(), s.ReplicationReason())
 		}
 	}
 }
@@ -180,7 +180,7 @@ func TestReplicationPhases(t *testing.T) {
 // TestTestAndSet checks the transitions whose result depends on an earlier one.
 func TestTestAndSet(t *testing.T) {
 	t.Parallel()
-	g := statetest.New(t, "a")
+	g := statetest.NewGuest(t, "a")
 	if !g.BeginFTMeasurement() || g.BeginFTMeasurement() {
 		t.Error("exactly one measurement must begin")
 	}
@@ -190,5 +190,5 @@ func TestTestAndSet(t *testing.T) {
 	if wakes(g, g.MarkReplicaDiffers) || !g.ClearReplicaDiffers() || g.ClearReplicaDiffers() {
 		t.Error("a differing replica must be marked quietly and cleared once")
 	}
-	g.ChangePace(func(*checkpoint.MigrationPace) { t.Error("the pace changes without a migration") })
+	g.ChangeMigrationPace(func(*checkpoint.MigrationPace) { t.Error("the pace changes without a migration") })
 }

@@ -23,8 +23,8 @@ type Machine struct {
 	LastAlive   time.Time      // last sign of life; set only when the guest is stopped as hung
 	PostCopyErr error          // why post-copy failed; set only when the guest is killed for that
 
-	Addresses   Addresses   // reported by the guest agent
-	MemoryUsage MemoryUsage // reported by the guest agent
+	Addresses   AddressCache     // reported by the guest agent
+	MemoryUsage MemoryUsageCache // reported by the guest agent
 	StatusCache StatusCache
 	// ResumedConnections holds the encoded TCP connections that were open at the checkpoint from
 	// which the guest was resumed. It is nil if the guest was not resumed.
@@ -57,17 +57,17 @@ func (m *Machine) Close() {
 	_ = m.Guard().Close()
 }
 
-// Pluggable returns a vm.Hotplugger that adds devices to the guest's running machine and removes
+// Hotplugger returns a vm.Hotplugger that adds devices to the guest's running machine and removes
 // them.
-func (g *Guest) Pluggable(m *Machine) vm.Hotplugger {
+func (g *Guest) Hotplugger(m *Machine) vm.Hotplugger {
 	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().local.Replica}
 }
 
-// LostTime returns the time that the guest's clock has lost and not regained, including a pause in
+// ClockLag returns the time that the guest's clock has lost and not regained, including a pause in
 // progress.
-func (m *Machine) LostTime() time.Duration {
+func (m *Machine) ClockLag() time.Duration {
 	if m.Clock == nil {
 		return 0
 	}
-	return m.Clock.Pending() + m.PausedFor()
+	return m.Clock.UncorrectedLostTime() + m.PausedFor()
 }

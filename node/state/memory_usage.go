@@ -14,8 +14,8 @@ const (
 	maxMemoryAge       = 2 * time.Minute
 )
 
-// MemoryUsage caches the guest's memory usage, as reported by the guest agent.
-type MemoryUsage struct {
+// MemoryUsageCache caches the guest's memory usage, as reported by the guest agent.
+type MemoryUsageCache struct {
 	mu      sync.Mutex
 	used    float64
 	updated time.Time // time of the last result; zero if none
@@ -23,7 +23,7 @@ type MemoryUsage struct {
 }
 
 // Refresh queries the guest agent, unless it was queried recently.
-func (i *MemoryUsage) Refresh(ctx context.Context, client *qga.Client) {
+func (i *MemoryUsageCache) Refresh(ctx context.Context, client *qga.Client) {
 	now := time.Now()
 	i.mu.Lock()
 	recent := now.Sub(i.polled) < memoryPollInterval
@@ -34,7 +34,7 @@ func (i *MemoryUsage) Refresh(ctx context.Context, client *qga.Client) {
 	if recent {
 		return
 	}
-	used, err := client.MemoryUsed(ctx)
+	used, err := client.MemoryUsedFraction(ctx)
 	if err != nil {
 		return // the guest agent may forbid file reads, or the guest OS lacks the file
 	}
@@ -45,7 +45,7 @@ func (i *MemoryUsage) Refresh(ctx context.Context, client *qga.Client) {
 
 // UsedFraction returns the fraction of its memory that the guest uses, or nil if there is no recent
 // result.
-func (i *MemoryUsage) UsedFraction() *float64 {
+func (i *MemoryUsageCache) UsedFraction() *float64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.updated.IsZero() || time.Since(i.updated) > maxMemoryAge {

@@ -11,21 +11,21 @@ import (
 // BeginReplicationAttempt sets the replication phase for a new attempt to replicate the guest.
 // lastStopReason is why the previous attempt ended. If the peer is reachable and that text is still
 // shown as the phase's reason, the reason is cleared.
-func (g *Guest) BeginReplicationAttempt(phase Phase, reachable bool, stopReason string) {
+func (g *Guest) BeginReplicationAttempt(phase ReplicationPhase, peerReachable bool, lastStopReason string) {
 	g.update(func(s *State) {
-		if s.phase = phase; reachable && s.reason == stopReason {
+		if s.phase = phase; peerReachable && s.reason == lastStopReason {
 			s.reason = ""
 		}
 	})
 }
 
-// MarkSynced enters the phase Synced and forgets earlier failures.
-func (g *Guest) MarkSynced() {
+// MarkReplicaSynced enters the phase Synced and forgets earlier failures.
+func (g *Guest) MarkReplicaSynced() {
 	g.update(func(s *State) { s.phase, s.reason, s.resyncFailure = Synced, "", "" })
 }
 
-// MarkOutdated enters the phase Outdated. Unlike DetachReplica, it does not tell the lease core.
-func (g *Guest) MarkOutdated(reason string) {
+// MarkReplicaOutdated enters the phase Outdated. Unlike DetachReplica, it does not tell the lease core.
+func (g *Guest) MarkReplicaOutdated(reason string) {
 	g.update(func(s *State) { s.phase, s.reason = Outdated, reason })
 }
 
@@ -41,8 +41,8 @@ func (g *Guest) SetResyncFailure(reason string) {
 // replication ends.
 func (g *Guest) SetProtector(p *checkpoint.Protector) { g.update(func(s *State) { s.protector = p }) }
 
-// SetVerifying stores the progress of a verification, or nil when it ends. It wakes no waiters.
-func (g *Guest) SetVerifying(v *model.Verification) {
+// SetActiveVerification stores the progress of a verification, or nil when it ends. It wakes no waiters.
+func (g *Guest) SetActiveVerification(v *model.Verification) {
 	g.updateQuietly(func(s *State) { s.verifying = v })
 }
 
@@ -56,8 +56,8 @@ func (g *Guest) ClearReplicaDiffers() (differed bool) {
 	return differed
 }
 
-// SetCompatCheck stores the result of the check whether the peer can resume the guest.
-func (g *Guest) SetCompatCheck(result model.Trial) {
+// SetCompatCheckResult stores the result of the check whether the peer can resume the guest.
+func (g *Guest) SetCompatCheckResult(result model.Trial) {
 	g.update(func(s *State) { s.compatCheck = result })
 }
 
@@ -71,13 +71,15 @@ func (g *Guest) BeginFTMeasurement() (begun bool) {
 // EndFTMeasurement turns temporary output buffering off.
 func (g *Guest) EndFTMeasurement() { g.update(func(s *State) { s.measuringFT = false }) }
 
-// SetPace stores the checkpoint interval and CPU throttling that a migration requests, or nil when
+// SetMigrationPace stores the checkpoint interval and CPU throttling that a migration requests, or nil when
 // the migration ends.
-func (g *Guest) SetPace(pace *checkpoint.MigrationPace) { g.update(func(s *State) { s.pace = pace }) }
+func (g *Guest) SetMigrationPace(pace *checkpoint.MigrationPace) {
+	g.update(func(s *State) { s.pace = pace })
+}
 
-// ChangePace replaces the pace of the migration, if there is one, with a changed copy. It calls
+// ChangeMigrationPace replaces the pace of the migration, if there is one, with a changed copy. It calls
 // change under the lock.
-func (g *Guest) ChangePace(change func(*checkpoint.MigrationPace)) {
+func (g *Guest) ChangeMigrationPace(change func(*checkpoint.MigrationPace)) {
 	g.update(func(s *State) {
 		if s.pace != nil {
 			pace := *s.pace
@@ -92,21 +94,25 @@ func (g *Guest) ChangePace(change func(*checkpoint.MigrationPace)) {
 // SetReplica stores the open replica, or nil after it was closed.
 func (g *Guest) SetReplica(r *checkpoint.Replica) { g.update(func(s *State) { s.replica = r }) }
 
-// SetCheckpoint stores the replica's newest checkpoint and the size of its memory image. It wakes no
+// SetReplicaCheckpoint stores the replica's newest checkpoint and the size of its memory image. It wakes no
 // waiters.
-func (g *Guest) SetCheckpoint(sequence uint64, imageSize int64) {
-	g.updateQuietly(func(s *State) { s.sequence, s.imageSize = sequence, imageSize })
+func (g *Guest) SetReplicaCheckpoint(sequence uint64, memoryBytes int64) {
+	g.updateQuietly(func(s *State) { s.sequence, s.imageSize = sequence, memoryBytes })
 }
 
-// SetMemoryLost stores whether a host reboot lost the replica's memory.
-func (g *Guest) SetMemoryLost(lost bool) { g.update(func(s *State) { s.memoryLost = lost }) }
+// SetReplicaMemoryLost stores whether a host reboot lost the replica's memory.
+func (g *Guest) SetReplicaMemoryLost(lost bool) { g.update(func(s *State) { s.memoryLost = lost }) }
 
-// SetStandby stores the status of the standby QEMU process.
-func (g *Guest) SetStandby(status records.Standby) { g.update(func(s *State) { s.standby = status }) }
+// SetStandbyStatus stores the status of the standby QEMU process.
+func (g *Guest) SetStandbyStatus(status records.StandbyStatus) {
+	g.update(func(s *State) { s.standby = status })
+}
 
-// SetFallback stores the earlier state from which the guest would start if its out-of-sync replica
+// SetReplicaFallback stores the earlier state from which the guest would start if its out-of-sync replica
 // were promoted.
-func (g *Guest) SetFallback(f records.Fallback) { g.update(func(s *State) { s.fallback = f }) }
+func (g *Guest) SetReplicaFallback(f records.ReplicaFallback) {
+	g.update(func(s *State) { s.fallback = f })
+}
 
 // SetMissingPrerequisites stores what this host is missing to run the guest, or "" if nothing.
 func (g *Guest) SetMissingPrerequisites(missing string) {

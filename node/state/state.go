@@ -12,16 +12,16 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Phase is the replication state of the peer's replica, as shown in the API.
-type Phase string
+// ReplicationPhase is the replication state of the peer's replica, as shown in the API.
+type ReplicationPhase string
 
 // Values of ReplicationPhase.
 const (
-	Unreplicated Phase = "none"
-	Connecting   Phase = "connecting"
-	Resync       Phase = "resync"
-	Outdated     Phase = "outdated"
-	Synced       Phase = "synced"
+	Unreplicated ReplicationPhase = "none"
+	Connecting   ReplicationPhase = "connecting"
+	Resync       ReplicationPhase = "resync"
+	Outdated     ReplicationPhase = "outdated"
+	Synced       ReplicationPhase = "synced"
 )
 
 // State is a copy of a guest's state at one moment. Only the transitions of Guest change the
@@ -43,7 +43,7 @@ type State struct {
 	verdict         ha.Note
 
 	// Decisions of the start planner.
-	plan *scheduler.Start // a permitted start that has not begun
+	plan *scheduler.AttemptStart // a permitted start that has not begun
 
 	// Runtime state on this node.
 	machine          *Machine              // nil if QEMU is not running
@@ -63,7 +63,7 @@ type State struct {
 	streamedFraction float64   // fraction of the disks streamed so far in an instant restore
 
 	// State in the owner role.
-	phase          Phase               // replication state of the peer's replica
+	phase          ReplicationPhase    // replication state of the peer's replica
 	reason         string              // why replication is in that phase
 	resyncFailure  string              // why resync keeps failing; empty otherwise
 	replicaDiffers bool                // an in-sync replica was found to differ; set until repaired
@@ -73,12 +73,12 @@ type State struct {
 	pace           *checkpoint.MigrationPace // set while the guest is about to be migrated
 
 	// State in the peer role.
-	sequence             uint64           // sequence number of the replica's newest checkpoint
-	imageSize            int64            // bytes that the replica's memory image occupies
-	memoryLost           bool             // a host reboot lost the replica's memory; the guest can only boot
-	standby              records.Standby  // the standby QEMU process on this node
-	fallback             records.Fallback // the earlier state from which an out-of-sync replica would be promoted
-	missingPrerequisites string           // what this host is missing to run the guest; empty if nothing
+	sequence             uint64                  // sequence number of the replica's newest checkpoint
+	imageSize            int64                   // bytes that the replica's memory image occupies
+	memoryLost           bool                    // a host reboot lost the replica's memory; the guest can only boot
+	standby              records.StandbyStatus   // the standby QEMU process on this node
+	fallback             records.ReplicaFallback // the earlier state from which an out-of-sync replica would be promoted
+	missingPrerequisites string                  // what this host is missing to run the guest; empty if nothing
 
 	self ha.NodeID
 }
@@ -87,7 +87,7 @@ type State struct {
 func (s *State) IsOwner() bool { return s.owner == s.self }
 
 // HasLease reports whether this node owns the guest and holds an unexpired lease.
-func (s *State) HasLease() bool { return s.deadline > guard.Now() && s.IsOwner() }
+func (s *State) HasLease() bool { return s.deadline > guard.BoottimeNS() && s.IsOwner() }
 
 // IsRunning reports whether the guest has a QEMU process on this node.
 func (s *State) IsRunning() bool { return s.machine != nil }
@@ -96,8 +96,8 @@ func (s *State) IsRunning() bool { return s.machine != nil }
 // for a previous agent's process has not finished.
 func (s *State) MayBeStarting() bool { return !s.probed || s.starting }
 
-// IsDormant reports whether the guest is stopped and nothing is about to start or migrate it.
-func (s *State) IsDormant() bool {
+// IsStoppedAndIdle reports whether the guest is stopped and nothing is about to start or migrate it.
+func (s *State) IsStoppedAndIdle() bool {
 	return !s.ShouldRun() && !s.IsRunning() && !s.MayBeStarting() && !s.plannedStop && !s.migratingOffline && s.failover == nil && s.record.Move == nil
 }
 
@@ -122,15 +122,15 @@ func (s *State) ProtectionLevel() string {
 	return s.record.Spec.Protection.Level
 }
 
-// BuffersOutput reports whether the guest's network output must be buffered until the peer has the
+// MustBufferOutput reports whether the guest's network output must be buffered until the peer has the
 // corresponding checkpoint.
-func (s *State) BuffersOutput() bool {
+func (s *State) MustBufferOutput() bool {
 	level := s.ProtectionLevel()
 	return level == vm.ProtectFT || level == vm.ProtectResume && s.measuringFT
 }
 
 // PendingRestore returns the snapshot restore that is pending in this epoch, or nil.
-func (s *State) PendingRestore() *records.Restore {
+func (s *State) PendingRestore() *records.PendingRestore {
 	if r := s.local.Restore; r != nil && s.IsOwner() && r.Epoch == s.epoch {
 		return r
 	}

@@ -24,9 +24,9 @@ type StatusCache struct {
 	runningAt, changedAt time.Time
 }
 
-// SetDisks stores QEMU's disk statistics. nil means that QEMU did not answer. An older result never
+// SetDiskStats stores QEMU's disk statistics. nil means that QEMU did not answer. An older result never
 // replaces a newer one, because a decreasing counter would look like a counter reset.
-func (l *StatusCache) SetDisks(disks *vm.DiskStatsSample) {
+func (l *StatusCache) SetDiskStats(disks *vm.DiskStatsSample) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if disks == nil || l.disks == nil || disks.QueriedAt.After(l.disks.QueriedAt) {
@@ -34,8 +34,8 @@ func (l *StatusCache) SetDisks(disks *vm.DiskStatsSample) {
 	}
 }
 
-// Disks returns the cached disk statistics, or nil if QEMU must be queried.
-func (l *StatusCache) Disks(now time.Time) *vm.DiskStatsSample {
+// DiskStats returns the cached disk statistics, or nil if QEMU must be queried.
+func (l *StatusCache) DiskStats(now time.Time) *vm.DiskStatsSample {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.disks == nil || now.Sub(l.disks.QueriedAt) >= diskStatsTTL {
@@ -45,10 +45,10 @@ func (l *StatusCache) Disks(now time.Time) *vm.DiskStatsSample {
 }
 
 // MarkRunning records that a query sent at queriedAt found the guest running.
-func (l *StatusCache) MarkRunning(asked time.Time) { l.setTime(&l.runningAt, asked) }
+func (l *StatusCache) MarkRunning(queriedAt time.Time) { l.setTime(&l.runningAt, queriedAt) }
 
-// MarkChanged records that the guest's run state may have changed.
-func (l *StatusCache) MarkChanged(now time.Time) { l.setTime(&l.changedAt, now) }
+// InvalidateRunState records that the guest's run state may have changed.
+func (l *StatusCache) InvalidateRunState(now time.Time) { l.setTime(&l.changedAt, now) }
 
 func (l *StatusCache) setTime(field *time.Time, at time.Time) {
 	l.mu.Lock()
@@ -56,10 +56,10 @@ func (l *StatusCache) setTime(field *time.Time, at time.Time) {
 	*field = at
 }
 
-// IsRunning reports whether the guest is known to be running. If it returns false, QEMU must be
+// IsKnownRunning reports whether the guest is known to be running. If it returns false, QEMU must be
 // queried.
-func (l *StatusCache) IsRunning(now time.Time) bool {
-	responsive := l.Disks(now) != nil
+func (l *StatusCache) IsKnownRunning(now time.Time) bool {
+	responsive := l.DiskStats(now) != nil
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return responsive && l.runningAt.After(l.changedAt) && now.Sub(l.runningAt) < runStateTTL

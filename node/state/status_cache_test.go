@@ -14,26 +14,26 @@ func TestStatusCache(t *testing.T) {
 	var l StatusCache
 	want := func(seconds int, runs bool, why string) {
 		t.Helper()
-		if l.IsRunning(at(seconds)) != runs {
+		if l.IsKnownRunning(at(seconds)) != runs {
 			t.Errorf("%s: it runs: %t", why, !runs)
 		}
 	}
-	l.SetDisks(&vm.DiskStatsSample{QueriedAt: at(0)})
+	l.SetDiskStats(&vm.DiskStatsSample{QueriedAt: at(0)})
 	want(0, false, "never asked")
 	l.MarkRunning(at(0))
 	want(1, true, "just asked")
 	want(15, false, "it has not answered for long")
-	l.SetDisks(nil)
+	l.SetDiskStats(nil)
 	want(5, false, "it does not answer")
-	l.SetDisks(&vm.DiskStatsSample{QueriedAt: at(5)})
+	l.SetDiskStats(&vm.DiskStatsSample{QueriedAt: at(5)})
 	want(5, true, "it answers again")
-	if l.SetDisks(&vm.DiskStatsSample{QueriedAt: at(4)}); !l.Disks(at(5)).QueriedAt.Equal(at(5)) {
+	if l.SetDiskStats(&vm.DiskStatsSample{QueriedAt: at(4)}); !l.DiskStats(at(5)).QueriedAt.Equal(at(5)) {
 		t.Error("an older answer has replaced a newer one")
 	}
-	l.MarkChanged(at(6))
+	l.InvalidateRunState(at(6))
 	l.MarkRunning(at(5))
 	want(6, false, "paused while it was asked")
 	l.MarkRunning(at(7))
-	l.SetDisks(&vm.DiskStatsSample{QueriedAt: at(70)})
+	l.SetDiskStats(&vm.DiskStatsSample{QueriedAt: at(70)})
 	want(70, false, "asked long ago")
 }

@@ -9,16 +9,16 @@ import (
 	"vmctl/vm/disk"
 )
 
-// SweepUnused deletes the source files of finished disk relocations and the target files of failed
+// DeleteUnusedDiskFiles deletes the source files of finished disk relocations and the target files of failed
 // ones. No relocation may be in progress.
-func (g *Guest) SweepUnused() (err error) {
+func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 	unused := g.State().local.Unused
 	if len(unused) == 0 { // a relocation lists its files before it creates any, so nothing can be left
 		return nil
 	}
 	var done, used []string
 	for _, d := range g.Spec().Disks {
-		used = append(used, g.Disk(d).Path)
+		used = append(used, g.DiskFile(d).Path)
 	}
 	st, restoreFiles := g.State(), []string{} // files of a pending restore
 	if restore := st.PendingRestore(); restore != nil {
@@ -38,7 +38,7 @@ func (g *Guest) SweepUnused() (err error) {
 			continue
 		}
 		// The file may have belonged to a replica, and so have an undo log.
-		if failed := errors.Join(checkpoint.DiscardUndo(path), disk.Remove(path)); failed != nil {
+		if failed := errors.Join(checkpoint.DiscardUndoLogs(path), disk.Remove(path)); failed != nil {
 			err = errors.Join(err, failed)
 			continue
 		}

@@ -16,10 +16,10 @@ import (
 // written.
 const OutdatedSuffix = ".outdated"
 
-// RecordUserFiles records the disk files that the user supplied (path=) for a guest that was
+// RecordUserDiskFiles records the disk files that the user supplied (path=) for a guest that was
 // created on this node. The owner calls it before the guest can migrate or fail over, so that the
 // disks can later be copied back to those files.
-func (g *Guest) RecordUserFiles() error {
+func (g *Guest) RecordUserDiskFiles() error {
 	missing := func(p records.LocalState, d vm.Disk) bool {
 		_, placed := p.DiskFiles()[d.Name]
 		return d.Path != "" && !p.Replica && !placed
@@ -31,16 +31,16 @@ func (g *Guest) RecordUserFiles() error {
 	return g.UpdateLocal(func(p *records.LocalState) {
 		for _, d := range st.record.Spec.Disks {
 			if missing(*p, d) {
-				p.UseUserFile(d)
+				p.UseUserDiskFile(d)
 			}
 		}
 	})
 }
 
-// ReinstateUserFiles undoes an interrupted attempt to copy a disk back to the file that the user
-// supplied (path=). The attempt renamed that file with OutdatedSuffix, and ReinstateUserFiles
+// RestoreUserDiskFileNames undoes an interrupted attempt to copy a disk back to the file that the user
+// supplied (path=). The attempt renamed that file with OutdatedSuffix, and RestoreUserDiskFileNames
 // restores the original name. No disk relocation of the guest may be in progress.
-func (g *Guest) ReinstateUserFiles() (err error) {
+func (g *Guest) RestoreUserDiskFileNames() (err error) {
 	st := g.State()
 	local := st.local
 	var paths []string
@@ -50,31 +50,31 @@ func (g *Guest) ReinstateUserFiles() (err error) {
 		}
 	}
 	for _, d := range st.record.Spec.Disks { // a relocated disk has no UserFiles entry for its original file
-		if d.Path != "" && st.IsOwner() && g.Disk(d).Path != d.Path {
+		if d.Path != "" && st.IsOwner() && g.DiskFile(d).Path != d.Path {
 			paths = append(paths, d.Path)
 		}
 	}
 	for _, path := range paths {
-		target := disk.LinkTarget(path)
+		target := disk.FollowSymlinks(path)
 		if !slices.Contains(local.Unused, target) && disk.IsMissing(target) && !disk.IsMissing(target+OutdatedSuffix) {
-			err = errors.Join(err, disk.Rename(target+OutdatedSuffix, target))
+			err = errors.Join(err, disk.DurableRenameNoReplace(target+OutdatedSuffix, target))
 		}
 	}
 	return err
 }
 
-// SetAside moves a disk file out of the guest's directory, so that it outlives the guest, and
+// PreserveDiskFile moves a disk file out of the guest's directory, so that it outlives the guest, and
 // returns its path. A file that is elsewhere stays where it is.
-func (g *Guest) SetAside(name string, file vm.DiskFile) (string, error) {
-	if filepath.Dir(file.Path) != g.Layout.Disks() {
+func (g *Guest) PreserveDiskFile(diskName string, file vm.DiskFile) (string, error) {
+	if filepath.Dir(file.Path) != g.Layout.DisksDir() {
 		return file.Path, nil
 	}
 	stateDir := filepath.Dir(filepath.Dir(g.Layout.State))
 	dir := filepath.Join(stateDir, "removed")
-	path := vm.NewDiskPath(dir, g.Name()+"-"+name, file.Format)
+	path := vm.UnusedDiskPath(dir, g.Name()+"-"+diskName, file.Format)
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
-		err = errors.Join(disk.SyncDirectory(stateDir), disk.Rename(file.Path, path))
+		err = errors.Join(disk.SyncDirectory(stateDir), disk.DurableRenameNoReplace(file.Path, path))
 	}
 	if err != nil {
 		return "", fmt.Errorf("move %s out of the guest's directory: %w", file.Path, err)

@@ -15,10 +15,10 @@ import (
 
 func TestUnrecordedUserFileGetsItsNameBack(t *testing.T) {
 	for owner, restored := range map[ha.NodeID]bool{"a": true, "b": false} {
-		g, path := statetest.New(t, owner), filepath.Join(t.TempDir(), "own.raw")
+		g, path := statetest.NewGuest(t, owner), filepath.Join(t.TempDir(), "own.raw")
 		g.SetDisks(vm.Disk{Name: "d", Path: path, Format: vm.FormatRaw})
 		g.SetLocal(records.LocalState{Replica: true})
-		if err := errors.Join(os.WriteFile(path+state.OutdatedSuffix, nil, 0o600), g.ReinstateUserFiles()); err != nil {
+		if err := errors.Join(os.WriteFile(path+state.OutdatedSuffix, nil, 0o600), g.RestoreUserDiskFileNames()); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(path); (err == nil) != restored {

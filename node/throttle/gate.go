@@ -14,13 +14,13 @@ var (
 	ErrOverloaded  = errors.New("the agent has too many requests in progress")
 )
 
-// Limit is a maximum number of simultaneous requests or connections, for one client and for all
+// ConcurrencyLimit is a maximum number of simultaneous requests or connections, for one client and for all
 // clients together.
-type Limit struct{ PerClient, Total int }
+type ConcurrencyLimit struct{ PerClient, Total int }
 
-// Gate is a semaphore with a bounded queue that serves clients round-robin.
-type Gate struct {
-	Active, Queued Limit
+// fairSemaphore is a semaphore with a bounded queue that serves clients round-robin.
+type fairSemaphore struct {
+	Active, Queued ConcurrencyLimit
 	Timeout        time.Duration // maximum wait in the queue
 
 	mu             sync.Mutex
@@ -37,8 +37,8 @@ type client struct {
 
 // Enter waits for a slot for the named client. The caller must call leave to free the slot; leave
 // is idempotent.
-func (g *Gate) Enter(ctx context.Context, name string) (leave func(), err error) {
-	c, admitted, err := g.enqueue(name)
+func (g *fairSemaphore) Enter(ctx context.Context, clientKey string) (leave func(), err error) {
+	c, admitted, err := g.enqueue(clientKey)
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +47,7 @@ func (g *Gate) Enter(ctx context.Context, name string) (leave func(), err error)
 		defer g.mu.Unlock()
 		c.active--
 		g.active--
-		g.forget(name)
+		g.forget(clientKey)
 		g.admit()
 	})
 	timeout := time.NewTimer(g.Timeout)
@@ -60,7 +60,7 @@ func (g *Gate) Enter(ctx context.Context, name string) (leave func(), err error)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.withdraw(name, c, admitted) {
+	if !g.withdraw(clientKey, c, admitted) {
 		return leave, nil // the slot was granted just as the wait timed out or was cancelled
 	}
 	if ctx.Err() != nil {
@@ -72,7 +72,7 @@ func (g *Gate) Enter(ctx context.Context, name string) (leave func(), err error)
 	return nil, ErrOverloaded
 }
 
-func (g *Gate) enqueue(name string) (c *client, admitted chan struct{}, err error) {
+func (g *fairSemaphore) enqueue(name string) (c *client, admitted chan struct{}, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.clients == nil {
@@ -102,7 +102,7 @@ func (g *Gate) enqueue(name string) (c *client, admitted chan struct{}, err erro
 }
 
 // admit gives the free slots to the next clients in turn. The caller holds g.mu.
-func (g *Gate) admit() {
+func (g *fairSemaphore) admit() {
 	for g.active < g.Active.Total && g.queued > 0 {
 		var next *client
 		for _, c := range g.clients {
@@ -124,7 +124,7 @@ func (g *Gate) admit() {
 
 // withdraw removes a request from the queue and reports whether it was still queued. The caller
 // holds g.mu.
-func (g *Gate) withdraw(name string, c *client, admitted chan struct{}) bool {
+func (g *fairSemaphore) withdraw(name string, c *client, admitted chan struct{}) bool {
 	i := slices.Index(c.queue, admitted)
 	if i < 0 {
 		return false
@@ -135,7 +135,7 @@ func (g *Gate) withdraw(name string, c *client, admitted chan struct{}) bool {
 	return true
 }
 
-func (g *Gate) forget(name string) {
+func (g *fairSemaphore) forget(name string) {
 	if c := g.clients[name]; c.active == 0 && len(c.queue) == 0 {
 		delete(g.clients, name)
 	}

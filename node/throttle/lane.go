@@ -15,22 +15,22 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Limits holds the limits for one class of HTTP requests.
-type Limits struct {
-	Active, Queued Limit         // maximum numbers of requests in progress and of waiting requests
-	Timeout        time.Duration // maximum wait for an Active slot, and again for one of the Workers
+// LaneLimits holds the limits for one class of HTTP requests.
+type LaneLimits struct {
+	Active, Queued ConcurrencyLimit // maximum numbers of requests in progress and of waiting requests
+	Timeout        time.Duration    // maximum wait for an Active slot, and again for one of the Workers
 
 	// These fields limit CPU use. A request needs one of the Workers to run. It occupies the worker
 	// until the first byte of its response, but for at most MaxWorkerTime, because it may be
 	// waiting for QEMU or the peer. The worker then idles for IdleFactor times the CPU time used,
 	// so the requests consume at most Workers/(1+IdleFactor) CPUs.
-	Workers, Rest int
-	Hold          time.Duration
+	Workers, IdleFactor int
+	MaxWorkerTime       time.Duration
 
-	Body      int           // maximum request body size in bytes
-	Bandwidth int           // bytes per second for all responses; 0 is unlimited
-	Stall     time.Duration // a write of the response that takes longer aborts the request; 0 disables this
-	Anonymous bool          // clients are not authenticated, so new connections may evict theirs even during a request
+	MaxBodyBytes int           // maximum request body size in bytes
+	Bandwidth    int           // bytes per second for all responses; 0 is unlimited
+	WriteTimeout time.Duration // a write of the response that takes longer aborts the request; 0 disables this
+	Anonymous    bool          // clients are not authenticated, so new connections may evict theirs even during a request
 }
 
 const (
@@ -47,19 +47,19 @@ var ErrBody = errors.New("read the request")
 // Lane is the admission queue for one class of HTTP requests. It limits their concurrency, CPU
 // time, body size and response bandwidth.
 type Lane struct {
-	limits                Limits
-	slots, workers, large Gate
+	limits                LaneLimits
+	slots, workers, large fairSemaphore
 	bandwidth             *rate.Limiter
 	cpuTime               func() time.Duration
 }
 
-// NewLane returns an empty admission queue with the given limits.
-func NewLane(limits Limits) *Lane {
+// NewAdmissionLane returns an empty admission queue with the given limits.
+func NewAdmissionLane(limits LaneLimits) *Lane {
 	l := &Lane{
 		limits: limits, cpuTime: processCPUTime, bandwidth: rate.NewLimiter(rate.Inf, 0),
-		slots:   Gate{Active: limits.Active, Queued: limits.Queued, Timeout: limits.Timeout},
-		large:   Gate{Active: Limit{2, 4}, Queued: limits.Active, Timeout: limits.Timeout},
-		workers: Gate{Active: Limit{limits.Workers, limits.Workers}, Queued: limits.Active, Timeout: limits.Timeout},
+		slots:   fairSemaphore{Active: limits.Active, Queued: limits.Queued, Timeout: limits.Timeout},
+		large:   fairSemaphore{Active: ConcurrencyLimit{2, 4}, Queued: limits.Active, Timeout: limits.Timeout},
+		workers: fairSemaphore{Active: ConcurrencyLimit{limits.Workers, limits.Workers}, Queued: limits.Active, Timeout: limits.Timeout},
 	}
 	if limits.Bandwidth > 0 {
 		l.bandwidth = rate.NewLimiter(rate.Limit(limits.Bandwidth), max(limits.Bandwidth, paceChunkSize))
@@ -75,27 +75,27 @@ func processCPUTime() time.Duration {
 
 // Serve passes a client's request to next once it is admitted. If Serve returns an error, next was
 // not called and nothing was written, so the caller must send the refusal.
-func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, client string, next http.Handler) error {
+func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, clientKey string, next http.Handler) error {
 	// Read a small body before admission. A client that then withholds the body occupies only its
 	// connection, which can be evicted, and not a request slot.
-	early := l.limits.Body <= smallBody || r.ContentLength >= 0 && r.ContentLength <= smallBody
+	early := l.limits.MaxBodyBytes <= smallBody || r.ContentLength >= 0 && r.ContentLength <= smallBody
 	if early {
 		if _, err := l.readBody(w, r); err != nil {
 			return err
 		}
 	}
-	leave, err := l.slots.Enter(r.Context(), client)
+	leave, err := l.slots.Enter(r.Context(), clientKey)
 	if err != nil {
 		return err
 	}
 	defer leave()
 	if !l.limits.Anonymous {
-		defer Pin(r.Context())()
+		defer PreventConnEviction(r.Context())()
 	}
 	if !early {
 		release := func() {}
 		if r.ContentLength < 0 || r.ContentLength > largeBody {
-			leave, err := l.large.Enter(r.Context(), client)
+			leave, err := l.large.Enter(r.Context(), clientKey)
 			if err != nil {
 				return err
 			}
@@ -110,7 +110,7 @@ func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, client string, next
 			release()
 		}
 	}
-	releaseWorker, err := l.acquireWorker(r.Context(), client)
+	releaseWorker, err := l.acquireWorker(r.Context(), clientKey)
 	if err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 	}
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(bodyTimeout)) // fails only on a closed connection
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, int64(l.limits.Body)))
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, int64(l.limits.MaxBodyBytes)))
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrBody, err)
 	}
@@ -155,14 +155,14 @@ func (l *Lane) acquireWorker(ctx context.Context, client string) (done func(), e
 	rest := sync.OnceFunc(func() {
 		// Wall time and process CPU time are both upper bounds on this request's CPU time.
 		used := min(time.Since(began), l.cpuTime()-before)
-		time.AfterFunc(time.Duration(l.limits.Rest)*used, leave)
+		time.AfterFunc(time.Duration(l.limits.IdleFactor)*used, leave)
 	})
-	hold := time.AfterFunc(l.limits.Hold, rest)
+	hold := time.AfterFunc(l.limits.MaxWorkerTime, rest)
 	return sync.OnceFunc(func() { hold.Stop(); rest() }), nil
 }
 
-// Status returns the HTTP status for an error from Serve, and sets Retry-After if a retry can help.
-func Status(w http.ResponseWriter, err error) int {
+// RefusalHTTPStatus returns the HTTP status for an error from Serve, and sets Retry-After if a retry can help.
+func RefusalHTTPStatus(w http.ResponseWriter, err error) int {
 	if errors.Is(err, ErrBody) {
 		return http.StatusBadRequest
 	}
@@ -211,7 +211,7 @@ func (p *pacedWriter) pace(cost int, write func() error) error {
 			return err
 		}
 	}
-	if stall := p.lane.limits.Stall; stall > 0 {
+	if stall := p.lane.limits.WriteTimeout; stall > 0 {
 		// Set a deadline only for this write and clear it afterwards, because HTTP/2 resets a
 		// stream at its deadline even when the stream is idle.
 		control := http.NewResponseController(p.ResponseWriter)

@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// Guard applies the connection limits to an HTTP server, whose Handler must already be set. It
-// returns a wrapped listener, which the server must use. The server's own ConnContext hook still
+// LimitServer applies the connection limits to an HTTP server, whose Handler must already be set. It
+// returns a wrapped listener, which the server must use. The server's own WithSocketCredentials hook still
 // receives the unwrapped connections.
-func (t *ConnTable) Guard(server *http.Server, listener net.Listener) net.Listener {
+func (t *ConnLimiter) LimitServer(server *http.Server, listener net.Listener) net.Listener {
 	next, annotate := server.Handler, server.ConnContext
 	server.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
 		if secure, ok := accepted.(*tls.Conn); ok {
@@ -35,7 +35,7 @@ func (t *ConnTable) Guard(server *http.Server, listener net.Listener) net.Listen
 		next.ServeHTTP(w, r)
 	})
 	if server.TLSConfig != nil {
-		signing := &Gate{Active: Limit{1, 1}, Queued: t.Limit, Timeout: 10 * time.Second}
+		signing := &fairSemaphore{Active: ConcurrencyLimit{1, 1}, Queued: t.Limit, Timeout: 10 * time.Second}
 		server.TLSConfig.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			return nil, hello.Conn.(*conn).beginHandshake(signing)
 		}
@@ -45,23 +45,23 @@ func (t *ConnTable) Guard(server *http.Server, listener net.Listener) net.Listen
 
 type entryKey struct{}
 
-func entryOf(ctx context.Context) *Entry {
-	e, _ := ctx.Value(entryKey{}).(*Entry)
+func entryOf(ctx context.Context) *TrackedConn {
+	e, _ := ctx.Value(entryKey{}).(*TrackedConn)
 	return e
 }
 
-// SourceOf returns the key by which the client of a request is limited: its IPv4 address, IPv6 /64
+// RequestClientKey returns the key by which the client of a request is limited: its IPv4 address, IPv6 /64
 // or local process. It returns "" if the request's server has no connection limits.
-func SourceOf(ctx context.Context) string {
+func RequestClientKey(ctx context.Context) string {
 	if e := entryOf(ctx); e != nil {
 		return e.name
 	}
 	return ""
 }
 
-// Pin keeps the connection of a request from being closed to make room for new connections, until
+// PreventConnEviction keeps the connection of a request from being closed to make room for new connections, until
 // unpin is called.
-func Pin(ctx context.Context) (unpin func()) {
+func PreventConnEviction(ctx context.Context) (unpin func()) {
 	e := entryOf(ctx)
 	if e == nil {
 		return func() {}
@@ -72,7 +72,7 @@ func Pin(ctx context.Context) (unpin func()) {
 
 type guardedListener struct {
 	net.Listener
-	table *ConnTable
+	table *ConnLimiter
 }
 
 func (g *guardedListener) Accept() (net.Conn, error) {
@@ -81,7 +81,7 @@ func (g *guardedListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if e := g.table.Add(raw); e != nil {
+		if e := g.table.Track(raw); e != nil {
 			return &conn{Conn: raw, entry: e}, nil
 		}
 	}
@@ -89,7 +89,7 @@ func (g *guardedListener) Accept() (net.Conn, error) {
 
 type conn struct {
 	net.Conn
-	entry        *Entry
+	entry        *TrackedConn
 	endHandshake atomic.Pointer[func()] // releases the handshake slot taken by beginHandshake
 }
 
@@ -97,8 +97,8 @@ type conn struct {
 // turn until the server writes its reply. Handshakes are serialized because Go runs goroutines in
 // the order they became ready, so hundreds of parallel handshakes would all run before a lease
 // renewal.
-func (c *conn) beginHandshake(signing *Gate) error {
-	if err := c.entry.WaitHandshake(); err != nil {
+func (c *conn) beginHandshake(signing *fairSemaphore) error {
+	if err := c.entry.WaitUntilHandshakeAllowed(); err != nil {
 		return err
 	}
 	leave, err := signing.Enter(c.entry.ctx, c.entry.name)
@@ -120,7 +120,7 @@ func (c *conn) Write(p []byte) (int, error) {
 // Read limits the rate at which bytes are read from one client, which bounds the work spent on data
 // that never becomes a request.
 func (c *conn) Read(p []byte) (int, error) {
-	limit := c.entry.table.Inbound
+	limit := c.entry.table.InboundBytesPerSecond
 	if limit == 0 {
 		return c.Conn.Read(p)
 	}
@@ -132,7 +132,7 @@ func (c *conn) Read(p []byte) (int, error) {
 }
 
 func (c *conn) Close() error {
-	c.entry.Remove()
+	c.entry.Untrack()
 	return c.Conn.Close()
 }
 

@@ -10,16 +10,16 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// ConnTable limits the number of connections, in total and per source. A source is one client: an
+// ConnLimiter limits the number of connections, in total and per source. A source is one client: an
 // IP address or a local process. When a limit is reached, a new connection evicts (closes) the
 // least recently used connection of its own source, or else of the source with the most
 // connections. Refusing new connections instead would let idle ones lock everybody out.
-type ConnTable struct {
-	Limit Limit
-	// Handshakes limits the rate of TLS handshakes of one client. The limit for all clients
+type ConnLimiter struct {
+	Limit ConcurrencyLimit
+	// HandshakesPerSecond limits the rate of TLS handshakes of one client. The limit for all clients
 	// together is twice that.
-	Handshakes int
-	Inbound    int // limits how fast one client's data is read; 0 is unlimited
+	HandshakesPerSecond   int
+	InboundBytesPerSecond int // limits how fast one client's data is read; 0 is unlimited
 
 	mu         sync.Mutex
 	sources    map[string]*source
@@ -29,14 +29,14 @@ type ConnTable struct {
 }
 
 type source struct {
-	entries             map[*Entry]struct{}
+	entries             map[*TrackedConn]struct{}
 	weight              int
 	handshakes, inbound *rate.Limiter
 }
 
-// Entry is a connection in a ConnTable.
-type Entry struct {
-	table  *ConnTable
+// TrackedConn is a connection in a ConnLimiter.
+type TrackedConn struct {
+	table  *ConnLimiter
 	name   string
 	source *source
 	conn   net.Conn
@@ -49,13 +49,13 @@ type Entry struct {
 	pins     int
 }
 
-func (e *Entry) weight() int { return max(1, e.requests) }
+func (e *TrackedConn) weight() int { return max(1, e.requests) }
 
-// Source returns the key by which the client of a connection is limited: its IPv4 address, IPv6 /64
+// connClientKey returns the key by which the client of a connection is limited: its IPv4 address, IPv6 /64
 // or local process.
-func Source(conn net.Conn) string {
+func connClientKey(conn net.Conn) string {
 	if local, ok := conn.(*net.UnixConn); ok {
-		return ProcessSource(peerPID(local))
+		return ProcessClientKey(peerPID(local))
 	}
 	addr, ok := conn.RemoteAddr().(*net.TCPAddr)
 	switch {
@@ -67,9 +67,9 @@ func Source(conn net.Conn) string {
 	return addr.IP.Mask(net.CIDRMask(64, 128)).String() + "/64"
 }
 
-// ProcessSource returns the key by which a local process is limited when it connects to a unix
+// ProcessClientKey returns the key by which a local process is limited when it connects to a unix
 // socket.
-func ProcessSource(pid int) string { return fmt.Sprint("process ", pid) }
+func ProcessClientKey(pid int) string { return fmt.Sprint("process ", pid) }
 
 // peerPID returns the client's PID, or 0 if it is unknown, as for a process in another PID
 // namespace.
@@ -91,18 +91,18 @@ func perSecond(n, burst int) *rate.Limiter {
 	return rate.NewLimiter(rate.Limit(n), max(1, burst))
 }
 
-// Add starts counting a connection, and closes others to make room if necessary. If all the others
+// Track starts counting a connection, and closes others to make room if necessary. If all the others
 // are protected from eviction, it closes the new connection instead and returns nil.
-func (t *ConnTable) Add(conn net.Conn) *Entry {
-	e := &Entry{table: t, name: Source(conn), conn: conn}
+func (t *ConnLimiter) Track(conn net.Conn) *TrackedConn {
+	e := &TrackedConn{table: t, name: connClientKey(conn), conn: conn}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.sources == nil {
-		t.sources, t.handshakes = map[string]*source{}, perSecond(2*t.Handshakes, 2*t.Handshakes/5)
+		t.sources, t.handshakes = map[string]*source{}, perSecond(2*t.HandshakesPerSecond, 2*t.HandshakesPerSecond/5)
 	}
 	if e.source = t.sources[e.name]; e.source == nil {
-		e.source = &source{entries: map[*Entry]struct{}{}, handshakes: perSecond(t.Handshakes, t.Handshakes/5), inbound: perSecond(t.Inbound, 2*t.Inbound)}
+		e.source = &source{entries: map[*TrackedConn]struct{}{}, handshakes: perSecond(t.HandshakesPerSecond, t.HandshakesPerSecond/5), inbound: perSecond(t.InboundBytesPerSecond, 2*t.InboundBytesPerSecond)}
 		t.sources[e.name] = e.source
 	}
 	e.source.entries[e] = struct{}{}
@@ -115,7 +115,7 @@ func (t *ConnTable) Add(conn net.Conn) *Entry {
 
 // grow makes e count as weight more connections, and closes other connections as needed. It reports
 // whether the limits are met afterwards.
-func (t *ConnTable) grow(e *Entry, weight int) bool {
+func (t *ConnLimiter) grow(e *TrackedConn, weight int) bool {
 	t.uses++
 	e.used = t.uses
 	e.source.weight += weight
@@ -131,7 +131,7 @@ func (t *ConnTable) grow(e *Entry, weight int) bool {
 }
 
 // victim returns the connection to close in order to make room for e, or nil if there is none.
-func (t *ConnTable) victim(e *Entry) (victim *Entry) {
+func (t *ConnLimiter) victim(e *TrackedConn) (victim *TrackedConn) {
 	for _, s := range t.sources {
 		if s != e.source && (e.source.weight > t.Limit.PerClient || s.weight < e.source.weight) {
 			continue
@@ -148,12 +148,12 @@ func (t *ConnTable) victim(e *Entry) (victim *Entry) {
 	return victim
 }
 
-func (t *ConnTable) evict(e *Entry) {
+func (t *ConnLimiter) evict(e *TrackedConn) {
 	t.remove(e)
 	_ = e.conn.Close() // the connection's user gets an I/O error
 }
 
-func (t *ConnTable) remove(e *Entry) {
+func (t *ConnLimiter) remove(e *TrackedConn) {
 	if e.ctx.Err() != nil {
 		return
 	}
@@ -165,15 +165,15 @@ func (t *ConnTable) remove(e *Entry) {
 	}
 }
 
-// Remove stops counting the connection, without closing it. It is idempotent.
-func (e *Entry) Remove() {
+// Untrack stops counting the connection, without closing it. It is idempotent.
+func (e *TrackedConn) Untrack() {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()
 	e.table.remove(e)
 }
 
-// WaitHandshake waits until the rate limits allow the connection to begin a TLS handshake.
-func (e *Entry) WaitHandshake() error {
+// WaitUntilHandshakeAllowed waits until the rate limits allow the connection to begin a TLS handshake.
+func (e *TrackedConn) WaitUntilHandshakeAllowed() error {
 	if err := e.source.handshakes.Wait(e.ctx); err != nil {
 		return err
 	}
@@ -182,7 +182,7 @@ func (e *Entry) WaitHandshake() error {
 
 // addRequests adjusts the number of requests on the connection, and reports whether they fit within
 // the limits.
-func (e *Entry) addRequests(requests int) bool {
+func (e *TrackedConn) addRequests(requests int) bool {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()
 	before := e.weight()
@@ -190,7 +190,7 @@ func (e *Entry) addRequests(requests int) bool {
 	return e.ctx.Err() == nil && e.table.grow(e, e.weight()-before)
 }
 
-func (e *Entry) pin(pins int) {
+func (e *TrackedConn) pin(pins int) {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()
 	e.pins += pins

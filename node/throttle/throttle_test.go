@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-func enter(t *testing.T, g *Gate, client string) func() {
+func enter(t *testing.T, g *fairSemaphore, client string) func() {
 	t.Helper()
 	leave, err := g.Enter(t.Context(), client)
 	if err != nil {
@@ -30,7 +30,7 @@ func enter(t *testing.T, g *Gate, client string) func() {
 
 func TestClientsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &Gate{Active: Limit{1, 1}, Queued: Limit{9, 9}, Timeout: time.Hour}
+		g := &fairSemaphore{Active: ConcurrencyLimit{1, 1}, Queued: ConcurrencyLimit{9, 9}, Timeout: time.Hour}
 		leave := enter(t, g, "a")
 		var order []string
 		for _, client := range []string{"a", "a", "a", "b", "c", "b"} {
@@ -50,7 +50,7 @@ func TestClientsTakeTurns(t *testing.T) {
 
 func TestGateRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &Gate{Active: Limit{1, 2}, Queued: Limit{1, 2}, Timeout: time.Second}
+		g := &fairSemaphore{Active: ConcurrencyLimit{1, 2}, Queued: ConcurrencyLimit{1, 2}, Timeout: time.Second}
 		ask := func(ctx context.Context, client string, want error) {
 			if _, err := g.Enter(ctx, client); !errors.Is(err, want) {
 				t.Errorf("%s: got %v, want %v", client, err, want)
@@ -99,8 +99,8 @@ func flood(t *testing.T, lane *Lane, handler http.HandlerFunc) {
 }
 
 func testLane(bandwidth int) *Lane {
-	lane := NewLane(Limits{
-		Active: Limit{8, 8}, Queued: Limit{99, 99}, Timeout: time.Hour, Workers: 2, Rest: 3, Hold: 100 * time.Millisecond, Body: 16, Bandwidth: bandwidth,
+	lane := NewAdmissionLane(LaneLimits{
+		Active: ConcurrencyLimit{8, 8}, Queued: ConcurrencyLimit{99, 99}, Timeout: time.Hour, Workers: 2, IdleFactor: 3, MaxWorkerTime: 100 * time.Millisecond, MaxBodyBytes: 16, Bandwidth: bandwidth,
 	})
 	lane.cpuTime = func() time.Duration { return time.Duration(time.Now().UnixNano()) }
 	return lane
@@ -188,12 +188,12 @@ func TestTruncatedResponseIsAnError(t *testing.T) {
 
 func TestOneHandshakeAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table, signing := &ConnTable{Limit: Limit{9, 9}}, &Gate{Active: Limit{1, 1}, Queued: Limit{9, 9}, Timeout: time.Hour}
+		table, signing := &ConnLimiter{Limit: ConcurrencyLimit{9, 9}}, &fairSemaphore{Active: ConcurrencyLimit{1, 1}, Queued: ConcurrencyLimit{9, 9}, Timeout: time.Hour}
 		var conns []*conn
 		var begun atomic.Int64
 		for range 3 {
 			raw := &fakeConn{ip: "192.0.2.1"}
-			c := &conn{Conn: raw, entry: table.Add(raw)}
+			c := &conn{Conn: raw, entry: table.Track(raw)}
 			conns = append(conns, c)
 			go func() {
 				if c.beginHandshake(signing) == nil {
@@ -223,13 +223,13 @@ func (r *fakeConn) Write(p []byte) (int, error) { return len(p), nil }
 func (r *fakeConn) Close() error                { r.closed = true; return nil }
 
 func TestTableEvicts(t *testing.T) {
-	table := &ConnTable{Limit: Limit{3, 5}}
+	table := &ConnLimiter{Limit: ConcurrencyLimit{3, 5}}
 	var conns []*fakeConn
-	var entries []*Entry
+	var entries []*TrackedConn
 	add := func(ips ...string) {
 		for _, ip := range ips {
 			conns = append(conns, &fakeConn{ip: ip})
-			entries = append(entries, table.Add(conns[len(conns)-1]))
+			entries = append(entries, table.Track(conns[len(conns)-1]))
 		}
 	}
 	want := func(why string, open ...int) {
@@ -257,7 +257,7 @@ func TestTableEvicts(t *testing.T) {
 	}
 	want("a second request counts as a connection", 0, 4, 5, 6)
 	for _, e := range entries[:7] {
-		e.Remove()
+		e.Untrack()
 	}
 	entries[0].addRequests(-1)
 	if table.total != 0 || len(table.sources) != 0 {
@@ -267,19 +267,19 @@ func TestTableEvicts(t *testing.T) {
 
 func TestHandshakesArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table := &ConnTable{Limit: Limit{99, 99}, Handshakes: 100}
+		table := &ConnLimiter{Limit: ConcurrencyLimit{99, 99}, HandshakesPerSecond: 100}
 		var begun atomic.Int64
 		for range 50 {
-			e := table.Add(&fakeConn{ip: "192.0.2.1"})
-			defer e.Remove()
+			e := table.Track(&fakeConn{ip: "192.0.2.1"})
+			defer e.Untrack()
 			go func() {
-				if e.WaitHandshake() == nil {
+				if e.WaitUntilHandshakeAllowed() == nil {
 					begun.Add(1)
 				}
 			}()
 		}
 		synctest.Wait()
-		if err := table.Add(&fakeConn{ip: "192.0.2.2"}).WaitHandshake(); err != nil || begun.Load() != 20 {
+		if err := table.Track(&fakeConn{ip: "192.0.2.2"}).WaitUntilHandshakeAllowed(); err != nil || begun.Load() != 20 {
 			t.Errorf("another source waited for %d handshakes: %v", begun.Load(), err)
 		}
 	})
@@ -291,8 +291,8 @@ func TestGuardIdentifiesLocalProcesses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, SourceOf(r.Context())) })}
-	listener = (&ConnTable{Limit: Limit{1, 1}}).Guard(server, listener)
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, RequestClientKey(r.Context())) })}
+	listener = (&ConnLimiter{Limit: ConcurrencyLimit{1, 1}}).LimitServer(server, listener)
 	var serving sync.WaitGroup
 	defer serving.Wait()
 	defer server.Close()
@@ -303,7 +303,7 @@ func TestGuardIdentifiesLocalProcesses(t *testing.T) {
 	}
 	defer conn.Close()
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
-	if answer, _ := io.ReadAll(conn); !strings.HasSuffix(string(answer), ProcessSource(os.Getpid())) {
+	if answer, _ := io.ReadAll(conn); !strings.HasSuffix(string(answer), ProcessClientKey(os.Getpid())) {
 		t.Errorf("%q", answer)
 	}
 }

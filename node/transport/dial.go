@@ -24,9 +24,9 @@ var ErrHandshakeTimeout = errors.New("it accepts the connection but does not res
 // lease, so that a recovered link is used before the lease expires.
 const dialTimeout = 1500 * time.Millisecond
 
-// Remote identifies the other end of a connection: a node by name, or a witness by certificate
+// DialTarget identifies the other end of a connection: a node by name, or a witness by certificate
 // fingerprint.
-type Remote struct {
+type DialTarget struct {
 	Name        string
 	Addr        string
 	Fingerprint []byte // pins the certificate of a witness
@@ -34,7 +34,7 @@ type Remote struct {
 
 // Dial connects to a remote for the given purpose. guest names the guest that the connection
 // concerns, if any.
-func (id *Identity) Dial(ctx context.Context, to Remote, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+func (id *Identity) Dial(ctx context.Context, to DialTarget, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	check := func(chain []*x509.Certificate) error { return verifyMember(id.authority, chain, to.Name) }
 	if len(to.Fingerprint) > 0 {
 		check = verifyPinned(to.Fingerprint)
@@ -49,7 +49,7 @@ func (id *Identity) Dial(ctx context.Context, to Remote, purpose, guest string, 
 
 func greet(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, error) {
 	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, Buffer: opts.Buffer, ReadTimeout: timeout, WriteTimeout: timeout})
-	if _, err := wire.Greet(conn, hello); err != nil {
+	if _, err := wire.ClientHandshake(conn, hello); err != nil {
 		conn.Close()
 		return nil, err
 	}
@@ -97,7 +97,7 @@ func dialTLS(ctx context.Context, addr string, cert *tls.Certificate, check func
 func verifyPinned(fingerprint []byte) func([]*x509.Certificate) error {
 	return func(chain []*x509.Certificate) error {
 		for i, cert := range chain {
-			if !bytes.Equal(Fingerprint(cert.Raw), fingerprint) {
+			if !bytes.Equal(CertFingerprint(cert.Raw), fingerprint) {
 				continue
 			}
 			if i == 0 {

@@ -16,15 +16,15 @@ import (
 // ErrNoCluster means that this node is not a member of a cluster.
 var ErrNoCluster = errors.New("this node is not in a cluster; run `vmctl cluster init` or `vmctl cluster join`")
 
-// NodeGate decides which connections a node accepts. It admits members of the node's cluster, and
+// NodeAuthorizer decides which connections a node accepts. It admits members of the node's cluster, and
 // admits unauthenticated clients only to join.
-type NodeGate struct {
+type NodeAuthorizer struct {
 	Identity    func() *Identity        // returns nil outside a cluster
 	CheckMember func(node string) error // returns nil for a current member
 }
 
 // Certificate returns the node's certificate, or ErrNoCluster.
-func (g NodeGate) Certificate() (*tls.Certificate, error) {
+func (g NodeAuthorizer) Certificate() (*tls.Certificate, error) {
 	id := g.Identity()
 	if id == nil {
 		return nil, ErrNoCluster
@@ -32,8 +32,8 @@ func (g NodeGate) Certificate() (*tls.Certificate, error) {
 	return &id.keyPair, nil
 }
 
-// Admit returns an error unless the client is a member of this node's cluster or asks to join it.
-func (g NodeGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
+// Authorize returns an error unless the client is a member of this node's cluster or asks to join it.
+func (g NodeAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate) error {
 	if hello.Purpose == PurposeJoin {
 		return nil // the handler checks the join secret
 	}
@@ -50,18 +50,18 @@ func (g NodeGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	return g.CheckMember(hello.Node)
 }
 
-// WitnessGate decides which connections a witness accepts. It admits nodes of enrolled clusters,
+// WitnessAuthorizer decides which connections a witness accepts. It admits nodes of enrolled clusters,
 // and admits unauthenticated clients only to enrol.
-type WitnessGate struct {
+type WitnessAuthorizer struct {
 	KeyPair  tls.Certificate
 	LookupCA func(cluster string) (caDER []byte, err error)
 }
 
 // Certificate returns the witness's certificate, which clusters pin.
-func (g WitnessGate) Certificate() (*tls.Certificate, error) { return &g.KeyPair, nil }
+func (g WitnessAuthorizer) Certificate() (*tls.Certificate, error) { return &g.KeyPair, nil }
 
-// Admit returns an error unless the client is a node of an enrolled cluster or asks to enrol one.
-func (g WitnessGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
+// Authorize returns an error unless the client is a node of an enrolled cluster or asks to enrol one.
+func (g WitnessAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate) error {
 	if hello.Purpose == PurposeEnrol {
 		return nil
 	}
@@ -78,8 +78,8 @@ func (g WitnessGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 
 // WitnessID derives a witness's ID in the lease protocol from its certificate fingerprint. A
 // witness with a new state directory has a new certificate, and therefore a new ID.
-func WitnessID(fingerprint []byte) string {
-	return "witness-" + hex.EncodeToString(fingerprint[:6])
+func WitnessID(certFingerprint []byte) string {
+	return "witness-" + hex.EncodeToString(certFingerprint[:6])
 }
 
 // NewWitnessKeyPair generates a self-signed certificate and a private key for a witness.

@@ -45,12 +45,12 @@ type Identity struct {
 
 // NewClusterIdentity creates the CA of a new cluster and returns the identity of the cluster's
 // first node.
-func NewClusterIdentity(cluster, clusterName, node string) (*Identity, error) {
+func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (*Identity, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("generate the cluster's key: %w", err)
 	}
-	template := certificateTemplate("vmctl cluster "+clusterName, cluster)
+	template := certificateTemplate("vmctl cluster "+clusterName, clusterID)
 	template.IsCA, template.BasicConstraintsValid = true, true
 	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
@@ -61,12 +61,12 @@ func NewClusterIdentity(cluster, clusterName, node string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode the cluster's key: %w", err)
 	}
-	creds := Credentials{Cluster: cluster, ClusterName: clusterName, CACert: der, CAKey: keyDER}
-	nodeKey, err := NewKey()
+	creds := Credentials{Cluster: clusterID, ClusterName: clusterName, CACert: der, CAKey: keyDER}
+	nodeKey, err := NewPrivateKeyDER()
 	if err != nil {
 		return nil, err
 	}
-	return creds.issueIdentity(node, nodeKey)
+	return creds.issueIdentity(firstNodeName, nodeKey)
 }
 
 // issueIdentity issues a certificate for node and returns the resulting Identity.
@@ -83,25 +83,25 @@ func (s Credentials) issueIdentity(node string, key []byte) (*Identity, error) {
 }
 
 // ParseIdentity parses stored credentials into an Identity.
-func ParseIdentity(s Credentials) (*Identity, error) {
-	id := &Identity{Credentials: s}
+func ParseIdentity(stored Credentials) (*Identity, error) {
+	id := &Identity{Credentials: stored}
 	var err error
-	if id.authority, err = x509.ParseCertificate(s.CACert); err != nil {
+	if id.authority, err = x509.ParseCertificate(stored.CACert); err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
 	}
-	if id.authorityKey, err = x509.ParseECPrivateKey(s.CAKey); err != nil {
+	if id.authorityKey, err = x509.ParseECPrivateKey(stored.CAKey); err != nil {
 		return nil, fmt.Errorf("read the cluster's key: %w", err)
 	}
-	key, err := x509.ParseECPrivateKey(s.Key)
+	key, err := x509.ParseECPrivateKey(stored.Key)
 	if err != nil {
 		return nil, fmt.Errorf("read the node's key: %w", err)
 	}
-	id.keyPair = tls.Certificate{Certificate: [][]byte{s.Cert, s.CACert}, PrivateKey: key}
+	id.keyPair = tls.Certificate{Certificate: [][]byte{stored.Cert, stored.CACert}, PrivateKey: key}
 	return id, nil
 }
 
-// NewKey generates a DER-encoded private key for a node.
-func NewKey() ([]byte, error) {
+// NewPrivateKeyDER generates a DER-encoded private key for a node.
+func NewPrivateKeyDER() ([]byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("generate a node key: %w", err)
@@ -180,8 +180,8 @@ func verifySignedBy(authority, cert *x509.Certificate) error {
 	return nil
 }
 
-// Fingerprint returns the SHA-256 hash of a DER-encoded certificate.
-func Fingerprint(der []byte) []byte {
-	sum := sha256.Sum256(der)
+// CertFingerprint returns the SHA-256 hash of a DER-encoded certificate.
+func CertFingerprint(certDER []byte) []byte {
+	sum := sha256.Sum256(certDER)
 	return sum[:]
 }

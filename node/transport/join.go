@@ -15,9 +15,9 @@ import (
 const (
 	PurposeJoin   = "join"
 	PurposeEnrol  = "enrol"
-	kindRequest   = wire.Kind(16)
-	kindReply     = wire.Kind(17)
-	kindRejection = wire.Kind(18)
+	kindRequest   = wire.FrameKind(16)
+	kindReply     = wire.FrameKind(17)
+	kindRejection = wire.FrameKind(18)
 )
 
 // JoinRequest is a node's request to join a cluster. PublicKey is PKIX-encoded.
@@ -36,10 +36,10 @@ type JoinReply struct {
 	Extra  []byte      `msgpack:"extra"`
 }
 
-// Join asks the cluster member at the given address to admit this node. It returns this node's new
+// JoinCluster asks the cluster member at the given address to admit this node. It returns this node's new
 // identity and JoinReply.Extra.
-func Join(ctx context.Context, addr string, token Token, node, ownAddr string) (_ *Identity, clusterState []byte, _ error) {
-	key, err := NewKey()
+func JoinCluster(ctx context.Context, memberAddr string, token Token, ownName, ownAddr string) (_ *Identity, clusterState []byte, _ error) {
+	key, err := NewPrivateKeyDER()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -51,22 +51,22 @@ func Join(ctx context.Context, addr string, token Token, node, ownAddr string) (
 	if err != nil {
 		return nil, nil, fmt.Errorf("encode the new key: %w", err)
 	}
-	request := JoinRequest{Secret: token.Secret, Node: node, Addr: ownAddr, PublicKey: public}
+	request := JoinRequest{Secret: token.Secret, Node: ownName, Addr: ownAddr, PublicKey: public}
 	var reply JoinReply
-	if err := callPinned(ctx, addr, nil, token.Fingerprint, wire.Hello{Node: node, Purpose: PurposeJoin}, request, &reply); err != nil {
-		return nil, nil, fmt.Errorf("join through %s: %w", addr, err)
+	if err := callPinned(ctx, memberAddr, nil, token.Fingerprint, wire.Hello{Node: ownName, Purpose: PurposeJoin}, request, &reply); err != nil {
+		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)
 	}
-	reply.Sealed.Node, reply.Sealed.Key = node, key
+	reply.Sealed.Node, reply.Sealed.Key = ownName, key
 	id, err := ParseIdentity(reply.Sealed)
 	if err != nil {
-		return nil, nil, fmt.Errorf("join through %s: %w", addr, err)
+		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)
 	}
 	return id, reply.Extra, nil
 }
 
-// Admit issues a certificate to a joining node and returns the reply. The caller must have
+// IssueJoinReply issues a certificate to a joining node and returns the reply. The caller must have
 // validated the request, including its secret.
-func (id *Identity) Admit(request JoinRequest, extra []byte) (JoinReply, error) {
+func (id *Identity) IssueJoinReply(request JoinRequest, clusterState []byte) (JoinReply, error) {
 	key, err := x509.ParsePKIXPublicKey(request.PublicKey)
 	if err != nil {
 		return JoinReply{}, fmt.Errorf("read the joining node's key: %w", err)
@@ -79,26 +79,26 @@ func (id *Identity) Admit(request JoinRequest, extra []byte) (JoinReply, error) 
 	if creds.Cert, err = id.issue(request.Node, public); err != nil {
 		return JoinReply{}, err
 	}
-	return JoinReply{Sealed: creds, Extra: extra}, nil
+	return JoinReply{Sealed: creds, Extra: clusterState}, nil
 }
 
-// EnrolRequest asks a witness to serve a cluster.
-type EnrolRequest struct {
+// WitnessEnrolRequest asks a witness to serve a cluster.
+type WitnessEnrolRequest struct {
 	Secret      []byte `msgpack:"secret"`
 	Cluster     string `msgpack:"cluster"`
 	ClusterName string `msgpack:"cluster_name"`
 	CACert      []byte `msgpack:"ca_cert"`
 }
 
-// EnrolReply carries the witness's name.
-type EnrolReply struct {
+// WitnessEnrolReply carries the witness's name.
+type WitnessEnrolReply struct {
 	Witness string `msgpack:"witness"`
 }
 
-// Enrol asks the witness at addr to serve this cluster.
-func (id *Identity) Enrol(ctx context.Context, addr string, token Token) (EnrolReply, error) {
-	request := EnrolRequest{Secret: token.Secret, Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert}
-	var reply EnrolReply
+// EnrolWithWitness asks the witness at addr to serve this cluster.
+func (id *Identity) EnrolWithWitness(ctx context.Context, addr string, token Token) (WitnessEnrolReply, error) {
+	request := WitnessEnrolRequest{Secret: token.Secret, Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert}
+	var reply WitnessEnrolReply
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: PurposeEnrol}
 	if err := callPinned(ctx, addr, &id.keyPair, token.Fingerprint, hello, request, &reply); err != nil {
 		return reply, fmt.Errorf("enrol with the witness at %s: %w", addr, err)
@@ -123,7 +123,7 @@ func callPinned(ctx context.Context, addr string, cert *tls.Certificate, fingerp
 	return Call(conn, request, reply)
 }
 
-// Call sends one request and waits for the reply. A rejection is returned as *wire.Refused.
+// Call sends one request and waits for the reply. A rejection is returned as *wire.RefusedError.
 func Call(conn *wire.Conn, request, reply any) error {
 	if err := conn.Send(kindRequest, request); err != nil {
 		return err
@@ -133,7 +133,7 @@ func Call(conn *wire.Conn, request, reply any) error {
 		return err
 	}
 	if kind == kindRejection {
-		refused := new(wire.Refused)
+		refused := new(wire.RefusedError)
 		if err := wire.Decode(body, refused); err != nil {
 			return err
 		}
@@ -162,9 +162,9 @@ func ServeCall(conn *wire.Conn, request any, handle func() (any, error)) error {
 	if err == nil {
 		return conn.Send(kindReply, reply)
 	}
-	refused := new(wire.Refused)
+	refused := new(wire.RefusedError)
 	if !errors.As(err, &refused) {
-		refused = &wire.Refused{Code: "refused", Message: err.Error()}
+		refused = &wire.RefusedError{Code: "refused", Message: err.Error()}
 	}
 	return errors.Join(err, conn.Send(kindRejection, refused))
 }

@@ -29,26 +29,26 @@ const (
 	maxUnauthenticatedFrame = 16 << 10 // bytes
 )
 
-// Handler serves one connection. The server closes the connection when the handler returns or ctx
+// ConnHandler serves one connection. The server closes the connection when the handler returns or ctx
 // is done.
-type Handler func(ctx context.Context, conn *wire.Conn, hello wire.Hello)
+type ConnHandler func(ctx context.Context, conn *wire.Conn, hello wire.Hello)
 
-// Gate authenticates and authorizes incoming connections.
-type Gate interface {
+// ConnAuthorizer authenticates and authorizes incoming connections.
+type ConnAuthorizer interface {
 	// Certificate returns the server's certificate, or an error if it has none yet.
 	Certificate() (*tls.Certificate, error)
-	// Admit returns an error to reject a connection. chain is the client's certificate chain, or
+	// Authorize returns an error to reject a connection. chain is the client's certificate chain, or
 	// empty if it sent none. TLS has only proved that the client holds the key, so this method must
 	// verify the chain.
-	Admit(hello wire.Hello, chain []*x509.Certificate) error
+	Authorize(hello wire.Hello, chain []*x509.Certificate) error
 }
 
 // Server accepts TLS connections. Each client names the purpose of its connection, such as leases
 // or replication, and the Server passes the connection to the handler for that purpose.
 type Server struct {
 	Self      string // name announced to clients
-	Gate      Gate
-	Handlers  map[string]Handler
+	Gate      ConnAuthorizer
+	Handlers  map[string]ConnHandler
 	Options   wire.Options // applied after the handshake
 	LowMemory bool         // omits a 64 KiB buffer per connection that speeds up bulk data
 	Log       *slog.Logger
@@ -62,7 +62,7 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { listener.Close() })
-	unauthenticated := &throttle.ConnTable{Limit: throttle.Limit{PerClient: maxPerHost, Total: maxHandshakes}, Handshakes: handshakeRate}
+	unauthenticated := &throttle.ConnLimiter{Limit: throttle.ConcurrencyLimit{PerClient: maxPerHost, Total: maxHandshakes}, HandshakesPerSecond: handshakeRate}
 	logLimiter := rate.NewLimiter(1, 64) // unauthenticated clients must not flood the log
 	for {
 		raw, err := listener.Accept()
@@ -82,14 +82,14 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 			}
 			return fmt.Errorf("accept connections on %s: %w", listener.Addr(), err)
 		}
-		if entry := unauthenticated.Add(raw); entry != nil {
+		if entry := unauthenticated.Track(raw); entry != nil {
 			handlers.Go(func() { s.serve(ctx, raw, entry, logLimiter) })
 		}
 	}
 }
 
-func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Entry, logLimiter *rate.Limiter) {
-	defer entry.Remove()
+func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.TrackedConn, logLimiter *rate.Limiter) {
+	defer entry.Untrack()
 	defer raw.Close()
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	defer stop()
@@ -101,13 +101,13 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Entry,
 		return
 	}
 	if hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol { // join and enrol clients stay unauthenticated
-		entry.Remove()
+		entry.Untrack()
 		conn.LimitReceive(0)
 	}
 	s.Handlers[hello.Purpose](ctx, conn, hello)
 }
 
-func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Entry) (*wire.Conn, wire.Hello, error) {
+func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.TrackedConn) (*wire.Conn, wire.Hello, error) {
 	cert, err := s.Gate.Certificate()
 	if err != nil {
 		return nil, wire.Hello{}, err
@@ -122,7 +122,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.En
 		Certificates:           []tls.Certificate{*cert},
 		ClientAuth:             tls.RequestClientCert, // the certificate is verified after the handshake, regardless of the current time
 		SessionTicketsDisabled: true,
-		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.WaitHandshake() },
+		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.WaitUntilHandshakeAllowed() },
 	})
 	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		return nil, wire.Hello{}, fmt.Errorf("TLS: %w", err)
@@ -132,11 +132,11 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.En
 	})
 	conn.LimitReceive(maxUnauthenticatedFrame)
 	chain := tlsConn.ConnectionState().PeerCertificates
-	hello, err := wire.Accept(conn, s.Self, func(h wire.Hello) error {
+	hello, err := wire.ServerHandshake(conn, s.Self, func(h wire.Hello) error {
 		if s.Handlers[h.Purpose] == nil {
 			return fmt.Errorf("this program does not serve connections for %q", h.Purpose)
 		}
-		return s.Gate.Admit(h, chain)
+		return s.Gate.Authorize(h, chain)
 	})
 	if err != nil {
 		return nil, hello, err

@@ -56,11 +56,11 @@ func TestJoinOverSlowLink(t *testing.T) {
 	t.Parallel()
 	a := startNode(t, newTestIdentity(t, "a"), "b")
 	addr := startSlowProxy(t, a.addr, dialTimeout/2+dialTimeout/10)
-	id, _, err := Join(t.Context(), addr, joinToken(a.id), "b", "10.0.0.2:7440")
+	id, _, err := JoinCluster(t.Context(), addr, joinToken(a.id), "b", "10.0.0.2:7440")
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := id.Dial(t.Context(), Remote{Name: "a", Addr: addr}, purposeEcho, "", wire.Options{})
+	conn, err := id.Dial(t.Context(), DialTarget{Name: "a", Addr: addr}, purposeEcho, "", wire.Options{})
 	if !errors.Is(err, ErrUnreachable) {
 		t.Errorf("a link that guests depend on waited longer: %v", err)
 	}

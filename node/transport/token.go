@@ -37,16 +37,16 @@ type Token struct {
 const tokenPrefix = "vmctl-"
 
 // NewToken creates a token with a random secret that pins the given certificate.
-func NewToken(kind TokenKind, certDER []byte) (Token, error) {
+func NewToken(kind TokenKind, issuerCertDER []byte) (Token, error) {
 	secret := make([]byte, 20)
 	if _, err := rand.Read(secret); err != nil {
 		return Token{}, fmt.Errorf("generate a token: %w", err)
 	}
-	return Token{Kind: kind, Secret: secret, Fingerprint: Fingerprint(certDER)}, nil
+	return Token{Kind: kind, Secret: secret, Fingerprint: CertFingerprint(issuerCertDER)}, nil
 }
 
-// Hash returns the key under which the token is stored. The secret itself is not stored.
-func (t Token) Hash() string {
+// SecretHash returns the key under which the token is stored. The secret itself is not stored.
+func (t Token) SecretHash() string {
 	sum := sha256.Sum256(t.Secret)
 	return hex.EncodeToString(sum[:])
 }

@@ -47,7 +47,7 @@ func serve(t *testing.T, server *Server) string {
 }
 
 func startNode(t *testing.T, id *Identity, members ...string) *testNode {
-	gate := NodeGate{
+	gate := NodeAuthorizer{
 		Identity: func() *Identity { return id },
 		CheckMember: func(node string) error {
 			for _, m := range members {
@@ -58,15 +58,15 @@ func startNode(t *testing.T, id *Identity, members ...string) *testNode {
 			return errors.New(node + " has left the cluster")
 		},
 	}
-	handlers := map[string]Handler{
+	handlers := map[string]ConnHandler{
 		purposeEcho: echo,
 		PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request JoinRequest
 			_ = ServeCall(conn, &request, func() (any, error) {
 				if string(request.Secret) != "0123456789abcdef" {
-					return nil, &wire.Refused{Code: "conflict", Message: "token already used"}
+					return nil, &wire.RefusedError{Code: "conflict", Message: "token already used"}
 				}
-				return id.Admit(request, []byte("extra"))
+				return id.IssueJoinReply(request, []byte("extra"))
 			})
 		},
 	}
@@ -83,12 +83,12 @@ func newTestIdentity(t *testing.T, node string) *Identity {
 }
 
 func joinToken(id *Identity) Token {
-	return Token{Kind: JoinToken, Secret: []byte("0123456789abcdef"), Fingerprint: Fingerprint(id.CACert)}
+	return Token{Kind: JoinToken, Secret: []byte("0123456789abcdef"), Fingerprint: CertFingerprint(id.CACert)}
 }
 
 func TestJoinThenDial(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	id, extra, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "10.0.0.2:7440")
+	id, extra, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "10.0.0.2:7440")
 	if err != nil || string(extra) != "extra" || id.Node != "b" || id.Cluster != a.id.Cluster {
 		t.Fatal(id, extra, err)
 	}
@@ -96,7 +96,7 @@ func TestJoinThenDial(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := reopened.Dial(t.Context(), Remote{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
+	conn, err := reopened.Dial(t.Context(), DialTarget{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,24 +111,24 @@ func TestJoinRefused(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"))
 	used := joinToken(a.id)
 	used.Secret = []byte("ffffffffffffffff")
-	_, _, err := Join(t.Context(), a.addr, used, "b", "")
-	var refused *wire.Refused
+	_, _, err := JoinCluster(t.Context(), a.addr, used, "b", "")
+	var refused *wire.RefusedError
 	if !errors.As(err, &refused) || refused.Code != "conflict" {
 		t.Fatalf("a used token: %v", err)
 	}
 	other := joinToken(newTestIdentity(t, "x"))
-	if _, _, err := Join(t.Context(), a.addr, other, "b", ""); !errors.Is(err, ErrUntrusted) {
+	if _, _, err := JoinCluster(t.Context(), a.addr, other, "b", ""); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("a token of another cluster must not be shown to this one: %v", err)
 	}
 }
 
 func TestUntrustedNodesAreRefused(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
+	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone, _, err := Join(t.Context(), a.addr, joinToken(a.id), "gone", "")
+	gone, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "gone", "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,15 +140,15 @@ func TestUntrustedNodesAreRefused(t *testing.T) {
 	tests := []struct {
 		name string
 		id   *Identity
-		to   Remote
+		to   DialTarget
 		want string
 	}{
-		{"another cluster", x, Remote{Addr: a.addr, Fingerprint: Fingerprint(a.id.Cert)}, "another cluster"},
-		{"another cluster that claims to be ours", &forged, Remote{Addr: a.addr, Fingerprint: Fingerprint(a.id.Cert)}, "not signed by this cluster"},
-		{"another cluster's view of the server", x, Remote{Name: "a", Addr: a.addr}, "not signed by this cluster"},
-		{"name of another node", &borrowed, Remote{Name: "a", Addr: a.addr}, "not \"a\""},
-		{"member that left", gone, Remote{Name: "a", Addr: a.addr}, "has left"},
-		{"server is another node than meant", b, Remote{Name: "c", Addr: a.addr}, "not \"c\""},
+		{"another cluster", x, DialTarget{Addr: a.addr, Fingerprint: CertFingerprint(a.id.Cert)}, "another cluster"},
+		{"another cluster that claims to be ours", &forged, DialTarget{Addr: a.addr, Fingerprint: CertFingerprint(a.id.Cert)}, "not signed by this cluster"},
+		{"another cluster's view of the server", x, DialTarget{Name: "a", Addr: a.addr}, "not signed by this cluster"},
+		{"name of another node", &borrowed, DialTarget{Name: "a", Addr: a.addr}, "not \"a\""},
+		{"member that left", gone, DialTarget{Name: "a", Addr: a.addr}, "has left"},
+		{"server is another node than meant", b, DialTarget{Name: "c", Addr: a.addr}, "not \"c\""},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -168,12 +168,12 @@ func TestUntrustedNodesAreRefused(t *testing.T) {
 // certificate's name, on either end of a connection.
 func TestEmptyNodeNameIsRefused(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "a", "")
-	if _, err := a.id.Dial(t.Context(), Remote{Addr: a.addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUntrusted) {
+	if _, err := a.id.Dial(t.Context(), DialTarget{Addr: a.addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUntrusted) {
 		t.Errorf("dial without a name or a fingerprint: %v", err)
 	}
-	gates := map[string]Gate{
-		"node":    NodeGate{Identity: func() *Identity { return a.id }, CheckMember: func(string) error { return nil }},
-		"witness": WitnessGate{LookupCA: func(string) ([]byte, error) { return a.id.CACert, nil }},
+	gates := map[string]ConnAuthorizer{
+		"node":    NodeAuthorizer{Identity: func() *Identity { return a.id }, CheckMember: func(string) error { return nil }},
+		"witness": WitnessAuthorizer{LookupCA: func(string) ([]byte, error) { return a.id.CACert, nil }},
 	}
 	for _, issuedTo := range []string{"a", ""} {
 		id, err := a.id.issueIdentity(issuedTo, a.id.Key)
@@ -185,7 +185,7 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		for name, gate := range gates {
-			err := gate.Admit(wire.Hello{Cluster: id.Cluster, Purpose: purposeEcho}, []*x509.Certificate{cert})
+			err := gate.Authorize(wire.Hello{Cluster: id.Cluster, Purpose: purposeEcho}, []*x509.Certificate{cert})
 			if !errors.Is(err, ErrUntrusted) {
 				t.Errorf("%s gate, hello without a name, certificate of %q: %v", name, issuedTo, err)
 			}
@@ -195,7 +195,7 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 
 func TestNoCertificateNoService(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	raw, err := dialTLS(t.Context(), a.addr, nil, verifyPinned(Fingerprint(a.id.Cert)), dialTimeout)
+	raw, err := dialTLS(t.Context(), a.addr, nil, verifyPinned(CertFingerprint(a.id.Cert)), dialTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -214,28 +214,28 @@ func TestWitness(t *testing.T) {
 		t.Fatal(err)
 	}
 	enrolled := map[string][]byte{}
-	gate := WitnessGate{KeyPair: pair, LookupCA: func(cluster string) ([]byte, error) {
+	gate := WitnessAuthorizer{KeyPair: pair, LookupCA: func(cluster string) ([]byte, error) {
 		if der := enrolled[cluster]; der != nil {
 			return der, nil
 		}
 		return nil, errors.New("cluster is not enrolled here")
 	}}
-	addr := serve(t, &Server{Self: "w", Gate: gate, Handlers: map[string]Handler{
+	addr := serve(t, &Server{Self: "w", Gate: gate, Handlers: map[string]ConnHandler{
 		purposeEcho: echo,
 		PurposeEnrol: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
-			var request EnrolRequest
+			var request WitnessEnrolRequest
 			_ = ServeCall(conn, &request, func() (any, error) {
 				enrolled[request.Cluster] = request.CACert
-				return EnrolReply{Witness: "w"}, nil
+				return WitnessEnrolReply{Witness: "w"}, nil
 			})
 		},
 	}})
-	id, token := newTestIdentity(t, "a"), Token{Kind: WitnessToken, Secret: []byte("0123456789abcdef"), Fingerprint: Fingerprint(certDER)}
-	to := Remote{Addr: addr, Fingerprint: token.Fingerprint}
+	id, token := newTestIdentity(t, "a"), Token{Kind: WitnessToken, Secret: []byte("0123456789abcdef"), Fingerprint: CertFingerprint(certDER)}
+	to := DialTarget{Addr: addr, Fingerprint: token.Fingerprint}
 	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, wire.ErrRefused) {
 		t.Fatalf("before it is enrolled: %v", err)
 	}
-	if reply, err := id.Enrol(t.Context(), addr, token); err != nil || reply.Witness != "w" {
+	if reply, err := id.EnrolWithWitness(t.Context(), addr, token); err != nil || reply.Witness != "w" {
 		t.Fatal(reply, err)
 	}
 	conn, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{})
@@ -243,7 +243,7 @@ func TestWitness(t *testing.T) {
 		t.Fatal(err)
 	}
 	conn.Close()
-	to.Fingerprint = Fingerprint(id.Cert)
+	to.Fingerprint = CertFingerprint(id.Cert)
 	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("another witness at the address: %v", err)
 	}
@@ -256,7 +256,7 @@ func TestUnreachable(t *testing.T) {
 	}
 	addr := listener.Addr().String()
 	listener.Close()
-	if _, err := newTestIdentity(t, "a").Dial(t.Context(), Remote{Name: "b", Addr: addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUnreachable) {
+	if _, err := newTestIdentity(t, "a").Dial(t.Context(), DialTarget{Name: "b", Addr: addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUnreachable) {
 		t.Fatal(err)
 	}
 }
@@ -270,14 +270,14 @@ func TestHandshakeTimeout(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	_, err = newTestIdentity(t, "a").Dial(t.Context(), Remote{Name: "b", Addr: listener.Addr().String()}, purposeEcho, "", wire.Options{})
+	_, err = newTestIdentity(t, "a").Dial(t.Context(), DialTarget{Name: "b", Addr: listener.Addr().String()}, purposeEcho, "", wire.Options{})
 	if !errors.Is(err, ErrUnreachable) || !errors.Is(err, ErrHandshakeTimeout) || !strings.Contains(err.Error(), "MTU") {
 		t.Errorf("the error is %v", err)
 	}
 }
 
 func TestServerWithoutCluster(t *testing.T) {
-	gate := NodeGate{Identity: func() *Identity { return nil }}
+	gate := NodeAuthorizer{Identity: func() *Identity { return nil }}
 	addr := serve(t, &Server{Self: "a", Gate: gate})
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
 	if err == nil {
@@ -288,9 +288,9 @@ func TestServerWithoutCluster(t *testing.T) {
 
 func TestServeEndsWithOpenConnections(t *testing.T) {
 	id := newTestIdentity(t, "a")
-	gate := NodeGate{Identity: func() *Identity { return id }, CheckMember: func(string) error { return nil }}
+	gate := NodeAuthorizer{Identity: func() *Identity { return id }, CheckMember: func(string) error { return nil }}
 	blocked := make(chan struct{})
-	server := &Server{Self: "a", Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]Handler{
+	server := &Server{Self: "a", Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]ConnHandler{
 		"wait": func(_ context.Context, conn *wire.Conn, _ wire.Hello) { close(blocked); _, _, _ = conn.Receive() },
 	}}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -300,7 +300,7 @@ func TestServeEndsWithOpenConnections(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(ctx, listener) }()
-	conn, err := id.Dial(ctx, Remote{Name: "a", Addr: listener.Addr().String()}, "wait", "", wire.Options{})
+	conn, err := id.Dial(ctx, DialTarget{Name: "a", Addr: listener.Addr().String()}, "wait", "", wire.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -323,7 +323,7 @@ func TestTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := ParseToken(" "+token.String()+"\n", JoinToken)
-	if err != nil || got.Hash() != token.Hash() {
+	if err != nil || got.SecretHash() != token.SecretHash() {
 		t.Fatal(got, err)
 	}
 	for _, text := range []string{"", "hello", token.String()[:20], tokenPrefix + "!!!", token.String() + "%"} {
@@ -351,7 +351,7 @@ func FuzzParseToken(f *testing.F) {
 // do not lock out another address.
 func TestIdleConnectionsFromOneAddress(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
+	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -363,7 +363,7 @@ func TestIdleConnectionsFromOneAddress(t *testing.T) {
 		}
 		defer conn.Close()
 	}
-	conn, err := b.Dial(t.Context(), Remote{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
+	conn, err := b.Dial(t.Context(), DialTarget{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
 	if err != nil {
 		t.Fatal("the peer is kept out by a stranger:", err)
 	}

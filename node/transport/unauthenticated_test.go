@@ -13,7 +13,7 @@ import (
 // from many addresses or from its own.
 func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
+	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +26,7 @@ func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 			}
 			defer conn.Close()
 		}
-		conn, err := b.Dial(t.Context(), Remote{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
+		conn, err := b.Dial(t.Context(), DialTarget{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
 		if err != nil {
 			t.Fatalf("idle connections from %d addresses keep the peer out: %v", addresses, err)
 		}
@@ -38,7 +38,7 @@ func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 // handler would otherwise quote its contents in the rejection and in an event.
 func TestLargeJoinRequestIsNotRead(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	_, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", strings.Repeat("x", 1<<20))
+	_, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), "b", strings.Repeat("x", 1<<20))
 	if err == nil || errors.Is(err, wire.ErrRefused) {
 		t.Errorf("got %.100v, want a closed connection", err)
 	}

@@ -28,9 +28,9 @@ var accountNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
 
 var roleNames = map[api.Role]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
 
-// RoleName returns the name of a role as users see and type it, such as "viewer". The JSON API uses
+// RoleDisplayName returns the name of a role as users see and type it, such as "viewer". The JSON API uses
 // the values of api.Role instead.
-func RoleName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
+func RoleDisplayName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
 
 type account struct {
 	Role    api.Role
@@ -60,10 +60,10 @@ type Authenticator struct {
 
 // NewAuthenticator returns an Authenticator that stores its accounts in db. It calls the first
 // callback to notify the peer of a changed account, and the second to log an event.
-func NewAuthenticator(db *store.DB, share func(), record func(kind, text string)) *Authenticator {
+func NewAuthenticator(db *store.DB, notifyPeer func(), recordEvent func(kind, text string)) *Authenticator {
 	return &Authenticator{
-		accounts: records.Settings[account]{DB: db, Kind: "account", Share: share},
-		record:   record, Rounds: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
+		accounts: records.Settings[account]{DB: db, Kind: "account", Share: notifyPeer},
+		record:   recordEvent, Rounds: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
 	}
 }
 
@@ -131,18 +131,18 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	if err != nil {
 		return api.Account{}, err
 	}
-	k.record("account-changed", a.Name+" has the role "+RoleName(a.Role))
+	k.record("account-changed", a.Name+" has the role "+RoleDisplayName(a.Role))
 	return a, nil
 }
 
 // RemoveAccount removes a user or API token. It implements api.Gatekeeper.
-func (k *Authenticator) RemoveAccount(name string) error {
+func (k *Authenticator) RemoveAccount(accountName string) error {
 	all, err := k.accounts.All()
-	if _, exists := all[name]; err == nil && !exists {
-		return api.Errorf(api.NotFound, "no user or token is named %q", name).WithHint("`vmctl console ls` lists them.")
+	if _, exists := all[accountName]; err == nil && !exists {
+		return api.Errorf(api.NotFound, "no user or token is named %q", accountName).WithHint("`vmctl console ls` lists them.")
 	}
-	if err = k.accounts.Set(name, nil); err == nil {
-		k.record("account-changed", name+" was removed")
+	if err = k.accounts.Set(accountName, nil); err == nil {
+		k.record("account-changed", accountName+" was removed")
 	}
 	return err
 }

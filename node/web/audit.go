@@ -11,15 +11,15 @@ import (
 // Auditor records the requests that the web console rejects. The calls that the console forwards to
 // the agent's socket are audited there.
 type Auditor interface {
-	// Denied records a refused call. user is empty if the client is not authenticated.
-	Denied(r *http.Request, user, reason string)
-	// LoginFailed records a failed login. user is empty unless the account exists.
-	LoginFailed(r *http.Request, user, reason string)
+	// RecordDeniedCall records a refused call. user is empty if the client is not authenticated.
+	RecordDeniedCall(r *http.Request, user, reason string)
+	// RecordFailedLogin records a failed login. user is empty unless the account exists.
+	RecordFailedLogin(r *http.Request, user, reason string)
 }
 
 func (s *Server) denied(r *http.Request, user, reason string) {
 	if s.Audit != nil {
-		s.Audit.Denied(r, user, reason)
+		s.Audit.RecordDeniedCall(r, user, reason)
 	}
 }
 
@@ -33,7 +33,7 @@ func (s *Server) loginFailed(r *http.Request, name string, err error) {
 	if name = strings.ToLower(strings.TrimSpace(name)); !slices.ContainsFunc(accounts, func(a api.Account) bool { return a.Name == name }) {
 		name = ""
 	}
-	s.Audit.LoginFailed(r, name, err.Error())
+	s.Audit.RecordFailedLogin(r, name, err.Error())
 }
 
 // sameOrigin rejects cross-origin browser requests, as protection against CSRF.

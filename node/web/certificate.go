@@ -47,8 +47,8 @@ func (s *Server) certificate(options api.ConsoleOptions) (*tls.Certificate, erro
 
 func loadKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
 	var pair tls.Certificate
-	chain, err := parse.ReadFile(certFile)
-	key, keyErr := parse.ReadFile(keyFile)
+	chain, err := parse.ReadTextFile(certFile)
+	key, keyErr := parse.ReadTextFile(keyFile)
 	if err = cmp.Or(err, keyErr); err == nil {
 		pair, err = tls.X509KeyPair(chain, key)
 	}

@@ -140,8 +140,8 @@ func (s *Server) requireRole(role api.Role, serve func(http.ResponseWriter, *htt
 			return
 		}
 		if !who.Role.May(role) {
-			s.denied(r, who.Name, "it needs the role "+RoleName(role))
-			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s has the role %s, but this call needs the role %s", who.Name, RoleName(who.Role), RoleName(role)))
+			s.denied(r, who.Name, "it needs the role "+RoleDisplayName(role))
+			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s has the role %s, but this call needs the role %s", who.Name, RoleDisplayName(who.Role), RoleDisplayName(role)))
 			return
 		}
 		r = withCaller(who, r)

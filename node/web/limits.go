@@ -19,31 +19,31 @@ const (
 // roleLanes returns the admission queues for the requests of one role. Each role has its own
 // queues, so viewers can never delay an administrator.
 func roleLanes() api.Lanes {
-	base := throttle.Limits{
-		Queued: throttle.Limit{PerClient: 64, Total: 256}, Timeout: queueTimeout,
-		Workers: 1, Rest: 3, Hold: 50 * time.Millisecond, Body: api.MaxOtherBody, Bandwidth: 8 << 20, Stall: time.Minute,
+	base := throttle.LaneLimits{
+		Queued: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, Timeout: queueTimeout,
+		Workers: 1, IdleFactor: 3, MaxWorkerTime: 50 * time.Millisecond, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: time.Minute,
 	}
 	reads, streams, changes := base, base, base
-	reads.Active, reads.Workers, reads.Hold = throttle.Limit{PerClient: 8, Total: 16}, 2, time.Second
-	streams.Active = throttle.Limit{PerClient: 32, Total: 128}
+	reads.Active, reads.Workers, reads.MaxWorkerTime = throttle.ConcurrencyLimit{PerClient: 8, Total: 16}, 2, time.Second
+	streams.Active = throttle.ConcurrencyLimit{PerClient: 32, Total: 128}
 	// Calls that change state have no write timeout, because the operation would be aborted if its
 	// client stopped reading the progress.
-	changes.Active, changes.Body, changes.Stall = throttle.Limit{PerClient: 16, Total: 32}, api.MaxBody, 0
-	return api.Lanes{Reads: throttle.NewLane(reads), Streams: throttle.NewLane(streams), Changes: throttle.NewLane(changes)}
+	changes.Active, changes.MaxBodyBytes, changes.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, api.MaxBody, 0
+	return api.Lanes{Reads: throttle.NewAdmissionLane(reads), Streams: throttle.NewAdmissionLane(streams), Changes: throttle.NewAdmissionLane(changes)}
 }
 
 // anonymousLanes returns the admission queues for unauthenticated clients, which are identified by
 // address.
 func anonymousLanes() (requests, logins *throttle.Lane) {
-	limits := throttle.Limits{
-		Active: throttle.Limit{PerClient: 16, Total: 64}, Queued: throttle.Limit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
-		Workers: 1, Rest: 3, Hold: time.Second, Body: api.MaxOtherBody, Bandwidth: 8 << 20, Stall: 10 * time.Second, Anonymous: true,
+	limits := throttle.LaneLimits{
+		Active: throttle.ConcurrencyLimit{PerClient: 16, Total: 64}, Queued: throttle.ConcurrencyLimit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
+		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: 10 * time.Second, Anonymous: true,
 	}
-	requests = throttle.NewLane(limits)
+	requests = throttle.NewAdmissionLane(limits)
 	// A login occupies its CPU slot (worker) for longer than other requests, until its password is
 	// hashed.
-	limits.Active.PerClient, limits.Rest, limits.Hold, limits.Timeout = 2, 1, 5*time.Second, 20*time.Second
-	return requests, throttle.NewLane(limits)
+	limits.Active.PerClient, limits.IdleFactor, limits.MaxWorkerTime, limits.Timeout = 2, 1, 5*time.Second, 20*time.Second
+	return requests, throttle.NewAdmissionLane(limits)
 }
 
 // limit applies the console's limits to its server, and returns the listener to serve.
@@ -52,7 +52,7 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	roles := map[api.Role]api.Lanes{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: roleLanes()}
 	anonymous, logins := anonymousLanes()
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		lane, client, user := anonymous, throttle.SourceOf(r.Context()), ""
+		lane, client, user := anonymous, throttle.RequestClientKey(r.Context()), ""
 		if r.Method == http.MethodPost && r.URL.Path == "/session" {
 			lane = logins
 		} else if who, ok := s.Authenticate(secretOf(r)); ok && who.Role.May(api.Look) {
@@ -74,6 +74,6 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	// roles can have in progress, whose connections cannot be evicted. An administrator behind the
 	// same proxy can therefore still connect. The limit is also generous because an HTTP client
 	// opens up to two connections per waiting request, and opens more if those are evicted.
-	table := &throttle.ConnTable{Limit: throttle.Limit{PerClient: 1024, Total: 2048}, Handshakes: 100, Inbound: 512 << 10}
-	return table.Guard(server, listener)
+	table := &throttle.ConnLimiter{Limit: throttle.ConcurrencyLimit{PerClient: 1024, Total: 2048}, HandshakesPerSecond: 100, InboundBytesPerSecond: 512 << 10}
+	return table.LimitServer(server, listener)
 }

@@ -125,7 +125,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 		host = s.linkHost(certificate.Leaf)
 	}
 	return api.ConsoleLink{
-		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.NewLoginLink(), Expires: api.Time{Time: time.Now().Add(LinkLifetime)},
+		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.NewLoginLinkSecret(), Expires: api.Time{Time: time.Now().Add(LinkLifetime)},
 		Fingerprint: strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(certificate.Leaf.Raw)), " ", ":"),
 	}, nil
 }

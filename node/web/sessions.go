@@ -67,16 +67,16 @@ func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
 	return secret
 }
 
-// NewLoginLink returns the secret of a one-time login link for an administrator.
-func (k *Authenticator) NewLoginLink() string {
+// NewLoginLinkSecret returns the secret of a one-time login link for an administrator.
+func (k *Authenticator) NewLoginLinkSecret() string {
 	return k.startSession(session{Principal: Principal{"root", api.Administer}, link: true}, LinkLifetime)
 }
 
 // EndSession invalidates the session with the given secret.
-func (k *Authenticator) EndSession(secret string) {
+func (k *Authenticator) EndSession(sessionSecret string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	delete(k.sessions, hashSecret(secret))
+	delete(k.sessions, hashSecret(sessionSecret))
 }
 
 // EndAllSessions invalidates all sessions and login links.
@@ -88,8 +88,8 @@ func (k *Authenticator) EndAllSessions() {
 
 // Authenticate returns the principal of a token or session secret, and reports whether the secret
 // is valid.
-func (k *Authenticator) Authenticate(secret string) (caller Principal, valid bool) {
-	sum := hashSecret(secret)
+func (k *Authenticator) Authenticate(tokenOrSessionSecret string) (caller Principal, valid bool) {
+	sum := hashSecret(tokenOrSessionSecret)
 	k.mu.Lock()
 	s := k.sessions[sum]
 	k.mu.Unlock()
@@ -105,34 +105,34 @@ func (k *Authenticator) Authenticate(secret string) (caller Principal, valid boo
 
 // LogIn starts a session and returns the session's secret. The client presents either a user's name
 // and password, or the secret of a login link, which needs no name.
-func (k *Authenticator) LogIn(ctx context.Context, from netip.Addr, name, secret string) (sessionSecret string, _ error) {
+func (k *Authenticator) LogIn(ctx context.Context, clientAddr netip.Addr, userName, passwordOrLinkSecret string) (sessionSecret string, _ error) {
 	k.mu.Lock()
-	s := k.sessions[hashSecret(secret)]
+	s := k.sessions[hashSecret(passwordOrLinkSecret)]
 	linked := s.link && time.Now().Before(s.expires)
 	tried := 0
 	if linked { // login links cannot be guessed, so they bypass the lockout and the host's root user always gets in
-		delete(k.sessions, hashSecret(secret))
+		delete(k.sessions, hashSecret(passwordOrLinkSecret))
 	} else {
-		tried = k.attempts.count(from, 1)
+		tried = k.attempts.count(clientAddr, 1)
 	}
 	k.mu.Unlock()
 	if tried == maxLoginAttempts+1 {
-		k.record("login-locked", "logins from "+from.String()+" have failed too often, and are refused for five minutes")
+		k.record("login-locked", "logins from "+clientAddr.String()+" have failed too often, and are refused for five minutes")
 	}
 	if tried > maxLoginAttempts {
 		return "", ErrTooManyAttempts
 	}
 	if !linked {
 		var err error
-		if s, err = k.checkPassword(ctx, strings.ToLower(strings.TrimSpace(name)), secret); err != nil {
+		if s, err = k.checkPassword(ctx, strings.ToLower(strings.TrimSpace(userName)), passwordOrLinkSecret); err != nil {
 			return "", err
 		}
 		k.mu.Lock()
-		k.attempts.count(from, -1)
+		k.attempts.count(clientAddr, -1)
 		k.mu.Unlock()
 	}
 	s.link = false
-	k.record("login", s.Name+" logged in from "+from.String())
+	k.record("login", s.Name+" logged in from "+clientAddr.String())
 	return k.startSession(s, SessionLifetime), nil
 }
 

@@ -34,7 +34,7 @@ type cluster struct {
 
 // openCluster loads a cluster so that it can be served. A cluster that enrols again keeps its
 // running state machine, so the leases and votes that the witness has granted remain in force.
-func (w *Witness) openCluster(id, name string) error {
+func (w *witnessServer) openCluster(id, name string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.clusters[id] != nil {
@@ -50,7 +50,7 @@ func (w *Witness) openCluster(id, name string) error {
 	}
 	c.core, err = ha.NewWitness(ha.WitnessSetup{
 		Self: ha.NodeID(w.self.ID), Boot: w.self.Boot, Timing: ha.DefaultTiming(),
-		Start: ha.Time(guard.Now()), Records: records,
+		Start: ha.Time(guard.BoottimeNS()), Records: records,
 	})
 	if err != nil {
 		return err
@@ -59,7 +59,7 @@ func (w *Witness) openCluster(id, name string) error {
 	return nil
 }
 
-func (c *cluster) load(db *store.DB) (records []ha.Record, err error) {
+func (c *cluster) load(db *store.DB) (records []ha.GuestRecord, err error) {
 	err = db.View(func(tx *store.Tx) error {
 		rows, err := leaseTable.List(tx, c.id+"/")
 		for _, row := range rows {
@@ -77,7 +77,7 @@ func (c *cluster) load(db *store.DB) (records []ha.Record, err error) {
 func (c *cluster) put(tx *store.Tx, action ha.Action) error {
 	switch a := action.(type) {
 	case ha.Persist:
-		_, err := leaseTable.PutEpoch(tx, c.key(a.Record.Guest), a.Record, a.Record.Epoch)
+		_, err := leaseTable.PutWithEpoch(tx, c.key(a.Record.Guest), a.Record, a.Record.Epoch)
 		return err
 	case ha.Erase:
 		err := leaseTable.Delete(tx, c.key(a.Guest))
@@ -114,7 +114,7 @@ func (c *cluster) handle(ctx context.Context, m ha.Message) ([]ha.Message, error
 // the resulting votes first. If that fails, the state machine is rolled back and its other actions
 // are discarded.
 func (c *cluster) step(event ha.Event) (replies []ha.Message) {
-	actions := c.core.Step(ha.Time(guard.Now()), event)
+	actions := c.core.Step(ha.Time(guard.BoottimeNS()), event)
 	durable := countDurable(actions)
 	if durable > 0 {
 		if err := c.writer.persist(c, actions[:durable]); err != nil {

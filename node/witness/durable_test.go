@@ -17,14 +17,14 @@ import (
 )
 
 // ownedRecord returns the lease record of a guest that node a owns and that can fail over to b.
-func ownedRecord(t *testing.T, dir string, guest string, rev uint64) ha.Record {
-	return ha.Record{
+func ownedRecord(t *testing.T, dir string, guest string, rev uint64) ha.GuestRecord {
+	return ha.GuestRecord{
 		Guest: ha.GuestID(guest), Epoch: 1, Rev: rev, Owner: "a", Standby: "b", Arbiter: witnessID(t, dir), Run: true, Level: ha.LevelResume,
 	}
 }
 
 // sendHeartbeat sends a heartbeat without waiting for the acknowledgement.
-func (v *voter) sendHeartbeat(t *testing.T, renewals ...ha.Record) {
+func (v *voter) sendHeartbeat(t *testing.T, renewals ...ha.GuestRecord) {
 	t.Helper()
 	v.seq++
 	if err := v.conn.Send(kindHeartbeat, ha.Heartbeat{From: ha.NodeID(v.id.Node), Boot: 1, Seq: v.seq, Renewals: renewals}); err != nil {
@@ -76,7 +76,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 			acknowledged = ack.Grants[0].Rev
 			rev++
 			owner.seq++
-			if owner.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 1, Seq: owner.seq, Renewals: []ha.Record{ownedRecord(t, dir, "g", rev)}}) != nil {
+			if owner.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 1, Seq: owner.seq, Renewals: []ha.GuestRecord{ownedRecord(t, dir, "g", rev)}}) != nil {
 				break
 			}
 		}
@@ -110,7 +110,7 @@ func TestRestartedWitnessWaits(t *testing.T) {
 	if reply.OK || reply.Verdict != ha.JustStarted {
 		t.Fatalf("a claim right after the restart: %+v", reply)
 	}
-	window := ha.DefaultTiming().Window()
+	window := ha.DefaultTiming().LeaseExpiryWait()
 	for claim := uint64(2); ; claim++ {
 		reply := standby.claim(t, ha.Claim{ID: claim, To: 2, Guest: "g", Prior: 1, Epoch: 2})
 		passed := time.Since(began)
@@ -204,7 +204,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-func manyGuests(t *testing.T, dir string, rev uint64) (list []ha.Record) {
+func manyGuests(t *testing.T, dir string, rev uint64) (list []ha.GuestRecord) {
 	for i := range 50 {
 		list = append(list, ownedRecord(t, dir, fmt.Sprint("guest", i), rev))
 	}
@@ -213,7 +213,7 @@ func manyGuests(t *testing.T, dir string, rev uint64) (list []ha.Record) {
 
 // isHeartbeatIgnored sends a heartbeat and reports whether it goes unacknowledged, in which case it
 // reconnects.
-func (v *voter) isHeartbeatIgnored(t *testing.T, addr, dir string, renewals ...ha.Record) bool {
+func (v *voter) isHeartbeatIgnored(t *testing.T, addr, dir string, renewals ...ha.GuestRecord) bool {
 	t.Helper()
 	v.sendHeartbeat(t, renewals...)
 	v.conn.SetTimeouts(500*time.Millisecond, time.Second)

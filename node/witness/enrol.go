@@ -20,8 +20,8 @@ import (
 // maxEnrolments limits concurrent enrolments, whose clients are not authenticated.
 const maxEnrolments = 16
 
-// serveEnrol is the transport.Handler for enrolments.
-func (w *Witness) serveEnrol(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+// serveEnrol is the transport.ConnHandler for enrolments.
+func (w *witnessServer) serveEnrol(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	select {
 	case w.enrolments <- struct{}{}:
 		defer func() { <-w.enrolments }()
@@ -29,12 +29,12 @@ func (w *Witness) serveEnrol(_ context.Context, conn *wire.Conn, hello wire.Hell
 		w.config.Log.Warn("enrolment refused", "cluster", hello.Cluster, "error", fmt.Errorf("%d enrolments are in progress", maxEnrolments))
 		return
 	}
-	var request transport.EnrolRequest
+	var request transport.WitnessEnrolRequest
 	err := transport.ServeCall(conn, &request, func() (any, error) {
 		if request.Cluster != hello.Cluster {
 			return nil, refuse(api.Usage, "the request names two clusters")
 		}
-		return transport.EnrolReply{Witness: w.self.Name}, w.enrol(request)
+		return transport.WitnessEnrolReply{Witness: w.self.Name}, w.enrol(request)
 	})
 	if err != nil {
 		w.config.Log.Info("enrolment refused", "cluster", hello.Cluster, "error", err)
@@ -42,7 +42,7 @@ func (w *Witness) serveEnrol(_ context.Context, conn *wire.Conn, hello wire.Hell
 }
 
 // enrol registers a cluster if the request carries the current token.
-func (w *Witness) enrol(request transport.EnrolRequest) error {
+func (w *witnessServer) enrol(request transport.WitnessEnrolRequest) error {
 	if err := checkRequest(request); err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func (w *Witness) enrol(request transport.EnrolRequest) error {
 // checkRequest rejects a malformed enrolment request. The cluster ID is the prefix of the database
 // keys of the cluster's leases. Only a canonical UUID is accepted, because any other form could
 // match the keys of another cluster.
-func checkRequest(request transport.EnrolRequest) error {
+func checkRequest(request transport.WitnessEnrolRequest) error {
 	if id, err := uuid.Parse(request.Cluster); err != nil || id.String() != request.Cluster {
 		return refuse(api.Usage, "the request has no cluster id")
 	}
@@ -85,7 +85,7 @@ func checkRequest(request transport.EnrolRequest) error {
 
 // checkIDUnclaimed rejects a cluster ID that is enrolled with a different CA. A token must not give
 // access to an existing cluster.
-func (w *Witness) checkIDUnclaimed(request transport.EnrolRequest) error {
+func (w *witnessServer) checkIDUnclaimed(request transport.WitnessEnrolRequest) error {
 	enrolled, err := w.loadClusterRecord(request.Cluster)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
@@ -99,7 +99,7 @@ func (w *Witness) checkIDUnclaimed(request transport.EnrolRequest) error {
 }
 
 // loadClusterRecord returns the record of an enrolled cluster, or store.ErrNotFound.
-func (w *Witness) loadClusterRecord(id string) (record clusterRecord, err error) {
+func (w *witnessServer) loadClusterRecord(id string) (record clusterRecord, err error) {
 	err = w.db.View(func(tx *store.Tx) error {
 		row, err := clusterTable.Get(tx, id)
 		record = row.Value
@@ -109,5 +109,5 @@ func (w *Witness) loadClusterRecord(id string) (record clusterRecord, err error)
 }
 
 func refuse(code api.Code, text string) error {
-	return &wire.Refused{Code: string(code), Message: text}
+	return &wire.RefusedError{Code: string(code), Message: text}
 }

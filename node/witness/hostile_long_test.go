@@ -44,7 +44,7 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 	if !links[0].isDisconnected() {
 		t.Error("a node has two connections")
 	}
-	healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+	healthy.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"})
 
 	// Two clusters with four links each send 1 MiB frames without their last bytes.
 	ended := make(chan bool)
@@ -59,7 +59,7 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 			n++
 			go func() {
 				part := append([]byte{0, 15, 255, 255, 16}, make([]byte, maxFrame-100)...)
-				_, err := v.conn.Raw().Write(part)
+				_, err := v.conn.UnframedConn().Write(part)
 				ended <- err != nil || v.isDisconnected()
 			}()
 		}
@@ -79,7 +79,7 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 	}
 	healthy = dial(t, good, addr, dir)
 	healthy.seq = 1 << 20
-	healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+	healthy.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"})
 }
 
 // TestSilentConnectionsTimeOut checks that the witness closes a stalled handshake, a stalled
@@ -104,7 +104,7 @@ func TestSilentConnectionsTimeOut(t *testing.T) {
 	if err := stopHeartbeats(); err != nil {
 		t.Errorf("the active link: %v", err)
 	}
-	owner.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+	owner.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"})
 	dial(t, joinNode(t, good, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
 }
 
@@ -120,7 +120,7 @@ func TestTenThousandConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	owner := dial(t, shop, addr, dir)
-	record := ha.Record{Guest: "g", Epoch: 1, Owner: "a"}
+	record := ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"}
 	owner.heartbeat(t, record)
 	before := rssBytes(t, process.Process.Pid)
 	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 66)}, Timeout: 5 * time.Second}

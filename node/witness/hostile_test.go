@@ -49,7 +49,7 @@ func keepAlive(v *voter) (stopHeartbeats func() error) {
 		defer tick.Stop()
 		for {
 			v.seq++
-			err := v.conn.Send(kindHeartbeat, ha.Heartbeat{From: ha.NodeID(v.id.Node), Boot: 1, Seq: v.seq, Renewals: []ha.Record{{Guest: "g", Epoch: 1, Owner: "a"}}})
+			err := v.conn.Send(kindHeartbeat, ha.Heartbeat{From: ha.NodeID(v.id.Node), Boot: 1, Seq: v.seq, Renewals: []ha.GuestRecord{{Guest: "g", Epoch: 1, Owner: "a"}}})
 			if err == nil {
 				_, err = receiveReply[ha.Ack](v)
 			}
@@ -73,17 +73,17 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 	addr, _ := start(t, dir)
 	evil, good := enrolTwoClusters(t, dir, addr)
 	healthy := dial(t, good, addr, dir)
-	guests := func(n int, of string) (list []ha.Record) {
+	guests := func(n int, of string) (list []ha.GuestRecord) {
 		for i := range n {
-			list = append(list, ha.Record{Guest: ha.GuestID(fmt.Sprint(of, i)), Epoch: 1, Rev: 1, Owner: "a"})
+			list = append(list, ha.GuestRecord{Guest: ha.GuestID(fmt.Sprint(of, i)), Epoch: 1, Rev: 1, Owner: "a"})
 		}
 		return list
 	}
-	beat := func(v *voter, renewals []ha.Record) error {
+	beat := func(v *voter, renewals []ha.GuestRecord) error {
 		v.seq++
 		return v.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 1, Seq: v.seq, Renewals: renewals})
 	}
-	huge := lease.Options()
+	huge := lease.ConnOptions()
 	huge.MaxFrame = 64 << 20
 	for _, test := range []struct {
 		name string
@@ -100,7 +100,10 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 		{"a kind nobody knows", func(v *voter) error { return v.conn.Send(77, "x") }},
 		{"a body that is none", func(v *voter) error { return v.conn.Send(kindHeartbeat, []int{1, 2, 3}) }},
 		{"a repetition of nothing", func(v *voter) error { return v.conn.Send(22, uint64(7)) }},
-		{"a length of 4 GiB", func(v *voter) error { _, err := v.conn.Raw().Write([]byte{255, 255, 255, 255, 16}); return err }},
+		{"a length of 4 GiB", func(v *voter) error {
+			_, err := v.conn.UnframedConn().Write([]byte{255, 255, 255, 255, 16})
+			return err
+		}},
 		{"an oversize heartbeat", func(v *voter) error { return v.conn.Send(kindHeartbeat, strings.Repeat("x", maxFrame+1)) }},
 		{"too many guests at once", func(v *voter) error { return beat(v, guests(maxGuests+1, "once")) }},
 		{"too many guests in turns", func(v *voter) error {
@@ -129,7 +132,7 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 		if err := stopHeartbeats(); err != nil {
 			t.Fatalf("%s: the other cluster: %v", test.name, err)
 		}
-		healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+		healthy.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"})
 	}
 	// Test the limits on failover requests (claims) and node names directly, without a connection.
 	// The message rate limit does not make them redundant, since a slow sender passes it.

@@ -31,7 +31,7 @@ type voter struct {
 
 func dial(t *testing.T, id *transport.Identity, addr, dir string) *voter {
 	t.Helper()
-	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
+	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,19 +43,19 @@ func witnessID(t *testing.T, dir string) ha.NodeID {
 	return ha.NodeID(transport.WitnessID(readToken(t, dir).Fingerprint))
 }
 
-func remote(t *testing.T, addr, dir string) transport.Remote {
-	return transport.Remote{Addr: addr, Fingerprint: readToken(t, dir).Fingerprint}
+func remote(t *testing.T, addr, dir string) transport.DialTarget {
+	return transport.DialTarget{Addr: addr, Fingerprint: readToken(t, dir).Fingerprint}
 }
 
 // Frame kinds of the lease protocol.
 const (
-	kindHeartbeat wire.Kind = 16
-	kindAsk       wire.Kind = 18
-	kindClaim     wire.Kind = 20
+	kindHeartbeat wire.FrameKind = 16
+	kindAsk       wire.FrameKind = 18
+	kindClaim     wire.FrameKind = 20
 )
 
 // call sends one message and returns the reply.
-func call[T ha.Message](t *testing.T, v *voter, kind wire.Kind, message any) (reply T) {
+func call[T ha.Message](t *testing.T, v *voter, kind wire.FrameKind, message any) (reply T) {
 	t.Helper()
 	if err := v.conn.Send(kind, message); err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func receiveReply[T ha.Message](v *voter) (reply T, err error) {
 	if err != nil {
 		return reply, err
 	}
-	message, err := v.in.Message(kind, body)
+	message, err := v.in.DecodeFrame(kind, body)
 	if err != nil {
 		return reply, err
 	}
@@ -85,7 +85,7 @@ func receiveReply[T ha.Message](v *voter) (reply T, err error) {
 }
 
 // heartbeat renews the leases and fails the test unless all are granted.
-func (v *voter) heartbeat(t *testing.T, renewals ...ha.Record) ha.Ack {
+func (v *voter) heartbeat(t *testing.T, renewals ...ha.GuestRecord) ha.Ack {
 	t.Helper()
 	v.seq++
 	ack := call[ha.Ack](t, v, kindHeartbeat, ha.Heartbeat{From: ha.NodeID(v.id.Node), Boot: 1, Seq: v.seq, Renewals: renewals})
@@ -120,8 +120,8 @@ func TestClustersAreIsolated(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	dial(t, shop, addr, dir).heartbeat(t, ha.Record{Guest: "g", Epoch: 5, Owner: "a", Standby: "b"})
-	dial(t, bank, addr, dir).heartbeat(t, ha.Record{Guest: "g", Epoch: 2, Owner: "a", Standby: "b"}, ha.Record{Guest: "h", Epoch: 1, Owner: "a"})
+	dial(t, shop, addr, dir).heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 5, Owner: "a", Standby: "b"})
+	dial(t, bank, addr, dir).heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 2, Owner: "a", Standby: "b"}, ha.GuestRecord{Guest: "h", Epoch: 1, Owner: "a"})
 	check := func(when string) {
 		t.Helper()
 		shopB, bankB := dial(t, joinNode(t, shop, "b"), addr, dir), dial(t, joinNode(t, bank, "b"), addr, dir)
@@ -149,12 +149,12 @@ func TestImpostorsAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	owner := dial(t, shop, addr, dir)
-	owner.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
+	owner.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
 
 	posing := *evil
 	posing.Cluster = shop.Cluster // claims the other cluster's ID, but keeps its own certificate
 	for name, id := range map[string]*transport.Identity{"another cluster": evil, "another authority": &posing} {
-		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
+		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
 		if err == nil {
 			conn.Close()
 		}
@@ -164,7 +164,7 @@ func TestImpostorsAreRefused(t *testing.T) {
 	}
 	renamed := *joinNode(t, shop, "c")
 	renamed.Node = "b" // a member that uses another member's name
-	if conn, err := renamed.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options()); err == nil {
+	if conn, err := renamed.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions()); err == nil {
 		conn.Close()
 		t.Error("a node was taken for another")
 	}
@@ -183,5 +183,5 @@ func TestImpostorsAreRefused(t *testing.T) {
 	if reply := standby.claim(t, ha.Claim{ID: 1, To: 1, Guest: "g", Prior: 1, Epoch: 2}); reply.OK {
 		t.Errorf("a claim under a lease: %+v", reply)
 	}
-	owner.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
+	owner.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
 }

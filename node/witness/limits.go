@@ -36,7 +36,7 @@ func (c *cluster) checkLimits(m ha.Message) error {
 	}
 	switch m := m.(type) {
 	case ha.Heartbeat:
-		for _, list := range [][]ha.Record{m.Renewals, m.Handovers} {
+		for _, list := range [][]ha.GuestRecord{m.Renewals, m.Handovers} {
 			if len(list) > maxGuests {
 				return fmt.Errorf("a heartbeat with %d guests (limit %d): %w", len(list), maxGuests, errLimit)
 			}
@@ -108,7 +108,7 @@ func (k *coreUsage) addClaim(node ha.NodeID, guest ha.GuestID) error {
 
 // checkRenewals rejects a heartbeat whose lease renewals would give the cluster's state machine
 // more than maxGuests guests.
-func (k *coreUsage) checkRenewals(core *ha.Witness, renewals []ha.Record) error {
+func (k *coreUsage) checkRenewals(core *ha.Witness, renewals []ha.GuestRecord) error {
 	if n := core.GuestCount(); n+len(renewals) > maxGuests {
 		for i := range renewals {
 			if !core.HasGuest(renewals[i].Guest) {

@@ -34,8 +34,8 @@ type link struct {
 	unread  []byte // received, but not yet decoded
 }
 
-// serveLink is the transport.Handler for lease connections.
-func (w *Witness) serveLink(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+// serveLink is the transport.ConnHandler for lease connections.
+func (w *witnessServer) serveLink(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	ctx, drop := context.WithCancelCause(ctx)
 	defer drop(nil)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
@@ -46,7 +46,7 @@ func (w *Witness) serveLink(ctx context.Context, conn *wire.Conn, hello wire.Hel
 		return
 	}
 	node := ha.NodeID(hello.Node)
-	l := &link{node: node, drop: drop, stream: conn.Raw(), budget: &w.budget, decoder: lease.NewDecoder(node)}
+	l := &link{node: node, drop: drop, stream: conn.UnframedConn(), budget: &w.budget, decoder: lease.NewDecoder(node)}
 	if err := c.addLink(l); err != nil {
 		w.config.Log.Warn("connection refused", "cluster", c.name, "node", node, "error", err)
 		return
@@ -103,10 +103,10 @@ func (l *link) receive() (ha.Message, error) {
 		}
 		// Limit the number of elements before decoding. A small frame can decode to a huge value,
 		// checkLimits runs only afterwards, and all links decode concurrently.
-		if err := wire.CheckElements(body, 2*maxGuests); err != nil {
+		if err := wire.CheckElementCounts(body, 2*maxGuests); err != nil {
 			return nil, err
 		}
-		message, err := l.decoder.Message(kind, body)
+		message, err := l.decoder.DecodeFrame(kind, body)
 		if err != nil {
 			return nil, err
 		}
@@ -129,7 +129,7 @@ func (l *link) readMore() error {
 }
 
 func (l *link) send(m ha.Message) error {
-	kind, body, err := l.encoder.Frame(m)
+	kind, body, err := l.encoder.EncodeFrame(m)
 	if err != nil {
 		return err
 	}

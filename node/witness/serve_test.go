@@ -48,7 +48,7 @@ func dialEnrol(t *testing.T, id *transport.Identity, addr, dir string) *voter {
 }
 
 // startExposed runs a witness whose internals the test can reach. wait returns the result of serve.
-func startExposed(t *testing.T, dir string) (w *Witness, addr string, wait func() error) {
+func startExposed(t *testing.T, dir string) (w *witnessServer, addr string, wait func() error) {
 	t.Helper()
 	db, err := store.Open(filepath.Join(dir, "witness.db"), store.Options{Log: config(dir).Log})
 	if err != nil {
@@ -137,12 +137,12 @@ func TestRefusalsReachTheClient(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
 	shop, bank := newCluster(t, "shop", "a"), newCluster(t, "bank", "a")
-	_, err := shop.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
+	_, err := shop.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
 	if !errors.Is(err, wire.ErrRefused) || !strings.Contains(err.Error(), "vmctl witness add") {
 		t.Errorf("a cluster that is not enrolled: %v", err)
 	}
-	request := transport.EnrolRequest{Secret: readToken(t, dir).Secret, Cluster: bank.Cluster, ClusterName: "bank", CACert: bank.CACert}
-	if err := transport.Call(dialEnrol(t, shop, addr, dir).conn, request, &transport.EnrolReply{}); refusalCode(err) != api.Usage {
+	request := transport.WitnessEnrolRequest{Secret: readToken(t, dir).Secret, Cluster: bank.Cluster, ClusterName: "bank", CACert: bank.CACert}
+	if err := transport.Call(dialEnrol(t, shop, addr, dir).conn, request, &transport.WitnessEnrolReply{}); refusalCode(err) != api.Usage {
 		t.Errorf("a request for another cluster than the hello names: %v", err)
 	}
 }
@@ -153,7 +153,7 @@ func TestBadNodeNamesAreRefused(t *testing.T) {
 	shop, _ := enrolTwoClusters(t, dir, addr)
 	nameless := *shop
 	nameless.Node = ""
-	if _, err := nameless.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options()); !errors.Is(err, wire.ErrRefused) {
+	if _, err := nameless.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions()); !errors.Is(err, wire.ErrRefused) {
 		t.Errorf("a node without a name: %v", err)
 	}
 	long := dial(t, joinNode(t, shop, strings.Repeat("n", maxIDLength+1)), addr, dir)

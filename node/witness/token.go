@@ -15,8 +15,8 @@ import (
 // tokenFile holds the token for the next enrolment. The token is replaced after each use.
 const tokenFile = "token"
 
-// ReadToken returns the token for the next enrolment from a witness's state directory.
-func ReadToken(stateDir string) (string, error) {
+// ReadEnrolToken returns the token for the next enrolment from a witness's state directory.
+func ReadEnrolToken(stateDir string) (string, error) {
 	data, err := os.ReadFile(filepath.Join(stateDir, tokenFile))
 	if err != nil {
 		return "", fmt.Errorf("read the witness's token: %w", err)
@@ -26,19 +26,19 @@ func ReadToken(stateDir string) (string, error) {
 
 // ensureToken creates a token unless the file holds a valid one for this witness. A power failure
 // can leave the file empty.
-func (w *Witness) ensureToken() error {
-	text, err := ReadToken(w.config.StateDir)
+func (w *witnessServer) ensureToken() error {
+	text, err := ReadEnrolToken(w.config.StateDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	token, err := transport.ParseToken(text, transport.WitnessToken)
-	if err == nil && bytes.Equal(token.Fingerprint, transport.Fingerprint(w.self.Cert)) {
+	if err == nil && bytes.Equal(token.Fingerprint, transport.CertFingerprint(w.self.Cert)) {
 		return nil
 	}
 	return w.newToken()
 }
 
-func (w *Witness) newToken() error {
+func (w *witnessServer) newToken() error {
 	token, err := transport.NewToken(transport.WitnessToken, w.self.Cert)
 	if err != nil {
 		return err
@@ -55,8 +55,8 @@ func (w *Witness) newToken() error {
 
 // useToken verifies secret against the current token and calls check. If both succeed, it replaces
 // the token, so that each token is valid once. The caller must hold enrolMu.
-func (w *Witness) useToken(secret []byte, check func() error) error {
-	text, err := ReadToken(w.config.StateDir)
+func (w *witnessServer) useToken(secret []byte, check func() error) error {
+	text, err := ReadEnrolToken(w.config.StateDir)
 	if err != nil {
 		return err
 	}

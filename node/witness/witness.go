@@ -63,13 +63,13 @@ type clusterRecord struct {
 var (
 	selfTable    = store.NewTable[selfRecord]("witness")
 	clusterTable = store.NewTable[clusterRecord]("clusters")
-	leaseTable   = store.NewTable[ha.Record]("leases") // key: cluster/guest
+	leaseTable   = store.NewTable[ha.GuestRecord]("leases") // key: cluster/guest
 )
 
 const selfKey = "this"
 
-// Witness serves enrolled clusters.
-type Witness struct {
+// witnessServer serves enrolled clusters.
+type witnessServer struct {
 	config Config
 	db     *store.DB
 	self   selfRecord
@@ -84,7 +84,7 @@ type Witness struct {
 }
 
 // Run runs a witness until ctx is done. Once it listens, it calls the callback with its address.
-func Run(ctx context.Context, config Config, ready func(addr string)) (err error) {
+func Run(ctx context.Context, config Config, onListening func(addr string)) (err error) {
 	if err := config.check(); err != nil {
 		return err
 	}
@@ -110,12 +110,12 @@ func Run(ctx context.Context, config Config, ready func(addr string)) (err error
 	if err != nil {
 		return api.Errorf(api.Usage, "listen for clusters: %v", err).WithHint("Check that --listen is an address of this machine.")
 	}
-	ready(listener.Addr().String())
+	onListening(listener.Addr().String())
 	return w.serve(ctx, listener)
 }
 
-func newWitness(config Config, db *store.DB) (*Witness, error) {
-	w := &Witness{
+func newWitness(config Config, db *store.DB) (*witnessServer, error) {
+	w := &witnessServer{
 		config: config, db: db, writer: newWriter(db, config.Log),
 		enrolments: make(chan struct{}, maxEnrolments), clusters: map[string]*cluster{},
 	}
@@ -130,7 +130,7 @@ func newWitness(config Config, db *store.DB) (*Witness, error) {
 
 // serve accepts connections until ctx is done or the store fails permanently. The goroutine that
 // writes votes to the database stops last, because a connection may be waiting for it.
-func (w *Witness) serve(ctx context.Context, listener net.Listener) error {
+func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error {
 	defer listener.Close()
 	keyPair, err := transport.ParseWitnessKeyPair(w.self.Cert, w.self.Key)
 	if err != nil {
@@ -138,8 +138,8 @@ func (w *Witness) serve(ctx context.Context, listener net.Listener) error {
 	}
 	server := &transport.Server{
 		Self:      w.self.Name,
-		Gate:      transport.WitnessGate{KeyPair: keyPair, LookupCA: w.lookupCA},
-		Handlers:  map[string]transport.Handler{lease.Purpose: w.serveLink, transport.PurposeEnrol: w.serveEnrol},
+		Gate:      transport.WitnessAuthorizer{KeyPair: keyPair, LookupCA: w.lookupCA},
+		Handlers:  map[string]transport.ConnHandler{lease.Purpose: w.serveLink, transport.PurposeEnrol: w.serveEnrol},
 		Options:   wire.Options{Buffer: readSize, ReadTimeout: linkTimeout, WriteTimeout: linkTimeout},
 		LowMemory: true,
 		Log:       w.config.Log,
@@ -155,7 +155,7 @@ func (w *Witness) serve(ctx context.Context, listener net.Listener) error {
 
 // load loads or creates the witness's identity, increments its boot counter, and opens the enrolled
 // clusters.
-func (w *Witness) load() error {
+func (w *witnessServer) load() error {
 	err := w.db.Update(func(tx *store.Tx) error {
 		row, err := selfTable.Get(tx, selfKey)
 		switch {
@@ -195,13 +195,13 @@ func newSelfRecord(name string) (selfRecord, error) {
 	if err != nil {
 		return selfRecord{}, err
 	}
-	return selfRecord{ID: transport.WitnessID(transport.Fingerprint(cert)), Name: name, Cert: cert, Key: key}, nil
+	return selfRecord{ID: transport.WitnessID(transport.CertFingerprint(cert)), Name: name, Cert: cert, Key: key}, nil
 }
 
 var errUnknownCluster = errors.New("this witness does not know the cluster")
 
 // lookupCA returns the CA certificate of an enrolled cluster.
-func (w *Witness) lookupCA(id string) ([]byte, error) {
+func (w *witnessServer) lookupCA(id string) ([]byte, error) {
 	record, err := w.loadClusterRecord(id)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil, fmt.Errorf("this witness does not serve cluster %s; enrol it with `vmctl witness add`", id)
@@ -209,7 +209,7 @@ func (w *Witness) lookupCA(id string) ([]byte, error) {
 	return record.CACert, err
 }
 
-func (w *Witness) findCluster(id string) *cluster {
+func (w *witnessServer) findCluster(id string) *cluster {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.clusters[id]

@@ -104,7 +104,7 @@ func startWith(t *testing.T, config Config) (addr string, stop func()) {
 
 func readToken(t *testing.T, dir string) transport.Token {
 	t.Helper()
-	text, err := ReadToken(dir)
+	text, err := ReadEnrolToken(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,12 +128,12 @@ func newCluster(t *testing.T, name, node string) *transport.Identity {
 // joinNode joins another node to the cluster and returns its identity.
 func joinNode(t *testing.T, id *transport.Identity, node string) *transport.Identity {
 	t.Helper()
-	token := transport.Token{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.Fingerprint(id.CACert)}
-	gate := transport.NodeGate{Identity: func() *transport.Identity { return id }, CheckMember: func(string) error { return nil }}
-	server := &transport.Server{Self: id.Node, Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]transport.Handler{
+	token := transport.Token{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.CertFingerprint(id.CACert)}
+	gate := transport.NodeAuthorizer{Identity: func() *transport.Identity { return id }, CheckMember: func(string) error { return nil }}
+	server := &transport.Server{Self: id.Node, Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]transport.ConnHandler{
 		transport.PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request transport.JoinRequest
-			_ = transport.ServeCall(conn, &request, func() (any, error) { return id.Admit(request, nil) })
+			_ = transport.ServeCall(conn, &request, func() (any, error) { return id.IssueJoinReply(request, nil) })
 		},
 	}}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -141,7 +141,7 @@ func joinNode(t *testing.T, id *transport.Identity, node string) *transport.Iden
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(ctx, listener) }()
 	defer func() { cancel(); <-done }()
-	other, _, err := transport.Join(ctx, listener.Addr().String(), token, node, "")
+	other, _, err := transport.JoinCluster(ctx, listener.Addr().String(), token, node, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +158,7 @@ func TestEnrolOnce(t *testing.T) {
 	if code := refusalCode(enrol(shop, addr, wrong)); code != api.Unsafe {
 		t.Errorf("a wrong token: %q", code)
 	}
-	if reply, err := shop.Enrol(t.Context(), addr, token); err != nil || reply.Witness != "w" {
+	if reply, err := shop.EnrolWithWitness(t.Context(), addr, token); err != nil || reply.Witness != "w" {
 		t.Fatal(reply, err)
 	}
 	if code := refusalCode(enrol(bank, addr, token)); code != api.Unsafe {
@@ -174,19 +174,19 @@ func TestEnrolOnce(t *testing.T) {
 		t.Errorf("a cluster that enrols again: %v", err)
 	}
 	elsewhere := token
-	elsewhere.Fingerprint = transport.Fingerprint(shop.Cert)
+	elsewhere.Fingerprint = transport.CertFingerprint(shop.Cert)
 	if err := enrol(shop, addr, elsewhere); !errors.Is(err, transport.ErrUntrusted) {
 		t.Errorf("a token of another witness: %v", err)
 	}
 }
 
 func enrol(id *transport.Identity, addr string, token transport.Token) error {
-	_, err := id.Enrol(context.Background(), addr, token)
+	_, err := id.EnrolWithWitness(context.Background(), addr, token)
 	return err
 }
 
 func refusalCode(err error) api.Code {
-	var refused *wire.Refused
+	var refused *wire.RefusedError
 	if !errors.As(err, &refused) {
 		return ""
 	}
@@ -225,7 +225,7 @@ func TestEnrolCannotAffectOtherClusters(t *testing.T) {
 	stop()
 	addr, _ = start(t, dir)
 	c := dial(t, shop, addr, dir)
-	c.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+	c.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"})
 }
 
 func TestStateDirectory(t *testing.T) {

@@ -14,16 +14,16 @@ import (
 	"time"
 )
 
-// Options configures Build.
-type Options struct {
+// BuildOptions configures Build.
+type BuildOptions struct {
 	Root    string    // module root directory
 	Version string    // in `git describe` format; if empty, git is asked
 	Out     string    // output directory, created if necessary
 	Log     io.Writer // receives progress messages; may be nil
 }
 
-// Packages holds the paths and versions of the built packages.
-type Packages struct {
+// BuildResult holds the paths and versions of the built packages.
+type BuildResult struct {
 	Deb, RPM string
 	Program  string // the version that `vmctl --version` prints
 	Version  string // the package version
@@ -43,19 +43,19 @@ var verbatimFiles = []string{
 
 // Build compiles vmctl and builds both packages. It needs Go, network access on first use to
 // install nfpm, and git to derive a default version and date.
-func Build(ctx context.Context, o Options) (Packages, error) {
-	if o.Log == nil {
-		o.Log = io.Discard
+func Build(ctx context.Context, opts BuildOptions) (BuildResult, error) {
+	if opts.Log == nil {
+		opts.Log = io.Discard
 	}
-	if o.Version == "" {
-		o.Version = gitDescribe(ctx, o.Root)
+	if opts.Version == "" {
+		opts.Version = gitDescribe(ctx, opts.Root)
 	}
-	date, err := sourceDate(ctx, o.Root)
+	date, err := sourceDate(ctx, opts.Root)
 	if err != nil {
-		return Packages{}, err
+		return BuildResult{}, err
 	}
-	p := Packages{Program: o.Version}
-	if p.Version, err = Version(o.Version, date); err != nil {
+	p := BuildResult{Program: opts.Version}
+	if p.Version, err = packageVersion(opts.Version, date); err != nil {
 		return p, err
 	}
 	stage, err := os.MkdirTemp("", "vmctl-package")
@@ -63,19 +63,19 @@ func Build(ctx context.Context, o Options) (Packages, error) {
 		return p, fmt.Errorf("create the staging directory: %w", err)
 	}
 	defer os.RemoveAll(stage)
-	if err := populateStage(ctx, o, stage, date); err != nil {
+	if err := populateStage(ctx, opts, stage, date); err != nil {
 		return p, err
 	}
-	if err := os.MkdirAll(o.Out, 0o755); err != nil {
+	if err := os.MkdirAll(opts.Out, 0o755); err != nil {
 		return p, fmt.Errorf("create the output directory: %w", err)
 	}
-	p.Deb = filepath.Join(o.Out, "vmctl_"+p.Version+"_amd64.deb")
-	p.RPM = filepath.Join(o.Out, "vmctl-"+p.Version+"-1.x86_64.rpm")
-	return p, runPackager(ctx, o, stage, date, p)
+	p.Deb = filepath.Join(opts.Out, "vmctl_"+p.Version+"_amd64.deb")
+	p.RPM = filepath.Join(opts.Out, "vmctl-"+p.Version+"-1.x86_64.rpm")
+	return p, runPackager(ctx, opts, stage, date, p)
 }
 
 // populateStage creates every file that nfpm.yaml refers to in the staging directory.
-func populateStage(ctx context.Context, o Options, stage string, date time.Time) error {
+func populateStage(ctx context.Context, o BuildOptions, stage string, date time.Time) error {
 	for _, name := range verbatimFiles {
 		data, err := os.ReadFile(filepath.Join(o.Root, name))
 		if err != nil {
@@ -120,7 +120,7 @@ var targetEnv = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64
 // anyway.
 const noDWARFFlag = "-gcflags=all=-dwarf=false"
 
-func compile(ctx context.Context, o Options, program string) error {
+func compile(ctx context.Context, o BuildOptions, program string) error {
 	// Without -buildvcs=false, an untracked file would change the binary.
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", noDWARFFlag,
 		"-ldflags", "-s -w -X vmctl/node/cli.version="+o.Version, "-o", program, ".")
@@ -132,7 +132,7 @@ func compile(ctx context.Context, o Options, program string) error {
 	return nil
 }
 
-func runPackager(ctx context.Context, o Options, stage string, date time.Time, p Packages) error {
+func runPackager(ctx context.Context, o BuildOptions, stage string, date time.Time, p BuildResult) error {
 	program, err := ensureNfpm(ctx, o.Root, o.Log)
 	if err != nil {
 		return err

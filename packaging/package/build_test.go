@@ -23,7 +23,7 @@ const (
 // build is the fixture that all tests share: the packages built from a private copy of the sources,
 // so that concurrent edits have no effect, and the extracted .deb.
 type build struct {
-	Packages
+	BuildResult
 	sources, tree, control string
 }
 
@@ -55,7 +55,7 @@ func sharedBuild(t *testing.T) build {
 }
 
 func buildOnce() (b build, err error) {
-	root, err := FindRoot()
+	root, err := FindModuleRoot()
 	if err != nil {
 		return b, err
 	}
@@ -68,7 +68,7 @@ func buildOnce() (b build, err error) {
 		return b, err
 	}
 	defer os.Unsetenv("SOURCE_DATE_EPOCH")
-	b.Packages, err = Build(context.Background(), Options{Root: b.sources, Version: testVersion, Out: filepath.Join(scratch, "out")})
+	b.BuildResult, err = Build(context.Background(), BuildOptions{Root: b.sources, Version: testVersion, Out: filepath.Join(scratch, "out")})
 	if err != nil {
 		return b, err
 	}
@@ -101,7 +101,7 @@ func copySources(repository, from, to string) error {
 // directory, at another time, and with a different environment and umask.
 func TestBuildIsReproducible(t *testing.T) {
 	first := sharedBuild(t)
-	root, err := FindRoot()
+	root, err := FindModuleRoot()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +116,7 @@ func TestBuildIsReproducible(t *testing.T) {
 		t.Setenv(name, value)
 	}
 	before := syscall.Umask(0o077)
-	second, err := Build(t.Context(), Options{Root: elsewhere, Version: testVersion, Out: filepath.Join(t.TempDir(), "new")})
+	second, err := Build(t.Context(), BuildOptions{Root: elsewhere, Version: testVersion, Out: filepath.Join(t.TempDir(), "new")})
 	syscall.Umask(before)
 	if err != nil {
 		t.Fatal(err)

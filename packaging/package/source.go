@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// FindRoot returns the root of the Go module that contains the working directory.
-func FindRoot() (string, error) {
+// FindModuleRoot returns the root of the Go module that contains the working directory.
+func FindModuleRoot() (string, error) {
 	dir, err := os.Getwd()
 	for ; err == nil; dir = filepath.Dir(dir) {
 		if _, statErr := os.Stat(filepath.Join(dir, "go.mod")); statErr == nil {

@@ -14,24 +14,24 @@ import (
 const releasedCommit = "a99b0c0"
 
 // buildReleased builds the packages of releasedCommit from the git history, once.
-var buildReleased = sync.OnceValues(func() (Packages, error) {
-	root, err := FindRoot()
+var buildReleased = sync.OnceValues(func() (BuildResult, error) {
+	root, err := FindModuleRoot()
 	if err != nil {
-		return Packages{}, err
+		return BuildResult{}, err
 	}
 	dir := filepath.Join(scratch, "released")
 	script := `mkdir "$3" && git -C "$1" archive "$2" | tar -x -C "$3" && ln -s "$1/.cache" "$3/.cache" &&
 		cd "$3" && go run ./packaging/package/build -version 0.1.0 -out out`
 	out, err := exec.Command("bash", "-o", "pipefail", "-ec", script, "-", root, releasedCommit, dir).CombinedOutput()
 	if err != nil {
-		return Packages{}, fmt.Errorf("build the released packages: %w: %s", err, out)
+		return BuildResult{}, fmt.Errorf("build the released packages: %w: %s", err, out)
 	}
-	return Packages{Deb: filepath.Join(dir, "out/vmctl_0.1.0_amd64.deb"), RPM: filepath.Join(dir, "out/vmctl-0.1.0-1.x86_64.rpm")}, nil
+	return BuildResult{Deb: filepath.Join(dir, "out/vmctl_0.1.0_amd64.deb"), RPM: filepath.Join(dir, "out/vmctl-0.1.0-1.x86_64.rpm")}, nil
 })
 
-func releasedPackages(t *testing.T) Packages {
+func releasedPackages(t *testing.T) BuildResult {
 	t.Helper()
-	root, err := FindRoot()
+	root, err := FindModuleRoot()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,11 +12,11 @@ var (
 	untaggedPattern = regexp.MustCompile(`^([0-9a-f]{7,40})(-dirty)?$`)
 )
 
-// Version converts the output of `git describe` into a version that both dpkg and rpm sort
+// packageVersion converts the output of `git describe` into a version that both dpkg and rpm sort
 // correctly: a release candidate before its release, and later commits after the release. In a
 // repository without tags, versions sort by commit time.
-func Version(described string, committed time.Time) (string, error) {
-	if m := taggedPattern.FindStringSubmatch(described); m != nil {
+func packageVersion(gitDescription string, commitTime time.Time) (string, error) {
+	if m := taggedPattern.FindStringSubmatch(gitDescription); m != nil {
 		version := m[1]
 		if m[2] != "" {
 			version += "~" + m[2]
@@ -33,8 +33,8 @@ func Version(described string, committed time.Time) (string, error) {
 		}
 		return version, nil
 	}
-	if m := untaggedPattern.FindStringSubmatch(described); m != nil {
-		return "0.0.0+" + committed.UTC().Format("20060102150405") + ".g" + m[1] + strings.Replace(m[2], "-", ".", 1), nil
+	if m := untaggedPattern.FindStringSubmatch(gitDescription); m != nil {
+		return "0.0.0+" + commitTime.UTC().Format("20060102150405") + ".g" + m[1] + strings.Replace(m[2], "-", ".", 1), nil
 	}
-	return "", fmt.Errorf("%q is not a valid package version: use a version such as 1.2.3 or v1.2.3-rc1", described)
+	return "", fmt.Errorf("%q is not a valid package version: use a version such as 1.2.3 or v1.2.3-rc1", gitDescription)
 }

@@ -25,7 +25,7 @@ func TestVersion(t *testing.T) {
 		"1.2.3;reboot":           "",
 		"1":                      "",
 	} {
-		got, err := Version(described, committed)
+		got, err := packageVersion(described, committed)
 		if got != want || (err != nil) != (want == "") {
 			t.Errorf("%q: %q, %v; want %q", described, got, err, want)
 		}
@@ -41,7 +41,7 @@ func TestVersionsSort(t *testing.T) {
 		{"fffffff", 0}, {"0000000", time.Second}, {"v0.1.0-rc1", 0}, {"v0.1.0-rc1-2-gfff0000", 0}, {"v0.1.0-rc2", 0},
 		{"v0.1.0", 0}, {"v0.1.0-9-gfff0000", 0}, {"v0.1.0-10-gaaa0000", 0}, {"v0.1.1", 0}, {"v0.10.0", 0},
 	} {
-		version, err := Version(step.described, committed.Add(step.later))
+		version, err := packageVersion(step.described, committed.Add(step.later))
 		if err != nil {
 			t.Fatal(err)
 		}

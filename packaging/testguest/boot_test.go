@@ -86,7 +86,7 @@ func freePort(t *testing.T) int {
 }
 
 // boot starts the guest and waits until it responds over HTTP.
-func (m *machine) boot() work.Status {
+func (m *machine) boot() work.GuestStatus {
 	m.t.Helper()
 	socket := filepath.Join(m.dir, "qmp")
 	web, echo := freePort(m.t), freePort(m.t)
@@ -122,7 +122,7 @@ func (m *machine) boot() work.Status {
 		}
 	})
 	m.connect(socket)
-	var status work.Status
+	var status work.GuestStatus
 	m.await("the guest answers", func() (err error) { status, err = m.status(); return err })
 	return status
 }
@@ -185,7 +185,7 @@ func (m *machine) waitEvent(name string) {
 	}
 }
 
-func (m *machine) status() (status work.Status, err error) {
+func (m *machine) status() (status work.GuestStatus, err error) {
 	data, err := m.get("/")
 	if err == nil {
 		err = json.Unmarshal(data, &status)
@@ -230,7 +230,7 @@ func (m *machine) await(what string, try func() error) {
 
 // waitCounter waits until the guest's counter reaches n, and fails the test if the guest reports
 // corruption.
-func (m *machine) waitCounter(n uint64) (status work.Status) {
+func (m *machine) waitCounter(n uint64) (status work.GuestStatus) {
 	m.t.Helper()
 	m.await(fmt.Sprintf("counter %d", n), func() (err error) {
 		if status, err = m.status(); err == nil && status.Counter < n {

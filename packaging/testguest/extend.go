@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 )
 
-// Extend writes to path a copy of the image's initramfs in which the given files from the host are
+// WriteExtendedInitrd writes to path a copy of the image's initramfs in which the given files from the host are
 // added or replaced.
-func (i Image) Extend(path string, files map[string]string) error {
+func (i Image) WriteExtendedInitrd(path string, hostPathByGuestPath map[string]string) error {
 	extra := &bytes.Buffer{}
 	archive := &cpio{out: extra}
-	archive.addTree(files)
+	archive.addTree(hostPathByGuestPath)
 	archive.add("TRAILER!!!", 0, nil)
 	base, err := os.ReadFile(i.Initrd)
 	if err = errors.Join(err, archive.err); err != nil {
@@ -29,21 +29,21 @@ func (i Image) Extend(path string, files map[string]string) error {
 
 // BuildLoadGenerator is like Build, but replaces the workload with the benchmarks' load generator
 // (command burden) and adds Debian's sqlite3. It writes the resulting initramfs to outDir.
-func BuildLoadGenerator(ctx context.Context, cacheDir, dir string) (Image, error) {
+func BuildLoadGenerator(ctx context.Context, cacheDir, outDir string) (Image, error) {
 	image, err := Build(ctx, cacheDir)
 	if err != nil {
 		return Image{}, err
 	}
-	burden := filepath.Join(dir, "burden")
+	burden := filepath.Join(outDir, "burden")
 	if err := run(ctx, "", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", burden, "vmctl/packaging/testguest/burden"); err != nil {
 		return Image{}, fmt.Errorf("build the burden: %w", err)
 	}
-	files, err := fetchProgram(ctx, filepath.Join(dir, "sqlite3"), "sqlite3", "usr/bin/sqlite3")
+	files, err := fetchProgram(ctx, filepath.Join(outDir, "sqlite3"), "sqlite3", "usr/bin/sqlite3")
 	if err != nil {
 		return Image{}, err
 	}
 	files["bin/workload"] = burden
 	base := image
-	image.Initrd = filepath.Join(dir, "initrd")
-	return image, base.Extend(image.Initrd, files)
+	image.Initrd = filepath.Join(outDir, "initrd")
+	return image, base.WriteExtendedInitrd(image.Initrd, files)
 }

@@ -133,7 +133,7 @@ func assemble(ctx context.Context, work, dir, workload string) error {
 	if err := writeInitrd(image.Initrd, kernel.modules, workload); err != nil {
 		return fmt.Errorf("write the initramfs: %w", err)
 	}
-	if err := image.Extend(image.AgentInitrd, agent); err != nil {
+	if err := image.WriteExtendedInitrd(image.AgentInitrd, agent); err != nil {
 		return err
 	}
 	return createDisk(ctx, filepath.Join(work, "files"), image.DiskBase)

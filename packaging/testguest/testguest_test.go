@@ -64,7 +64,7 @@ func TestGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.waitEvent("RESET")
-	third := work.Status{}
+	third := work.GuestStatus{}
 	m.await("the guest answers again", func() (err error) { third, err = m.status(); return err })
 	if third.Token == again.Token || third.Boots != 3 || third.Broken {
 		t.Errorf("after a reboot: %+v", third)
@@ -98,7 +98,7 @@ func checkEcho(t *testing.T, m *machine, token string) {
 		if err != nil {
 			return err
 		}
-		var status work.Status
+		var status work.GuestStatus
 		if err := json.Unmarshal(buffer[:n], &status); err != nil || status.Token != token || status.Counter == 0 {
 			t.Errorf("echo %s, %v", buffer[:n], err)
 		}
@@ -108,7 +108,7 @@ func checkEcho(t *testing.T, m *machine, token string) {
 
 // checkStepDatagrams checks that the guest sends exactly one datagram per step, in order.
 func checkStepDatagrams(t *testing.T, m *machine, token string) {
-	var last work.Datagram
+	var last work.StepDatagram
 	_ = m.records.SetReadDeadline(time.Now().Add(waitTimeout))
 	for range 30 {
 		buffer := make([]byte, 2048)
@@ -116,7 +116,7 @@ func checkStepDatagrams(t *testing.T, m *machine, token string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var d work.Datagram
+		var d work.StepDatagram
 		if err := json.Unmarshal(buffer[:n], &d); err != nil || d.Token != token || d.Broken || d.Clock <= last.Clock {
 			t.Fatalf("record %s, %v", buffer[:n], err)
 		}
@@ -127,13 +127,13 @@ func checkStepDatagrams(t *testing.T, m *machine, token string) {
 	}
 }
 
-func secondLog(t *testing.T, m *machine) work.History {
+func secondLog(t *testing.T, m *machine) work.LogSummary {
 	t.Helper()
 	content, err := os.ReadFile(m.disks[1])
 	if err != nil {
 		t.Fatal(err)
 	}
-	history, err := work.ReadHistory(content[:work.LogSize])
+	history, err := work.ValidateLog(content[:work.LogSize])
 	if err != nil {
 		t.Fatalf("second disk: %v", err)
 	}
@@ -159,7 +159,7 @@ func checkStaleDiskDetected(t *testing.T, m *machine) {
 		t.Fatal(err)
 	}
 	m.command("cont")
-	var status work.Status
+	var status work.GuestStatus
 	m.await("the guest notices", func() (err error) {
 		if status, err = m.status(); err == nil && !status.Broken {
 			err = fmt.Errorf("it says that all is well: %+v", status)
@@ -201,14 +201,14 @@ func checkStaleDiskDetected(t *testing.T, m *machine) {
 func TestVerifyDiskRejectsCorruption(t *testing.T) {
 	dir := t.TempDir()
 	log := make([]byte, work.LogSize)
-	token := work.NewToken()
-	memory := work.NewMemory(token, work.AlignedBuffer(work.PageSize))
-	chain := work.StartChain(work.Chain{}, token)
+	token := work.NewBootToken()
+	memory := work.NewSelfCheckingMemory(token, work.PageAlignedBuffer(work.PageSize))
+	chain := work.InitialChainHash(work.ChainHash{}, token)
 	for i := range uint64(20) {
-		r := work.Record{Sequence: i + 1, Boot: 1, Every: 1, Counter: i + 1, Token: token, Pages: 1, Previous: chain, Sample: memory.Sample(chain)}
-		chain = work.NextChain(chain, r.Counter, r.Sample)
+		r := work.LogRecord{Sequence: i + 1, Boot: 1, Every: 1, Counter: i + 1, Token: token, Pages: 1, Previous: chain, Sample: memory.SampleForChain(chain)}
+		chain = work.NextChainHash(chain, r.Counter, r.Sample)
 		r.Chain = chain
-		r.Append(log[i*work.RecordSize : i*work.RecordSize])
+		r.AppendEncoded(log[i*work.RecordSize : i*work.RecordSize])
 	}
 	disk := func(name string, corrupt func(log []byte)) string {
 		files := filepath.Join(dir, name+".d")

@@ -17,39 +17,39 @@ const LogName = "log"
 // VerifyDisk checks a copy of a raw image of the guest's first disk. After journal replay the file
 // system must be clean, and the records in the workload's log must form an unbroken hash chain. It
 // returns a human-readable summary.
-func VerifyDisk(ctx context.Context, image string) (summary string, err error) {
+func VerifyDisk(ctx context.Context, imagePath string) (summary string, err error) {
 	dir, err := os.MkdirTemp("", "verify-")
 	if err != nil {
 		return "", err
 	}
 	defer os.RemoveAll(dir)
 	disk, log := filepath.Join(dir, "disk"), filepath.Join(dir, "log")
-	if err := run(ctx, "", nil, "cp", "--sparse=always", image, disk); err != nil {
+	if err := run(ctx, "", nil, "cp", "--sparse=always", imagePath, disk); err != nil {
 		return "", err
 	}
 	// Exit status 1 means that e2fsck changed the file system, here by replaying the journal.
 	if out, err := exec.CommandContext(ctx, "e2fsck", "-y", "-E", "journal_only", disk).CombinedOutput(); err != nil {
 		if exit, ok := err.(*exec.ExitError); !ok || exit.ExitCode() != 1 {
-			return "", fmt.Errorf("replay the journal of %s: %w: %s", image, err, out)
+			return "", fmt.Errorf("replay the journal of %s: %w: %s", imagePath, err, out)
 		}
 	}
 	if out, err := exec.CommandContext(ctx, "e2fsck", "-fn", disk).CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%s: the file system is not clean: %w: %s", image, err, out)
+		return "", fmt.Errorf("%s: the file system is not clean: %w: %s", imagePath, err, out)
 	}
 	if err := run(ctx, "", nil, "debugfs", "-R", "dump /"+LogName+" "+log, disk); err != nil {
 		return "", err
 	}
-	found, err := VerifyLog(ctx, log)
+	found, err := VerifyWorkloadLog(ctx, log)
 	if err != nil {
-		return "", fmt.Errorf("%s: %w", image, err)
+		return "", fmt.Errorf("%s: %w", imagePath, err)
 	}
 	return "file system clean, " + found, nil
 }
 
-// VerifyLog checks that the records in a workload log form an unbroken chain, and returns a
+// VerifyWorkloadLog checks that the records in a workload log form an unbroken chain, and returns a
 // human-readable summary. The log is a file or the raw image of an additional disk.
-func VerifyLog(_ context.Context, log string) (summary string, err error) {
-	file, err := os.Open(log)
+func VerifyWorkloadLog(_ context.Context, logPath string) (summary string, err error) {
+	file, err := os.Open(logPath)
 	if err != nil {
 		return "", fmt.Errorf("there is no log of the workload: %w", err)
 	}
@@ -58,12 +58,12 @@ func VerifyLog(_ context.Context, log string) (summary string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("read the log of the workload: %w", err)
 	}
-	history, err := work.ReadHistory(content)
+	history, err := work.ValidateLog(content)
 	if err != nil {
-		return "", fmt.Errorf("%s: %w", log, err)
+		return "", fmt.Errorf("%s: %w", logPath, err)
 	}
 	if history.Records == 0 {
-		return "", fmt.Errorf("%s: the log is empty", log)
+		return "", fmt.Errorf("%s: the log is empty", logPath)
 	}
 	return fmt.Sprintf("%d records unbroken up to record %d (counter %d, boot %d)",
 		history.Records, history.Last.Sequence, history.Last.Counter, history.Last.Boot), nil

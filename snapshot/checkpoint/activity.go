@@ -16,9 +16,9 @@ import (
 	"vmctl/vm/guard"
 )
 
-// ActivityConfig configures the activity log and the dirty bitmaps, which limit the resync after a
+// ActivityLogConfig configures the activity log and the dirty bitmaps, which limit the resync after a
 // crash. As in DRBD, a write waits until its extent is durably marked hot in the activity log.
-type ActivityConfig struct {
+type ActivityLogConfig struct {
 	Ledger   *ledger.Ledger
 	Tracking *vm.WriteTracker
 	// Watch connects to the guard's sentinel socket. The activity log may be created only while
@@ -29,8 +29,8 @@ type ActivityConfig struct {
 	HotSet func() int64
 }
 
-// Activity is the state of a guest's DRBD-style activity log.
-type Activity struct {
+// ActivityLogStatus is the state of a guest's DRBD-style activity log.
+type ActivityLogStatus struct {
 	Hot    int64  // bytes of recently written extents, which a resync compares after a crash
 	Reason string // why there is no log; empty if the log is active
 }
@@ -56,7 +56,7 @@ const (
 
 // activityLogger keeps the activity log and QEMU's dirty bitmaps consistent with the ledger.
 type activityLogger struct {
-	ActivityConfig
+	ActivityLogConfig
 	p       *Protector
 	log     *slog.Logger
 	current atomic.Pointer[ledger.ActivityLog] // nil while writes are not logged
@@ -75,7 +75,7 @@ type activityLogger struct {
 // would become incomplete: QEMU's write filter is still installed, and this agent acknowledges its
 // requests without logging them there.
 func newActivityLogger(p *Protector) (*activityLogger, error) {
-	a := &activityLogger{ActivityConfig: *p.config.Activity, p: p, log: p.log}
+	a := &activityLogger{ActivityLogConfig: *p.config.Activity, p: p, log: p.log}
 	a.reason.Store(new("it is being started"))
 	return a, a.Ledger.DropActivityLog()
 }
@@ -105,7 +105,7 @@ func (d intentDevice) WriteAt(p []byte, off int64) (int, error) {
 
 func (d intentDevice) Discard(off, length int64, _ bool) error {
 	if log := d.a.current.Load(); log != nil {
-		return log.Mark(d.disk, off, length)
+		return log.MarkHot(d.disk, off, length)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (d intentDevice) Discard(off, length int64, _ bool) error {
 func (a *activityLogger) onWrite(disk int, off, length int64) {
 	a.wrote.Store(true)
 	if log := a.current.Load(); log != nil {
-		if err := log.Touch(disk, off, length); err != nil {
+		if err := log.RecordMirroredWrite(disk, off, length); err != nil {
 			a.log.Error("cannot remove an incomplete activity log", "error", err)
 		}
 	}
@@ -149,7 +149,7 @@ func (a *activityLogger) run(ctx context.Context) {
 		} else {
 			a.log.Warn("the guest is running without an activity log", "error", errors.Join(err, a.drop(err.Error())))
 		}
-		for errors.Is(err, vm.ErrNoFilter) || errors.Is(err, guard.ErrNoSentinel) {
+		for errors.Is(err, vm.ErrNoActivityLogFilter) || errors.Is(err, guard.ErrNoSentinel) {
 			if !sleep(ctx, coolAfter) {
 				return
 			}
@@ -182,7 +182,7 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-log.Wake():
+		case <-log.HotExtentsChanged():
 		case <-ticker.C:
 		}
 		if err := errors.Join(log.Err(), a.unlock(ctx, log)); err != nil {
@@ -199,7 +199,7 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 				err = a.rotate(ctx, nil)
 			}
 		} else if err = a.cool(ctx, log); err == nil {
-			a.p.replicator.RequestGeneration()
+			a.p.replicator.RequestLedgerGeneration()
 			nextCooling = time.Now().Add(coolBackoffFactor * time.Since(now))
 		}
 		if err != nil {
@@ -234,8 +234,8 @@ func (a *activityLogger) unlock(ctx context.Context, log *ledger.ActivityLog) er
 	if len(a.unlockClients) == 0 {
 		return nil
 	}
-	for i, extents := range log.Unlockable() {
-		for s := range extents.Spans(a.unlockClients[i].Size() &^ (filterCluster - 1)) {
+	for i, extents := range log.TakeNewlyHotExtents() {
+		for s := range extents.ByteRanges(a.unlockClients[i].Size() &^ (filterCluster - 1)) {
 			if err := a.unlockClients[i].Trim(s.Start, s.End-s.Start); err != nil {
 				return err
 			}
@@ -265,13 +265,13 @@ func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) 
 	flushed := make(chan struct{})
 	go func() {
 		defer close(flushed)
-		_ = a.Ledger.Flush() // QEMU's own flush reports errors
+		_ = a.Ledger.FlushImages() // QEMU's own flush reports errors
 	}()
 	for {
 		select {
 		case <-flushed:
 			return err
-		case <-log.Wake():
+		case <-log.HotExtentsChanged():
 			err = errors.Join(err, a.unlock(ctx, log))
 		}
 	}
@@ -295,12 +295,12 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 	}()
 	err = a.p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
 		if log != nil {
-			if exports, err = a.Tracking.InstallFilters(ctx); err != nil {
+			if exports, err = a.Tracking.InstallActivityLogFilters(ctx); err != nil {
 				return err
 			}
 		}
 		maybeIncomplete = a.untracked
-		bitmap, err = a.Tracking.Rotate(ctx)
+		bitmap, err = a.Tracking.RotateBitmaps(ctx)
 		return err
 	})
 	if err != nil {
@@ -363,15 +363,15 @@ func (a *activityLogger) close() (err error) {
 	return err
 }
 
-// Activity returns the state of the activity log, or nil if the guest does not need a log.
-func (p *Protector) Activity() *Activity {
+// ActivityLogStatus returns the state of the activity log, or nil if the guest does not need a log.
+func (p *Protector) ActivityLogStatus() *ActivityLogStatus {
 	if p.activity == nil {
 		return nil
 	}
 	if reason := p.activity.reason.Load(); reason != nil {
-		return &Activity{Reason: *reason}
+		return &ActivityLogStatus{Reason: *reason}
 	}
-	state := new(Activity)
+	state := new(ActivityLogStatus)
 	if log := p.activity.current.Load(); log != nil {
 		state.Hot, _ = log.HotBytes(time.Time{})
 	}

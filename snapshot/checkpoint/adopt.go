@@ -16,16 +16,16 @@ const (
 	reconnectPollInterval = 20 * time.Millisecond
 )
 
-// AdoptMirror continues with the mirrors of a previous agent whose dirty map has been loaded. It
+// AdoptDiskMirrors continues with the mirrors of a previous agent whose dirty map has been loaded. It
 // succeeds only if no write has bypassed the mirrors; after an error the caller must call
-// StartMirror. The replica must be durably outdated, because writes that QEMU has blocked are
+// StartDiskMirrors. The replica must be durably outdated, because writes that QEMU has blocked are
 // recorded and complete immediately, without waiting for a link.
 //
 // QEMU blocks a write while its mirror is disconnected, and resends the write to the next process
 // that serves the socket. If QEMU times out first, the job fails permanently, which Check detects.
 // A disk whose mirror has not reconnected yet is intact if it has no write in flight, because its
 // next write triggers the reconnect.
-func (p *Protector) AdoptMirror(ctx context.Context) error {
+func (p *Protector) AdoptDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}

@@ -51,13 +51,13 @@ func newTestAgent(t *testing.T, config ProtectorConfig, file string, load bool) 
 
 // startUnmirroredQEMU starts a QEMU with one disk and no mirror. file is the path for the
 // replicator's dirty map.
-func startUnmirroredQEMU(t *testing.T) (config ProtectorConfig, monitor qmptest.QEMU, file string) {
+func startUnmirroredQEMU(t *testing.T) (config ProtectorConfig, monitor qmptest.RealQEMU, file string) {
 	t.Helper()
 	dir := t.TempDir()
 	image := filepath.Join(dir, "disk.raw")
 	check(t, os.WriteFile(image, nil, 0o600))
 	check(t, os.Truncate(image, sparseDiskSize))
-	monitor = qmptest.StartQEMU(t, dir, image)
+	monitor = qmptest.StartRealQEMU(t, dir, image)
 	return mirrorConfig(monitor, dir, sparseDiskSize), monitor, filepath.Join(dir, "map")
 }
 
@@ -68,22 +68,22 @@ func TestAdoptMirror(t *testing.T) {
 	m := config.Mirror
 	agent := newTestAgent(t, config, file, false)
 	check(t, m.Start(t.Context()))
-	if err := agent.AdoptMirror(t.Context()); err == nil {
+	if err := agent.AdoptDiskMirrors(t.Context()); err == nil {
 		t.Error("kept, by the agent that made them")
 	}
-	monitor.IO(t, "write -P 7 0 1M")
+	monitor.RunQEMUIO(t, "write -P 7 0 1M")
 	agent.stop()
 
 	agent = newTestAgent(t, config, file, true)
-	check(t, agent.AdoptMirror(t.Context())) // no write is in flight
-	monitor.IO(t, "write -P 8 0 1M")
+	check(t, agent.AdoptDiskMirrors(t.Context())) // no write is in flight
+	monitor.RunQEMUIO(t, "write -P 8 0 1M")
 	if loaded, missing := agent.replicator.DirtyMapLoaded(); !loaded || len(missing) != 0 {
 		t.Errorf("after a write: loaded %t, missing %v", loaded, missing)
 	}
-	check(t, agent.AdoptMirror(t.Context()))
+	check(t, agent.AdoptDiskMirrors(t.Context()))
 	agent.stop()
 
-	monitor.IO(t, "aio_write -q -P 9 0 1M")
+	monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
 	eventually(t, "a write waits", func() bool {
 		waiting, err := m.BlockedDisk(t.Context(), []string{"disk"})
 		check(t, err)
@@ -93,7 +93,7 @@ func TestAdoptMirror(t *testing.T) {
 		t.Errorf("with a mirror that has connected: %q %v", waiting, err)
 	}
 	agent = newTestAgent(t, config, file, true) // QEMU reconnects within a second
-	check(t, agent.AdoptMirror(t.Context()))
+	check(t, agent.AdoptDiskMirrors(t.Context()))
 	eventually(t, "the write is through", func() bool {
 		waiting, err := m.BlockedDisk(t.Context(), []string{"disk"})
 		check(t, err)
@@ -102,8 +102,8 @@ func TestAdoptMirror(t *testing.T) {
 	check(t, m.Check(t.Context()))
 
 	// A failed mirror stays failed across changes of the run state.
-	monitor.CutMirror(t)
-	monitor.IO(t, "write -P 3 0 1M")
+	monitor.YankMirror(t)
+	monitor.RunQEMUIO(t, "write -P 3 0 1M")
 	for _, then := range []string{"cont", "stop", "cont"} {
 		if err := m.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
 			t.Errorf("before %s: %v", then, err)
@@ -117,21 +117,21 @@ func TestAdoptMirror(t *testing.T) {
 	if len(jobs) != 1 || jobs[0].IOStatus != "ok" {
 		t.Errorf("this QEMU does not forget a job's error: what is tested here? %v", jobs)
 	}
-	if err := agent.AdoptMirror(t.Context()); !errors.Is(err, vm.ErrMirror) || !strings.Contains(err.Error(), "disk") {
+	if err := agent.AdoptDiskMirrors(t.Context()); !errors.Is(err, vm.ErrMirror) || !strings.Contains(err.Error(), "disk") {
 		t.Errorf("kept: %v", err)
 	}
 	if err := agent.onDisksSynced(t.Context()); !errors.Is(err, vm.ErrMirror) || len(agent.mirrorErr) != 1 {
 		t.Errorf("a replica that lacks a write counts: %v", err)
 	}
 	agent.config.Mirror = unresponsiveMirror{}
-	if err := agent.StartMirror(t.Context()); !errors.Is(err, errUnresponsive) {
+	if err := agent.StartDiskMirrors(t.Context()); !errors.Is(err, errUnresponsive) {
 		t.Errorf("started: %v", err)
 	}
 	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
 		t.Error("mirrors are taken down before it is known that writes may go past them")
 	}
 	agent.config.Mirror = m
-	check(t, agent.StartMirror(t.Context()))
+	check(t, agent.StartDiskMirrors(t.Context()))
 	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
 		t.Error("with mirrors made anew, what is known of the old ones still counts")
 	}

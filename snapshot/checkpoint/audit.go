@@ -65,9 +65,9 @@ func (p *Protector) auditBytes(now time.Time, bytes int64) (repair bool, err err
 	return false, err
 }
 
-// MemoryVerification is the result of comparing guest memory with the replica. Compared and
+// MemoryVerifyResult is the result of comparing guest memory with the replica. Compared and
 // Differed are in bytes.
-type MemoryVerification struct {
+type MemoryVerifyResult struct {
 	Compared, Differed int64
 	Missed             bool // the dirty-page tracker had missed a page
 }
@@ -75,7 +75,7 @@ type MemoryVerification struct {
 // VerifyMemory audits all guest memory and then compares the replica's memory with what was sent to
 // it. Checkpoints continue meanwhile, and a checkpoint has repaired any differences by the time
 // VerifyMemory returns. progress is called after each step.
-func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerification)) (v MemoryVerification, err error) {
+func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerifyResult)) (v MemoryVerifyResult, err error) {
 	if p.sender == nil {
 		return v, nil
 	}
@@ -97,10 +97,10 @@ func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerifi
 			return repair, err
 		})
 	}
-	var c replica.CompareResult
+	var c replica.RAMCompareResult
 	for ; err == nil && !c.Last; progress(v) {
 		err = p.runBetweenCheckpoints(ctx, func(ctx context.Context) (_ bool, err error) {
-			c, err = p.sender.Compare(ctx, c.Next)
+			c, err = p.sender.CompareRAM(ctx, c.Next)
 			v.Compared, v.Differed = v.Compared+int64(c.Pages)*memory.PageSize, v.Differed+int64(c.Differed)*memory.PageSize
 			return c.Differed > 0, err
 		})

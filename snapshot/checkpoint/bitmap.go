@@ -9,22 +9,22 @@ import (
 	"vmctl/vm"
 )
 
-// ReadBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a bitmap
+// ReadDirtyBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a bitmap
 // has no entry. Concurrent callers must use different labels.
-func ReadBitmaps(ctx context.Context, t *vm.WriteTracker, label string) (ledger.Maps, error) {
-	written := ledger.Maps{}
-	err := t.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
-		if written[disk] = (ledger.Set{}); export == "" {
+func ReadDirtyBitmaps(ctx context.Context, tracker *vm.WriteTracker, label string) (ledger.ChunksByDisk, error) {
+	written := ledger.ChunksByDisk{}
+	err := tracker.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
+		if written[disk] = (ledger.ChunkSet{}); export == "" {
 			return nil
 		}
-		client, err := nbd.DialBitmap(ctx, t.NBDSocket, export, export)
+		client, err := nbd.DialBitmap(ctx, tracker.NBDSocket, export, export)
 		if err != nil {
 			return err
 		}
 		defer client.Close()
 		defer context.AfterFunc(ctx, func() { client.Close() })()
 		for at := int64(0); at < client.Size(); {
-			extents, err := client.Extents(at, min(1<<30, client.Size()-at))
+			extents, err := client.BlockStatus(at, min(1<<30, client.Size()-at))
 			if err != nil {
 				return err
 			}
@@ -40,47 +40,47 @@ func ReadBitmaps(ctx context.Context, t *vm.WriteTracker, label string) (ledger.
 	return written, err
 }
 
-// AbsorbBitmaps moves the contents of QEMU's dirty bitmaps into the ledger, for a guest without
+// MoveDirtyBitmapsToLedger moves the contents of QEMU's dirty bitmaps into the ledger, for a guest without
 // mirrors. Concurrent writes stay in the new bitmap.
-func AbsorbBitmaps(ctx context.Context, t *vm.WriteTracker, changes *ledger.Ledger) error {
-	if len(t.Disks) == 0 {
+func MoveDirtyBitmapsToLedger(ctx context.Context, tracker *vm.WriteTracker, diskLedger *ledger.Ledger) error {
+	if len(tracker.Disks) == 0 {
 		return nil
 	}
 	var disks []string
-	for _, d := range t.Disks {
+	for _, d := range tracker.Disks {
 		disks = append(disks, d.Name)
 	}
 	// Save the ledger before starting new bitmaps. A new bitmap would make a disk that had none
 	// look tracked, so the ledger must first record that the disk was untracked.
 	absorb := func() error {
-		written, err := ReadBitmaps(ctx, t, "absorb")
+		written, err := ReadDirtyBitmaps(ctx, tracker, "absorb")
 		if err != nil {
 			return err
 		}
-		changes.AddDirtyBitmaps(disks, written, false)
-		return changes.Save()
+		diskLedger.AddDirtyBitmaps(disks, written, false)
+		return diskLedger.Save()
 	}
 	if err := absorb(); err != nil {
 		return err
 	}
-	bitmap, err := t.Rotate(ctx)
+	bitmap, err := tracker.RotateBitmaps(ctx)
 	if err == nil {
 		err = absorb()
 	}
 	if err != nil {
 		return err
 	}
-	return t.DropBitmaps(ctx, bitmap)
+	return tracker.DropBitmaps(ctx, bitmap)
 }
 
 // beforeMirrorsStop records that writes may bypass the mirrors from now on. Call it before stopping
 // the mirrors.
 func (p *Protector) beforeMirrorsStop(reason string) error {
 	if p.activity == nil {
-		return p.replicator.Recheck()
+		return p.replicator.RequestFullResync()
 	}
 	p.activity.halt()
-	return errors.Join(p.replicator.Unmirror(), p.activity.drop(reason))
+	return errors.Join(p.replicator.BeforeMirrorJobsChange(), p.activity.drop(reason))
 }
 
 // afterMirrorsStart resumes write tracking once the mirrors are running. adopted means that a
@@ -89,13 +89,13 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	if p.activity == nil {
 		return nil
 	}
-	written, err := ReadBitmaps(ctx, p.activity.Tracking, "resync")
+	written, err := ReadDirtyBitmaps(ctx, p.activity.Tracking, "resync")
 	if err != nil {
 		return err
 	}
 	if adopted {
-		p.replicator.AdoptMirrors(written)
-	} else if err := p.replicator.Remirror(written); err != nil {
+		p.replicator.AdoptMirrorJobs(written)
+	} else if err := p.replicator.AfterMirrorJobsStart(written); err != nil {
 		return err
 	}
 	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked { // record the untracked disk now; once it gets a bitmap, it looks tracked
@@ -107,10 +107,10 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	return nil
 }
 
-// ShareChanges asks the replica to start tracking the disk blocks that change after the ledger's
+// ShareChangedBlockTracking asks the replica to start tracking the disk blocks that change after the ledger's
 // newest snapshots, so that backups from the replica can be incremental. It does not wait.
-func (p *Protector) ShareChanges() {
+func (p *Protector) ShareChangedBlockTracking() {
 	if p.replicator != nil {
-		p.replicator.RequestGeneration()
+		p.replicator.RequestLedgerGeneration()
 	}
 }

@@ -16,8 +16,8 @@ import (
 // checkpointRetryInterval is the wait after a skipped checkpoint.
 const checkpointRetryInterval = 100 * time.Millisecond
 
-// Report describes a committed checkpoint and its cost.
-type Report struct {
+// Stats describes a committed checkpoint and its cost.
+type Stats struct {
 	Sequence      uint64
 	Time          time.Time     // when the guest was paused
 	PrepareTime   time.Duration // from the start of the checkpoint to the pause
@@ -66,7 +66,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 		}
 		p.timing.add(report)
 		if overrun || !transient {
-			p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), !p.copy.IsTracked()))
+			p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), !p.copy.HasDirtyTracker()))
 		}
 		next := func() time.Time {
 			return p.timing.next(began, p.outputWaitingSince, interval(), p.pace().Interval, p.budget())
@@ -108,7 +108,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 			synced = true
 			if gated { // output is buffered, so keep taking checkpoints while Synced runs
 				syncResult = make(chan error, 1)
-				take = func(ctx context.Context) (Report, error) { return takeCheckpoint(ctx, p, nil) }
+				take = func(ctx context.Context) (Stats, error) { return takeCheckpoint(ctx, p, nil) }
 				syncCall.Go(func() { syncResult <- p.config.Synced(ctx) })
 			} else if err := p.config.Synced(ctx); err != nil {
 				return err
@@ -132,18 +132,18 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 	}
 }
 
-// StrictOutput is an output buffer that may keep holding packets after the link to the peer has
+// StrictOutputBuffer is an output buffer that may keep holding packets after the link to the peer has
 // closed, as with `degraded: hold`.
-type StrictOutput interface {
-	Output
-	Strict() bool
+type StrictOutputBuffer interface {
+	OutputBuffer
+	BlocksWhenUnprotected() bool
 }
 
 // isOutputStarved reports whether buffered output has waited so long for a checkpoint that the link
 // should be closed to release the output. It returns false with `degraded: hold`, because closing
 // the link would then release nothing and would only make the replica outdated.
 func isOutputStarved(p *Protector, since time.Time) bool {
-	if output, ok := p.config.Output.(StrictOutput); ok && output.Strict() {
+	if output, ok := p.config.Output.(StrictOutputBuffer); ok && output.BlocksWhenUnprotected() {
 		return false
 	}
 	return p.budget().Latency > 0 && time.Since(since) > cmp.Or(p.config.testAckTimeout, ackTimeout)
@@ -186,7 +186,7 @@ func (p *Protector) waitForNextCheckpoint(ctx context.Context, next func() time.
 			}
 			return nil
 		case req := <-p.invalidations:
-			err := p.sender.Invalidate(req.ctx, req.reason)
+			err := p.sender.InvalidateCheckpoints(req.ctx, req.reason)
 			req.done <- err
 			return err
 		case at := <-outputPending(p.config.Output):
@@ -206,11 +206,11 @@ func (p *Protector) waitForNextCheckpoint(ctx context.Context, next func() time.
 
 // outputPending returns the channel that reports packets waiting for a checkpoint, or nil if output
 // is nil.
-func outputPending(output Output) <-chan time.Time {
+func outputPending(output OutputBuffer) <-chan time.Time {
 	if output == nil {
 		return nil
 	}
-	return output.Pending()
+	return output.WaitingSince()
 }
 
 // connectionsInterval is how often changes to the guest's open connections are sent to the peer
@@ -226,20 +226,20 @@ func (p *Protector) sendConnections(ctx context.Context) error {
 		return nil
 	}
 	p.sentConnections = open
-	return p.sender.SendConnections(ctx, open)
+	return p.sender.SendGuestConnections(ctx, open)
 }
 
 // checkpoint captures a checkpoint and sends it.
-func (p *Protector) checkpoint(ctx context.Context) (Report, error) {
+func (p *Protector) checkpoint(ctx context.Context) (Stats, error) {
 	return takeCheckpoint(ctx, p, p.config.IsOutdated)
 }
 
 // takeCheckpoint implements checkpoint. isOutdated reports whether the peer may discard its current
 // checkpoint; nil means that it may not.
-func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (Report, error) {
+func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (Stats, error) {
 	release, err := p.lockCapture(ctx)
 	if err != nil {
-		return Report{}, err
+		return Stats{}, err
 	}
 	defer release()
 	began := time.Now()
@@ -249,7 +249,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 		if errors.Is(err, errTooBusy) {
 			wasted = time.Since(began)
 		}
-		return Report{wasted: wasted}, fmt.Errorf("take a checkpoint: %w", err)
+		return Stats{wasted: wasted}, fmt.Errorf("take a checkpoint: %w", err)
 	}
 	// A failed mirror stays failed, so the check can run after the pause and in parallel with the
 	// transfer.
@@ -259,23 +259,23 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	mirrorCheck.Go(func() { checkErr = p.checkMirrors(ctx) })
 	captured.BeforeCommit = func() error { mirrorCheck.Wait(); return checkErr }
 	captured.Outdated, captured.Awaited = isOutdated != nil && isOutdated(), p.budget().Latency > 0
-	sent, err := p.sender.Send(ctx, captured.Outgoing)
+	sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
 	if mirrorErr := captured.BeforeCommit(); mirrorErr != nil {
-		return Report{}, fmt.Errorf("take a checkpoint: %w", mirrorErr)
+		return Stats{}, fmt.Errorf("take a checkpoint: %w", mirrorErr)
 	}
 	if err != nil {
-		return Report{}, err
+		return Stats{}, err
 	}
 	if p.config.Output != nil {
-		p.config.Output.Release(captured.Sequence)
+		p.config.Output.ReleaseCheckpoint(captured.Sequence)
 	}
 	if p.skipsPrecopy() {
-		p.copy.Refresh()
+		p.copy.CollectDirty()
 	}
-	p.copy.Buffer().Trim(bufferSize(p.config.RAMSize))
+	p.copy.Buffer().FreeUnused(bufferSize(p.config.RAMSize))
 	p.log.Debug("checkpoint", "sequence", captured.Sequence, "pause", captured.pause, "stop", captured.pausedAt.Sub(captured.requestedAt), "memory", captured.memory.Duration,
 		"devices", captured.deviceTime, "continue", captured.resumeTime, "send", sent.WriteTime, "acknowledge", sent.Duration-sent.WriteTime, "pages", sent.Pages, "bytes", sent.Bytes+uint64(sent.DeviceStateBytes))
-	return Report{Sequence: captured.Sequence, Time: captured.pausedAt, PrepareTime: max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0), Throttled: captured.throttled, rates: captured.rates, Pause: captured.pause, Full: sent.Full, PausePages: captured.memory.Pages,
+	return Stats{Sequence: captured.Sequence, Time: captured.pausedAt, PrepareTime: max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0), Throttled: captured.throttled, rates: captured.rates, Pause: captured.pause, Full: sent.Full, PausePages: captured.memory.Pages,
 		Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration, RateLimitWait: sent.RateLimitWait, SlowdownTime: captured.slowdownTime,
 		PageBytes: int64(sent.Pages) * memory.PageSize, Rate: sent.Rate}, nil
 }
@@ -284,7 +284,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 // resumes.
 func (p *Protector) captureCheckpoint(ctx context.Context, outdated bool) (captured capturedState, err error) {
 	captured.Outdated = outdated
-	if err := p.sender.Reserve(ctx, outdated); err != nil {
+	if err := p.sender.CheckPeerMemory(ctx, outdated); err != nil {
 		return captured, err
 	}
 	if err := p.precopy(ctx, &captured); err != nil {
@@ -293,9 +293,9 @@ func (p *Protector) captureCheckpoint(ctx context.Context, outdated bool) (captu
 	if captured.Sequence, err = p.sender.NextSequence(); err != nil {
 		return captured, err
 	}
-	captured.copyMemory = func(ctx context.Context) (memory.Stats, error) {
+	captured.copyMemory = func(ctx context.Context) (memory.CopyStats, error) {
 		stats, err := p.copyPaused(ctx, captured.buffer)
-		if err == nil && p.copy.Pending() > 0 {
+		if err == nil && p.copy.PendingPages() > 0 {
 			err = errOverflow
 		}
 		return stats, err

@@ -65,16 +65,16 @@ func TestSlowLinkLengthensTheInterval(t *testing.T) {
 	defer cancel()
 	var working sync.WaitGroup
 	working.Go(func() { g.work(ctx) })
-	var reports []Report
+	var reports []Stats
 	working.Go(func() {
 		for ; len(reports) < wantReports && ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
-			if last := p.Last(); last.Sequence != 0 && (len(reports) == 0 || last.Sequence != reports[len(reports)-1].Sequence) {
+			if last := p.LastCheckpoint(); last.Sequence != 0 && (len(reports) == 0 || last.Sequence != reports[len(reports)-1].Sequence) {
 				reports = append(reports, last)
 			}
 		}
 		cancel()
 	})
-	err := p.Protect(ctx, nil, dial, func() time.Duration { return 20 * time.Millisecond })
+	err := p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return 20 * time.Millisecond })
 	cancel()
 	working.Wait()
 	if !errors.Is(err, context.Canceled) || len(reports) < wantReports || !g.running.Load() {

@@ -45,7 +45,7 @@ type fakeGuest struct {
 func newFakeGuest(t testing.TB, size int, write func([]byte)) *fakeGuest {
 	t.Helper()
 	g := &fakeGuest{path: filepath.Join(shmtest.TempDir(t), "ram"), write: write}
-	file, err := memory.Create(g.path, int64(size))
+	file, err := memory.CreateImage(g.path, int64(size))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func (g *fakeGuest) Exclusive(ctx context.Context, f func(context.Context) error
 
 // protect creates a Protector and a replica for the guest. slow, if not nil, wraps the connection
 // between them.
-func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protector, Dial) {
+func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protector, DialFunc) {
 	t.Helper()
 	dir := filepath.Dir(g.path)
 	r, err := replica.Open(t.Context(), replica.Config{Dir: filepath.Join(dir, "s"), RAMDir: filepath.Join(dir, "r"), Name: "g"})
@@ -145,18 +145,18 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 		}
 		receiving.Wait()
 	})
-	return p, func(context.Context) (Stream, mirror.PeerInfo, error) {
+	return p, func(context.Context) (Stream, mirror.ReplicaInfo, error) {
 		near, far := net.Pipe()
 		if slow != nil {
 			near = slow(near)
 		}
-		receiving.Go(func() { _ = r.Receive(context.Background(), wire.NewConn(far, wire.Options{})) })
-		return wire.NewConn(near, wire.Options{}), mirror.PeerInfo{}, nil
+		receiving.Go(func() { _ = r.ReceiveCheckpoints(context.Background(), wire.NewConn(far, wire.Options{})) })
+		return wire.NewConn(near, wire.Options{}), mirror.ReplicaInfo{}, nil
 	}
 }
 
 // checkpoint takes a checkpoint immediately.
-func (g *fakeGuest) checkpoint(t testing.TB, p *Protector) Report {
+func (g *fakeGuest) checkpoint(t testing.TB, p *Protector) Stats {
 	t.Helper()
 	report, err := p.checkpoint(t.Context())
 	if err != nil {
@@ -191,7 +191,7 @@ func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tracker, err := uffd.Track(uffd.Target{PID: os.Getpid(), RAM: g.path, Mode: mode, Descriptor: descriptor})
+		tracker, err := uffd.TrackDirtyPages(uffd.TrackingTarget{PID: os.Getpid(), RAM: g.path, Mode: mode, Descriptor: descriptor})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -97,14 +97,14 @@ func traceScenario(t *testing.T, ending string) []string {
 	if err := g.runScenario(ending); err != nil || g.acked != 6 && !strings.HasPrefix(ending, "resync") && !strings.HasPrefix(ending, "grown") {
 		t.Fatalf("undisturbed: checkpoint %d, %v", g.acked, err)
 	}
-	return p.Trace()
+	return p.ChangeDescriptions()
 }
 
 // cut is a scenario that was interrupted.
 type cut struct {
 	*scriptedOwner
 	dir         string
-	p           *durabletest.Disk
+	p           *durabletest.CrashSimulator
 	description string // describes the interrupted operation
 }
 
@@ -119,9 +119,9 @@ func newCut(t *testing.T, ending string, at int, torn bool) *cut {
 	c.scriptedOwner = newScriptedOwner(t, 1, config)
 	_ = c.runScenario(ending)
 	c.p.Crash()
-	c.description = c.p.Trace()[min(at, len(c.p.Trace()))-1]
+	c.description = c.p.ChangeDescriptions()[min(at, len(c.p.ChangeDescriptions()))-1]
 	c.description = fmt.Sprintf("%s, cut at change %d torn %v", c.description, at, torn)
-	if ending == "resume" && at > len(c.p.Trace()) && !c.promoted {
+	if ending == "resume" && at > len(c.p.ChangeDescriptions()) && !c.promoted {
 		t.Fatal("it lived to its end and was not taken over")
 	}
 	return c
@@ -217,7 +217,7 @@ func (c *cut) checkPowerCut(seed uint64) {
 		err = c.checkReprotect(other)
 	}
 	if err != nil {
-		t.Errorf("%s, power cut with seed %d: %v\nchanges: %s", c.description, seed, err, strings.Join(c.p.Trace()[max(len(c.p.Trace())-40, 0):], ", "))
+		t.Errorf("%s, power cut with seed %d: %v\nchanges: %s", c.description, seed, err, strings.Join(c.p.ChangeDescriptions()[max(len(c.p.ChangeDescriptions())-40, 0):], ", "))
 	}
 	must(t, errors.Join(os.RemoveAll(root), os.RemoveAll(other), os.RemoveAll(other+"-ram"), os.RemoveAll(root+"-ram")))
 }

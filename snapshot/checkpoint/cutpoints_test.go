@@ -27,7 +27,7 @@ var endings = map[string]func(g *scriptedOwner) error{
 	},
 	"void": func(g *scriptedOwner) error {
 		g.invalidating = true
-		err := g.sender.Invalidate(context.Background(), "the user stopped it")
+		err := g.sender.InvalidateCheckpoints(context.Background(), "the user stopped it")
 		g.invalidated = err == nil
 		return err
 	},

@@ -65,14 +65,14 @@ const (
 type trackedDisk struct {
 	t          *testing.T
 	dir, image string
-	qemu       qmptest.QEMU
+	qemu       qmptest.RealQEMU
 }
 
 func newTrackedDisk(t *testing.T) *trackedDisk {
 	b := &trackedDisk{t: t, dir: t.TempDir()}
 	b.image = filepath.Join(b.dir, "disk.raw")
 	must(t, errors.Join(os.WriteFile(b.image, nil, 0o600), os.Truncate(b.image, trackedSize)))
-	b.qemu = qmptest.StartQEMU(t, b.dir, b.image)
+	b.qemu = qmptest.StartRealQEMU(t, b.dir, b.image)
 	return b
 }
 
@@ -86,7 +86,7 @@ func (b *trackedDisk) tracked() *vm.WriteTracker {
 // filtered adds the block node that the copy-before-write filter needs, and serves the filter's NBD
 // target.
 func (b *trackedDisk) filtered() (*vm.WriteTracker, *intentRecorder) {
-	t, tracking, nodes := b.t, b.tracked(), vm.InitialNodes(0)
+	t, tracking, nodes := b.t, b.tracked(), vm.InitialBlockNodes(0)
 	raw := func(name, child string) map[string]any {
 		return map[string]any{"driver": "raw", "node-name": name, "file": child, "discard": "unmap"}
 	}
@@ -106,7 +106,7 @@ func (b *trackedDisk) filtered() (*vm.WriteTracker, *intentRecorder) {
 
 func (b *trackedDisk) writeAt(megabyte, pattern int) {
 	b.t.Helper()
-	b.qemu.IO(b.t, fmt.Sprintf("write -P %d %dM 64k", pattern, megabyte))
+	b.qemu.RunQEMUIO(b.t, fmt.Sprintf("write -P %d %dM 64k", pattern, megabyte))
 }
 
 func (b *trackedDisk) nodeCount() int {
@@ -122,13 +122,13 @@ func TestFilterAnnouncesEachKindOfWrite(t *testing.T) {
 	for megabyte := range 3 {
 		b.writeAt(megabyte, oldData)
 	}
-	_, err := tracking.InstallFilters(t.Context())
+	_, err := tracking.InstallActivityLogFilters(t.Context())
 	must(t, err)
 	b.writeAt(0, newData)
-	b.qemu.IO(t, "write -z 1M 64k")
-	b.qemu.IO(t, "discard 2M 64k")
+	b.qemu.RunQEMUIO(t, "write -z 1M 64k")
+	b.qemu.RunQEMUIO(t, "discard 2M 64k")
 	b.writeAt(9, newData) // writes into a hole of the image
-	b.qemu.IO(t, "read 20M 64k")
+	b.qemu.RunQEMUIO(t, "read 20M 64k")
 	target.expect(0, 1, 2, 9)
 }
 
@@ -136,7 +136,7 @@ func TestUnlockLastsUntilTheNextFilter(t *testing.T) {
 	b := newTrackedDisk(t)
 	tracking, target := b.filtered()
 	unfiltered := b.nodeCount()
-	exports, err := tracking.InstallFilters(t.Context())
+	exports, err := tracking.InstallActivityLogFilters(t.Context())
 	must(t, err)
 	filtered := b.nodeCount()
 	b.writeAt(6, oldData)
@@ -145,12 +145,12 @@ func TestUnlockLastsUntilTheNextFilter(t *testing.T) {
 	client, err := nbd.Dial(t.Context(), tracking.NBDSocket, exports[0])
 	must(t, err)
 	must(t, errors.Join(client.Trim(4<<20, 4<<20), client.Close()))
-	b.qemu.IO(t, fmt.Sprintf("read -P %d 6M 64k", oldData)) // the trim did not reach the disk
+	b.qemu.RunQEMUIO(t, fmt.Sprintf("read -P %d 6M 64k", oldData)) // the trim did not reach the disk
 	b.writeAt(4, oldData)
 	b.writeAt(8, oldData)
 	target.expect(8)
 
-	_, err = tracking.InstallFilters(t.Context())
+	_, err = tracking.InstallActivityLogFilters(t.Context())
 	must(t, err)
 	b.writeAt(4, newData)
 	target.expect(4)
@@ -158,7 +158,7 @@ func TestUnlockLastsUntilTheNextFilter(t *testing.T) {
 		t.Errorf("QEMU has %d nodes after the second filter, and had %d after the first", now, filtered)
 	}
 
-	must(t, tracking.RemoveFilters(t.Context()))
+	must(t, tracking.RemoveActivityLogFilters(t.Context()))
 	b.writeAt(12, newData)
 	target.expect()
 	if now := b.nodeCount(); now != unfiltered {
@@ -171,13 +171,13 @@ func TestFailedFilterLeaksNoNodes(t *testing.T) {
 	tracking, _ := b.filtered()
 	before := b.nodeCount()
 	tracking.Disks = append(tracking.Disks, vm.BlockDevice{Monitor: b.qemu, Name: "missing", Number: 1})
-	if _, err := tracking.InstallFilters(t.Context()); err == nil || b.nodeCount() != before {
+	if _, err := tracking.InstallActivityLogFilters(t.Context()); err == nil || b.nodeCount() != before {
 		t.Errorf("QEMU has %d nodes, and had %d: %v", b.nodeCount(), before, err)
 	}
 }
 
 func TestGuestFromPreviousReleaseGetsNoFilter(t *testing.T) {
-	if _, err := newTrackedDisk(t).tracked().InstallFilters(t.Context()); !errors.Is(err, vm.ErrNoFilter) {
+	if _, err := newTrackedDisk(t).tracked().InstallActivityLogFilters(t.Context()); !errors.Is(err, vm.ErrNoActivityLogFilter) {
 		t.Fatal(err)
 	}
 }
@@ -197,7 +197,7 @@ func TestBitmapsHaveWritesUntilTheyAreDropped(t *testing.T) {
 				return err
 			}
 			defer client.Close()
-			extents, err := client.Extents(0, trackedSize)
+			extents, err := client.BlockStatus(0, trackedSize)
 			var at int64
 			for _, e := range extents {
 				if !e.Zero {
@@ -213,11 +213,11 @@ func TestBitmapsHaveWritesUntilTheyAreDropped(t *testing.T) {
 	}
 	b.writeAt(1, oldData)
 	expect("no bitmap")
-	_, err := tracking.Rotate(t.Context())
+	_, err := tracking.RotateBitmaps(t.Context())
 	must(t, err)
 	expect("written:")
 	b.writeAt(2, oldData)
-	second, err := tracking.Rotate(t.Context())
+	second, err := tracking.RotateBitmaps(t.Context())
 	must(t, err)
 	b.writeAt(3, oldData)
 	expect("written: 2M+64k 3M+64k")

@@ -27,7 +27,7 @@ func TestInvalidateDuringCheckpoint(t *testing.T) {
 		synced := make(chan struct{}, 1)
 		p.config.Synced = func(context.Context) error { synced <- struct{}{}; return nil }
 		done := make(chan error, 1)
-		go func() { done <- p.Protect(ctx, nil, dial, func() time.Duration { return time.Millisecond }) }()
+		go func() { done <- p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return time.Millisecond }) }()
 		<-synced
 		g.runLock.Lock()
 		for at := 0; at < size; at += 8 {
@@ -35,7 +35,7 @@ func TestInvalidateDuringCheckpoint(t *testing.T) {
 		}
 		g.runLock.Unlock()
 		time.Sleep(time.Duration(70*n) * time.Millisecond)
-		if err := p.Invalidate(ctx, "the guest shut itself down"); err != nil {
+		if err := p.InvalidateCheckpoints(ctx, "the guest shut itself down"); err != nil {
 			t.Errorf("not voided: %v", err)
 		}
 		cancel()

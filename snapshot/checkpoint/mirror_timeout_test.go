@@ -19,7 +19,7 @@ import (
 
 // orphanedGuest is a QEMU whose agent goes down. The guest appears to be paused by the user.
 type orphanedGuest struct {
-	qmptest.QEMU
+	qmptest.RealQEMU
 	t      *testing.T
 	dir    string
 	image  string
@@ -28,13 +28,13 @@ type orphanedGuest struct {
 }
 
 // shortReconnectQEMU makes QEMU wait only one second for an agent that is down.
-type shortReconnectQEMU struct{ qmptest.QEMU }
+type shortReconnectQEMU struct{ qmptest.RealQEMU }
 
 func (h shortReconnectQEMU) Execute(ctx context.Context, command string, args, reply any) error {
 	if command == "blockdev-add" {
 		args.(map[string]any)["reconnect-delay"] = 1
 	}
-	return h.QEMU.Execute(ctx, command, args, reply)
+	return h.RealQEMU.Execute(ctx, command, args, reply)
 }
 
 func (g *orphanedGuest) QueryStatus(context.Context) (string, error)             { return "paused", nil }
@@ -55,10 +55,10 @@ func newOrphanedGuest(t *testing.T) *orphanedGuest {
 	g := &orphanedGuest{t: t, dir: dir, image: filepath.Join(dir, "disk.raw")}
 	must(t, os.WriteFile(g.image, nil, 0o600))
 	must(t, os.Truncate(g.image, orphanedDiskSize))
-	ram, err := memory.Create(filepath.Join(dir, "ram"), testRAMSize)
+	ram, err := memory.CreateImage(filepath.Join(dir, "ram"), testRAMSize)
 	must(t, errors.Join(err, ram.Close()))
-	g.QEMU = qmptest.StartQEMU(t, dir, g.image)
-	g.config = mirrorConfig(shortReconnectQEMU{g.QEMU}, dir, orphanedDiskSize)
+	g.RealQEMU = qmptest.StartRealQEMU(t, dir, g.image)
+	g.config = mirrorConfig(shortReconnectQEMU{g.RealQEMU}, dir, orphanedDiskSize)
 	g.peer, err = OpenReplica(t.Context(), ReplicaConfig{UUID: "g", Epoch: 1, Dir: filepath.Join(dir, "replica"), RAMDir: filepath.Join(dir, "replica-ram"),
 		Disks: []DiskImage{{Name: "disk", Path: filepath.Join(dir, "replica.raw"), Size: orphanedDiskSize}}, MaxRAM: func() int64 { return testRAMSize }, Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
@@ -96,14 +96,14 @@ func (g *orphanedGuest) protectOnce(p *Protector, until func() bool) error {
 	ctx, cancel := context.WithCancel(g.t.Context())
 	defer cancel()
 	result := make(chan error, 1)
-	dial := func(serve func(context.Context, Stream) error) Dial {
-		return func(context.Context) (Stream, mirror.PeerInfo, error) {
-			peerInfo, err := g.peer.Describe()
+	dial := func(serve func(context.Context, Stream) error) DialFunc {
+		return func(context.Context) (Stream, mirror.ReplicaInfo, error) {
+			peerInfo, err := g.peer.PrepareDiskHandshake()
 			return connect(serve), peerInfo, err
 		}
 	}
 	go func() {
-		result <- p.Protect(ctx, dial(g.peer.ServeDisks), dial(g.peer.ServeCheckpoints), func() time.Duration { return 50 * time.Millisecond })
+		result <- p.ReplicateOverLink(ctx, dial(g.peer.ReceiveDiskWrites), dial(g.peer.ReceiveCheckpoints), func() time.Duration { return 50 * time.Millisecond })
 	}()
 	for deadline := time.Now().Add(30 * time.Second); !until(); {
 		select {
@@ -112,7 +112,7 @@ func (g *orphanedGuest) protectOnce(p *Protector, until func() bool) error {
 		case <-time.After(5 * time.Millisecond):
 		}
 		if time.Now().After(deadline) {
-			g.t.Fatalf("nothing happened: disks %+v, checkpoint %+v", p.Disks(), p.Last())
+			g.t.Fatalf("nothing happened: disks %+v, checkpoint %+v", p.MirrorState(), p.LastCheckpoint())
 		}
 	}
 	cancel()
@@ -134,25 +134,25 @@ func (g *orphanedGuest) committed() uint64 {
 func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 	g := newOrphanedGuest(t)
 	first := g.agent()
-	must(t, first.StartMirror(t.Context()))
-	must(t, g.protect(first, func() bool { return first.Last().Sequence != 0 }))
-	g.IO(t, "write -P 1 0 1M")
+	must(t, first.StartDiskMirrors(t.Context()))
+	must(t, g.protect(first, func() bool { return first.LastCheckpoint().Sequence != 0 }))
+	g.RunQEMUIO(t, "write -P 1 0 1M")
 	must(t, first.Close())
 	before := g.committed()
 
-	g.IO(t, "write -P 2 64k 64k") // waits for the agent, then bypasses the mirror
+	g.RunQEMUIO(t, "write -P 2 64k 64k") // waits for the agent, then bypasses the mirror
 	if err := g.config.Mirror.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
 		t.Errorf("the mirror gave up and is said to be good: %v", err)
 	}
-	g.IO(t, "write -P 3 2M 64k")
+	g.RunQEMUIO(t, "write -P 3 2M 64k")
 
 	second := g.agent()
 	defer func() { must(t, second.Close()) }()
 	// The resync makes the disk and the replica equal, and then the guest writes again.
 	wrote := false
 	err := g.protect(second, func() bool {
-		if second.Disks().Phase == mirror.InSync && !wrote {
-			g.IO(t, "write -P 4 4M 64k")
+		if second.MirrorState().Phase == mirror.InSync && !wrote {
+			g.RunQEMUIO(t, "write -P 4 4M 64k")
 			wrote = true
 		}
 		return g.committed() != before
@@ -161,12 +161,12 @@ func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 		t.Errorf("over a failed mirror: checkpoint %d was committed (%d before), Protect says %v", g.committed(), before, err)
 	}
 
-	must(t, second.StartMirror(t.Context()))
-	g.IO(t, "write -P 5 5M 64k")
+	must(t, second.StartDiskMirrors(t.Context()))
+	g.RunQEMUIO(t, "write -P 5 5M 64k")
 	began := before
 	must(t, g.protect(second, func() bool {
 		if began == before && g.committed() != before {
-			g.IO(t, "write -P 6 6M 64k")
+			g.RunQEMUIO(t, "write -P 6 6M 64k")
 			began = g.committed() + 1
 		}
 		return began != before && g.committed() > began

@@ -15,10 +15,10 @@ type fakeOutput struct {
 }
 
 func (*fakeOutput) StartBuffering(context.Context) (bool, error) { return true, nil }
-func (*fakeOutput) Mark(uint64) bool                             { return true }
-func (o *fakeOutput) Release(uint64)                             { o.released() }
-func (*fakeOutput) Pending() <-chan time.Time                    { return nil }
-func (o *fakeOutput) Strict() bool                               { return o.strict }
+func (*fakeOutput) AssignToCheckpoint(uint64) bool               { return true }
+func (o *fakeOutput) ReleaseCheckpoint(uint64)                   { o.released() }
+func (*fakeOutput) WaitingSince() <-chan time.Time               { return nil }
+func (o *fakeOutput) BlocksWhenUnprotected() bool                { return o.strict }
 
 func everyMillisecond() time.Duration { return time.Millisecond }
 
@@ -39,7 +39,7 @@ func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			p.config.testAckTimeout = time.Nanosecond
-			p.config.Budget = func() OutputBudget { return OutputBudget{Latency: test.latency} }
+			p.config.Budget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: test.latency} }
 			p.config.Output = &fakeOutput{strict: test.strict, released: func() {}}
 			tries := 0
 			p.config.SyncVideoRAM = func(context.Context) error {
@@ -52,7 +52,7 @@ func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 				}
 				return ErrNotYet
 			}
-			if err := p.Protect(ctx, nil, dial, everyMillisecond); !errors.Is(err, test.want) {
+			if err := p.ReplicateOverLink(ctx, nil, dial, everyMillisecond); !errors.Is(err, test.want) {
 				t.Errorf("the link ends with %v, want %v", err, test.want)
 			}
 		})
@@ -79,7 +79,7 @@ func TestOutputIsReleasedWhileSyncedBlocks(t *testing.T) {
 			return ctx.Err()
 		}
 	}
-	if err := p.Protect(ctx, nil, dial, everyMillisecond); !errors.Is(err, refused) {
+	if err := p.ReplicateOverLink(ctx, nil, dial, everyMillisecond); !errors.Is(err, refused) {
 		t.Errorf("after %d releases: %v", releases, err)
 	}
 }

@@ -57,7 +57,7 @@ func (p *Protector) extendPause(ctx context.Context, captured *capturedState) {
 }
 
 // publishReport stores the report of the newest committed checkpoint and wakes watchers.
-func (p *Protector) publishReport(r Report) {
+func (p *Protector) publishReport(r Stats) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.last = r
@@ -67,10 +67,10 @@ func (p *Protector) publishReport(r Report) {
 	}
 }
 
-// Progress returns the progress of the checkpoint that is being sent.
-func (p *Protector) Progress() replica.Progress {
+// SendProgress returns the progress of the checkpoint that is being sent.
+func (p *Protector) SendProgress() replica.SendProgress {
 	if p.sender == nil {
-		return replica.Progress{}
+		return replica.SendProgress{}
 	}
 	return p.sender.Progress()
 }

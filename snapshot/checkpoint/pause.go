@@ -26,24 +26,24 @@ const (
 
 // capturedState is the state of a guest captured in one pause, with the timings of that pause.
 type capturedState struct {
-	replica.Outgoing                     // the caller sets Sequence
-	wasRunning             bool          // the guest was running and must be resumed
-	requestedAt            time.Time     // when the pause was requested
-	timeout                time.Duration // maximum length of the pause
-	pausedAt               time.Time     // when the guest was paused
-	pause                  time.Duration // from the request until the guest resumed
-	slowdownTime           time.Duration // part of pause added to slow the guest down
-	releaseSlot            func()        // lets other guests on this node pause; nil if the PauseScheduler is not involved
-	memory                 memory.Stats  // pages copied during the pause
-	deviceTime, resumeTime time.Duration // parts of pause spent saving devices and resuming
+	replica.OutgoingCheckpoint                  // the caller sets Sequence
+	wasRunning                 bool             // the guest was running and must be resumed
+	requestedAt                time.Time        // when the pause was requested
+	timeout                    time.Duration    // maximum length of the pause
+	pausedAt                   time.Time        // when the guest was paused
+	pause                      time.Duration    // from the request until the guest resumed
+	slowdownTime               time.Duration    // part of pause added to slow the guest down
+	releaseSlot                func()           // lets other guests on this node pause; nil if the PauseScheduler is not involved
+	memory                     memory.CopyStats // pages copied during the pause
+	deviceTime, resumeTime     time.Duration    // parts of pause spent saving devices and resuming
 
-	precopy   memory.Stats // first pre-copy pass
-	buffer    bufferLevel  // how large the page buffer was allowed to grow at the end of pre-copy
-	throttled float64      // fraction of time that the guest was paused during pre-copy
+	precopy   memory.CopyStats // first pre-copy pass
+	buffer    bufferLevel      // how large the page buffer was allowed to grow at the end of pre-copy
+	throttled float64          // fraction of time that the guest was paused during pre-copy
 	rates     rates
 
 	// copyMemory copies the dirty pages of the paused guest.
-	copyMemory func(context.Context) (memory.Stats, error)
+	copyMemory func(context.Context) (memory.CopyStats, error)
 	// captureDisks captures the local disks for a snapshot. If it is nil, a marker is sent through
 	// the mirrors instead.
 	captureDisks func(context.Context) error
@@ -125,7 +125,7 @@ func (p *Protector) nextSequence() (uint64, error) {
 	if p.sender != nil {
 		return p.sender.NextSequence()
 	}
-	counter, err := replica.OpenCounter(p.config.CounterPath)
+	counter, err := replica.OpenSequenceCounter(p.config.CounterPath)
 	if err != nil {
 		return 0, err
 	}
@@ -166,7 +166,7 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	captured.pausedAt = time.Now()
 	captured.Time = captured.pausedAt.UnixNano()
 	if p.config.Output != nil && captured.captureDisks == nil {
-		captured.OutputBuffered = p.config.Output.Mark(captured.Sequence)
+		captured.OutputBuffered = p.config.Output.AssignToCheckpoint(captured.Sequence)
 	}
 	return nil
 }
@@ -210,14 +210,14 @@ func (p *Protector) capturePaused(ctx context.Context, captured *capturedState) 
 	if err != nil || p.replicator == nil || captured.captureDisks != nil {
 		return err
 	}
-	return p.replicator.Mark(ctx, captured.Sequence)
+	return p.replicator.QueueMarker(ctx, captured.Sequence)
 }
 
 // captureMemory copies guest memory, including video memory.
-func (p *Protector) captureMemory(ctx context.Context, captured *capturedState) (memory.Stats, error) {
+func (p *Protector) captureMemory(ctx context.Context, captured *capturedState) (memory.CopyStats, error) {
 	if p.config.SyncVideoRAM != nil {
 		if err := p.config.SyncVideoRAM(ctx); err != nil {
-			return memory.Stats{}, err
+			return memory.CopyStats{}, err
 		}
 	}
 	if captured.wasRunning { // copying is pointless once the guard has resumed the guest

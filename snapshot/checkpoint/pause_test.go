@@ -53,12 +53,12 @@ func TestVideoRAMIsPartOfACheckpoint(t *testing.T) {
 	defer cancel()
 	var protecting sync.WaitGroup
 	protecting.Go(func() {
-		err := p.Protect(ctx, nil, dial, func() time.Duration { return time.Hour })
+		err := p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return time.Hour })
 		if !errors.Is(err, context.Canceled) {
 			t.Errorf("the link ended: %v", err)
 		}
 	})
-	for p.Last().Sequence == 0 && t.Context().Err() == nil && !t.Failed() {
+	for p.LastCheckpoint().Sequence == 0 && t.Context().Err() == nil && !t.Failed() {
 		time.Sleep(time.Millisecond)
 	}
 	cancel()

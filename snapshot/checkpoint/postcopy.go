@@ -13,9 +13,9 @@ import (
 // wasRunning tells whether the peer should resume the guest. The second callback then makes the
 // peer the owner and terminates the local QEMU. If any step fails, including the ownership
 // transfer, the guest resumes on this host.
-func (p *Protector) SwitchOverPostCopy(ctx context.Context, load func(ctx context.Context, devices []byte, wasRunning bool) error, transfer func(context.Context) error) error {
+func (p *Protector) SwitchOverPostCopy(ctx context.Context, loadOnPeer func(ctx context.Context, devices []byte, wasRunning bool) error, transferOwnership func(context.Context) error) error {
 	postCopy := func(ctx context.Context) error {
-		if err := p.switchOverPostCopy(ctx, load, transfer); err != nil {
+		if err := p.switchOverPostCopy(ctx, loadOnPeer, transferOwnership); err != nil {
 			return fmt.Errorf("post-copy switchover: %w", err)
 		}
 		return nil

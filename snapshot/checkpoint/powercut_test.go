@@ -88,7 +88,7 @@ type powerCutRun struct {
 
 	mu      sync.Mutex // guards the peer, which crashes and restarts
 	peer    *Replica
-	disk    *durabletest.Disk
+	disk    *durabletest.CrashSimulator
 	root    string
 	ram     string
 	boots   int
@@ -181,7 +181,7 @@ func (m *powerCutRun) start(outdated bool) {
 	go func() {
 		defer close(m.done)
 		for ctx.Err() == nil { // reconnect as the real agent does
-			_ = m.protector.Protect(ctx, m.dial((*Replica).ServeDisks), m.dial((*Replica).ServeCheckpoints), func() time.Duration { return 8 * time.Millisecond })
+			_ = m.protector.ReplicateOverLink(ctx, m.dial((*Replica).ReceiveDiskWrites), m.dial((*Replica).ReceiveCheckpoints), func() time.Duration { return 8 * time.Millisecond })
 			_ = m.degrade(ctx)
 			select {
 			case <-time.After(5 * time.Millisecond):
@@ -210,15 +210,15 @@ func (m *powerCutRun) setInSync(inSync bool) error {
 	return nil
 }
 
-func (m *powerCutRun) dial(serve func(*Replica, context.Context, Stream) error) Dial {
-	return func(context.Context) (Stream, mirror.PeerInfo, error) {
+func (m *powerCutRun) dial(serve func(*Replica, context.Context, Stream) error) DialFunc {
+	return func(context.Context) (Stream, mirror.ReplicaInfo, error) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if m.peer == nil {
-			return nil, mirror.PeerInfo{}, durabletest.ErrCrashed
+			return nil, mirror.ReplicaInfo{}, durabletest.ErrCrashed
 		}
 		peer := m.peer
-		peerInfo, err := peer.Describe()
+		peerInfo, err := peer.PrepareDiskHandshake()
 		if err != nil {
 			return nil, peerInfo, err
 		}
@@ -316,7 +316,7 @@ func (m *powerCutRun) cutPower() string {
 	}
 	m.syncMu.Lock()
 	inSync, acked := m.inSync, m.guest.writeHistory.acknowledged()
-	sequence, disks := m.protector.Last().Sequence, m.protector.Disks()
+	sequence, disks := m.protector.LastCheckpoint().Sequence, m.protector.MirrorState()
 	m.syncMu.Unlock()
 	m.guest.kill()
 	m.mu.Lock() // read before the peer restarts, because the agent may still connect to it
@@ -364,7 +364,7 @@ func (m *powerCutRun) checkFailover(what string, inSync, rebooted bool, sequence
 			m.failf("%s: %v", what, err)
 		}
 	}
-	content := m.peer.Content()
+	content := m.peer.DiskConsistency()
 	if inSync && content.Held {
 		m.failf("%s: a replica that counts keeps something older", what)
 	}
@@ -385,7 +385,7 @@ func (m *powerCutRun) checkFailover(what string, inSync, rebooted bool, sequence
 }
 
 // checkConsistent checks disks that were reported consistent, or that preserved a consistent state.
-func (m *powerCutRun) checkConsistent(content mirror.Content) error {
+func (m *powerCutRun) checkConsistent(content mirror.ReplicaConsistency) error {
 	if content.Held {
 		preservedRuns.Add(1)
 	}

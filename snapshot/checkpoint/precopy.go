@@ -47,10 +47,12 @@ func bufferSize(ram int64) int64 { return min(max(ram/50, 32<<20), 256<<20) }
 // spare the memory.
 func burstSize(ram int64) int64 { return max(ram/8, 64<<20) }
 
-// Overhead returns the memory that the owner needs to checkpoint a guest with the given RAM size:
+// HostMemoryOverhead returns the memory that the owner needs to checkpoint a guest with the given RAM size:
 // the buffer, plus 0.2 % of RAM each for page hashes, the garbage they create, and QEMU's page
 // tables.
-func Overhead(ram int64) (bytes int64) { return min(bufferSize(ram), ram) + 3*ram/512 }
+func HostMemoryOverhead(guestRAM int64) (bytes int64) {
+	return min(bufferSize(guestRAM), guestRAM) + 3*guestRAM/512
+}
 
 // precopyStep is the action that follows a pre-copy pass.
 type precopyStep int
@@ -141,7 +143,7 @@ func (p *Protector) bufferLimit(level bufferLevel) int64 {
 	ram := p.config.RAMSize
 	guaranteed, limit := bufferSize(ram), burstSize(ram)
 	switch {
-	case !p.sender.CanFlush():
+	case !p.sender.CanSendPreCopy():
 		limit = 2 * ram
 	case level == bufferNormal:
 		return guaranteed
@@ -149,7 +151,7 @@ func (p *Protector) bufferLimit(level bufferLevel) int64 {
 		limit = 2 * ram
 	}
 	if p.config.SpareMemory != nil {
-		limit = min(limit, p.copy.Buffer().Allocated()+p.config.SpareMemory())
+		limit = min(limit, p.copy.Buffer().AllocatedBytes()+p.config.SpareMemory())
 	}
 	return max(guaranteed, limit)
 }
@@ -157,7 +159,7 @@ func (p *Protector) bufferLimit(level bufferLevel) int64 {
 // remainingPages collects the dirty pages and returns their number. For a guest without a
 // dirty-page tracker it returns the argument changed as an estimate.
 func (p *Protector) remainingPages(changed uint64) uint64 {
-	if pending := p.copy.Refresh(); p.copy.IsTracked() {
+	if pending := p.copy.CollectDirty(); p.copy.HasDirtyTracker() {
 		return pending
 	}
 	return changed
@@ -207,7 +209,7 @@ func (p *Protector) precopy(ctx context.Context, captured *capturedState) error 
 // skipsPrecopy reports whether pre-copy is skipped because output is buffered and the guest is
 // nearly idle. The dirty pages are then collected after the checkpoint, when no output is waiting.
 func (p *Protector) skipsPrecopy() bool {
-	return p.lastPrecopy.quiet && p.budget().Latency > 0 && p.copy.Pending() <= 2*convergedPages
+	return p.lastPrecopy.quiet && p.budget().Latency > 0 && p.copy.PendingPages() <= 2*convergedPages
 }
 
 func (p *Protector) maxThrottle() float64 {
@@ -222,29 +224,29 @@ func (p *Protector) maxThrottle() float64 {
 
 // pass reads all pending pages. It uses one thread so as not to take CPUs from the guest, and
 // leaves a quarter of the buffer free for the pause.
-func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) (sum memory.Stats, flushed bool, err error) {
+func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) (sum memory.CopyStats, flushed bool, err error) {
 	for {
-		if err := p.sender.Reserve(ctx, outdated); err != nil {
+		if err := p.sender.CheckPeerMemory(ctx, outdated); err != nil {
 			return sum, flushed, err
 		}
 		limit := p.bufferLimit(level) / 4 * 3
-		if level == bufferNormal && (flushed || p.sender.IsNextFull()) && p.sender.CanFlush() {
+		if level == bufferNormal && (flushed || p.sender.IsNextFullImage()) && p.sender.CanSendPreCopy() {
 			limit = streamBatch
 		}
-		stats, err := p.copy.Fill(ctx, limit, 1)
-		if sum = sum.Plus(stats); err != nil || p.copy.Pending() == 0 {
+		stats, err := p.copy.FillBuffer(ctx, limit, 1)
+		if sum = sum.Plus(stats); err != nil || p.copy.PendingPages() == 0 {
 			return sum, flushed, err
 		}
-		if !p.sender.CanFlush() {
-			if p.copy.Buffer().Used() < p.bufferLimit(level)/4*3 {
+		if !p.sender.CanSendPreCopy() {
+			if p.copy.Buffer().UsedBytes() < p.bufferLimit(level)/4*3 {
 				continue // a peer on release 74ae0454 accepts no more pre-copy data, so fill the rest of the buffer
 			}
-			if p.sender.FallBackToFull() {
+			if p.sender.FallBackToFullImage() {
 				continue
 			}
 			return sum, flushed, fmt.Errorf("%w: the peer runs an older vmctl, for which this host must buffer all dirty pages, and %d MiB are not enough", errNoMemory, limit>>20)
 		}
-		if err := p.sender.Flush(ctx, replica.Outgoing{Outdated: outdated}); err != nil {
+		if err := p.sender.SendPreCopy(ctx, replica.OutgoingCheckpoint{Outdated: outdated}); err != nil {
 			return sum, flushed, err
 		}
 		flushed = true
@@ -255,17 +257,17 @@ func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) 
 // sends their pages before the guest is paused.
 func (p *Protector) precopyForSwitchover(ctx context.Context) error {
 	p.writeBehind(ctx)
-	previous, changed := uint64(p.Last().PageBytes/memory.PageSize), p.lastPrecopy.changed
+	previous, changed := uint64(p.LastCheckpoint().PageBytes/memory.PageSize), p.lastPrecopy.changed
 	for range 4 {
 		remaining := p.remainingPages(changed)
 		if remaining <= convergedPages/4 {
 			return nil
 		}
 		stats, _, err := p.pass(ctx, bufferBurst, false)
-		if err != nil || remaining >= previous-previous/4 || p.pace().Rate > 0 || !p.sender.CanFlush() {
+		if err != nil || remaining >= previous-previous/4 || p.pace().Rate > 0 || !p.sender.CanSendPreCopy() {
 			return err
 		}
-		if err := p.sender.Flush(ctx, replica.Outgoing{}); err != nil {
+		if err := p.sender.SendPreCopy(ctx, replica.OutgoingCheckpoint{}); err != nil {
 			return err
 		}
 		previous, changed = remaining, stats.Pages
@@ -274,21 +276,21 @@ func (p *Protector) precopyForSwitchover(ctx context.Context) error {
 }
 
 // copyPaused reads as many dirty pages of the paused guest as fit in the buffer, using all CPUs.
-func (p *Protector) copyPaused(ctx context.Context, level bufferLevel) (memory.Stats, error) {
-	p.copy.RefreshStopped()
-	return p.copy.Fill(ctx, p.bufferLimit(max(level, bufferBurst)), runtime.NumCPU())
+func (p *Protector) copyPaused(ctx context.Context, level bufferLevel) (memory.CopyStats, error) {
+	p.copy.CollectDirtyWhilePaused()
+	return p.copy.FillBuffer(ctx, p.bufferLimit(max(level, bufferBurst)), runtime.NumCPU())
 }
 
 // sendOverflow sends the pages of a paused guest that did not fit in the buffer.
-func (p *Protector) sendOverflow(ctx context.Context, out replica.Outgoing) error {
-	for p.copy.Pending() > 0 {
-		if !p.sender.CanFlush() {
+func (p *Protector) sendOverflow(ctx context.Context, out replica.OutgoingCheckpoint) error {
+	for p.copy.PendingPages() > 0 {
+		if !p.sender.CanSendPreCopy() {
 			return errOverflow
 		}
-		if err := p.sender.Flush(ctx, out); err != nil {
+		if err := p.sender.SendPreCopy(ctx, out); err != nil {
 			return err
 		}
-		if _, err := p.copy.Fill(ctx, streamBatch, 1); err != nil {
+		if _, err := p.copy.FillBuffer(ctx, streamBatch, 1); err != nil {
 			return err
 		}
 	}
@@ -303,7 +305,7 @@ func (p *Protector) updatePrecopyHistory(captured *capturedState) {
 	}
 	// The next round starts at the buffer level that this round needed, so throttling that did not
 	// help is not tried again.
-	switch used := p.copy.Buffer().Used(); {
+	switch used := p.copy.Buffer().UsedBytes(); {
 	case captured.buffer == bufferUnlimited && used > burstSize(p.config.RAMSize)/4*3:
 		p.lastPrecopy.buffer = bufferUnlimited
 	case used > bufferSize(p.config.RAMSize)/4*3:

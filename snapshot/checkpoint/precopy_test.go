@@ -75,17 +75,17 @@ func TestStrainNamesItsCause(t *testing.T) {
 	const ms, interval = time.Millisecond, 500 * time.Millisecond
 	wrapped := func(err error) error { return fmt.Errorf("take a checkpoint: %w", err) }
 	for want, got := range map[string]string{
-		"to 4s: each checkpoint pauses the guest for 200ms to hash": describeStrain(Report{}, nil, 200*ms, 300*ms, interval, true),
-		"dirties 300 MB between two checkpoints":                    describeStrain(Report{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, false),
-		"throttled by 25 % before each checkpoint: it dirties 9":    describeStrain(Report{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, false),
-		"skipped: the guest would be paused for more than 2s":       describeStrain(Report{}, wrapped(errPauseExpired), ms, ms, interval, false),
-		"skipped: the guest dirties its memory faster":              describeStrain(Report{}, wrapped(errTooBusy), ms, ms, interval, false),
+		"to 4s: each checkpoint pauses the guest for 200ms to hash": describeStrain(Stats{}, nil, 200*ms, 300*ms, interval, true),
+		"dirties 300 MB between two checkpoints":                    describeStrain(Stats{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, false),
+		"throttled by 25 % before each checkpoint: it dirties 9":    describeStrain(Stats{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, false),
+		"skipped: the guest would be paused for more than 2s":       describeStrain(Stats{}, wrapped(errPauseExpired), ms, ms, interval, false),
+		"skipped: the guest dirties its memory faster":              describeStrain(Stats{}, wrapped(errTooBusy), ms, ms, interval, false),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q lacks %q", got, want)
 		}
 	}
-	if got := describeStrain(Report{SendTime: 20 * ms}, nil, 10*ms, 40*ms, interval, false); got != "" {
+	if got := describeStrain(Stats{SendTime: 20 * ms}, nil, 10*ms, 40*ms, interval, false); got != "" {
 		t.Errorf("checkpoints that keep their interval: %q", got)
 	}
 }
@@ -114,7 +114,7 @@ func TestBufferStaysBounded(t *testing.T) {
 	g, p := newAttachedGuest(t, size)
 	p.config.SpareMemory = func() int64 { return 0 }
 	g.devices = func(context.Context) ([]byte, error) {
-		if held := p.Buffered(); held > bufferSize(size) {
+		if held := p.PageBufferBytes(); held > bufferSize(size) {
 			t.Errorf("the buffer takes %d bytes", held)
 		}
 		return nil, nil
@@ -177,12 +177,12 @@ func TestThrottleLeavesTheGuestRunning(t *testing.T) {
 }
 
 // startProtecting replicates the guest until the test ends, and returns after the first checkpoint.
-func startProtecting(t *testing.T, p *Protector, dial Dial) {
+func startProtecting(t *testing.T, p *Protector, dial DialFunc) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var link sync.WaitGroup
-	_, first := p.Watch()
+	_, first := p.WatchCheckpoints()
 	link.Go(func() {
-		if err := p.Protect(ctx, nil, dial, func() time.Duration { return time.Hour }); !errors.Is(err, context.Canceled) {
+		if err := p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return time.Hour }); !errors.Is(err, context.Canceled) {
 			t.Errorf("the link ended: %v", err)
 		}
 	})
@@ -199,13 +199,13 @@ func TestAuditRepairsTheReplica(t *testing.T) {
 	g.onFallback = func(reason error) { fellBack <- reason }
 	p, dial := g.protect(t, nil)
 	startProtecting(t, p, dial)
-	_, repaired := p.Watch()
+	_, repaired := p.WatchCheckpoints()
 	writeUntracked(t, g.path, 3<<20)
 	if err := p.runBetweenCheckpoints(t.Context(), func(context.Context) (bool, error) { p.auditor = auditor{}; return false, nil }); err != nil {
 		t.Fatal(err)
 	}
-	if reason := <-fellBack; !errors.Is(reason, memory.ErrMissedWrite) || p.Tracking().Name != memory.Hashing {
-		t.Errorf("%v: %+v", reason, p.Tracking())
+	if reason := <-fellBack; !errors.Is(reason, memory.ErrMissedWrite) || p.DirtyPageTracking().Name != memory.Hashing {
+		t.Errorf("%v: %+v", reason, p.DirtyPageTracking())
 	}
 	<-repaired
 	g.requireReplicated(t)
@@ -218,16 +218,16 @@ func TestVerifyMemory(t *testing.T) {
 	g.onFallback = func(error) {}
 	p, dial := g.protect(t, nil)
 	startProtecting(t, p, dial)
-	verify := func(want MemoryVerification) {
+	verify := func(want MemoryVerifyResult) {
 		t.Helper()
-		if got, err := p.VerifyMemory(t.Context(), func(MemoryVerification) {}); err != nil || got != want {
+		if got, err := p.VerifyMemory(t.Context(), func(MemoryVerifyResult) {}); err != nil || got != want {
 			t.Errorf("%+v, %v", got, err)
 		}
 		g.requireReplicated(t)
 	}
-	verify(MemoryVerification{Compared: size})
+	verify(MemoryVerifyResult{Compared: size})
 	writeUntracked(t, g.replicaPath(t), 19<<20)
-	verify(MemoryVerification{Compared: size, Differed: memory.PageSize})
+	verify(MemoryVerifyResult{Compared: size, Differed: memory.PageSize})
 	writeUntracked(t, g.path, 18<<20)
-	verify(MemoryVerification{Compared: size, Missed: true})
+	verify(MemoryVerifyResult{Compared: size, Missed: true})
 }

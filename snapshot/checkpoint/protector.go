@@ -35,9 +35,9 @@ type Machine interface {
 	Exclusive(ctx context.Context, f func(context.Context) error) error
 }
 
-// Mirror is QEMU's side of disk replication. It delivers every guest write to the replicator before
+// DiskMirror is QEMU's side of disk replication. It delivers every guest write to the replicator before
 // the write completes, and exports the disks for resync.
-type Mirror interface {
+type DiskMirror interface {
 	// Start creates the mirror jobs and exports from scratch. The replicator must already be
 	// listening.
 	Start(ctx context.Context) error
@@ -53,25 +53,25 @@ type Mirror interface {
 	BlockedDisk(ctx context.Context, missing []string) (disk string, err error)
 }
 
-// Output buffers a guest's outgoing network traffic until the peer has the checkpoint that produced
+// OutputBuffer buffers a guest's outgoing network traffic until the peer has the checkpoint that produced
 // it.
-type Output interface {
+type OutputBuffer interface {
 	// StartBuffering starts output buffering. needsCheckpoint reports whether output that has
 	// already left may be newer than the last checkpoint. The replica is then in sync only from the
 	// next checkpoint on.
 	StartBuffering(ctx context.Context) (needsCheckpoint bool, err error)
-	// Mark is called while the guest is paused, and assigns the output so far to the checkpoint
+	// AssignToCheckpoint is called while the guest is paused, and assigns the output so far to the checkpoint
 	// with the given sequence number. It reports whether later output is buffered.
-	Mark(sequence uint64) (buffering bool)
-	// Release sends the output of a checkpoint that the peer has committed.
-	Release(sequence uint64)
-	// Pending returns a channel that receives the time at which output started to wait for a
+	AssignToCheckpoint(sequence uint64) (buffering bool)
+	// ReleaseCheckpoint sends the output of a checkpoint that the peer has committed.
+	ReleaseCheckpoint(sequence uint64)
+	// WaitingSince returns a channel that receives the time at which output started to wait for a
 	// checkpoint. The channel is nil while output is not buffered.
-	Pending() <-chan time.Time
+	WaitingSince() <-chan time.Time
 }
 
-// Disk describes a guest disk.
-type Disk struct {
+// MirroredDisk describes a guest disk.
+type MirroredDisk struct {
 	Name string
 	Size int64 // virtual size in bytes
 }
@@ -89,24 +89,24 @@ type ProtectorConfig struct {
 	PID          int              // QEMU's process ID
 	SpecHash     []byte           // hash of the spec that the device state belongs to
 	CounterPath  string           // path of the sequence counter file
-	Disks        []Disk
+	Disks        []MirroredDisk
 	// DiskFiles returns the current paths of the disk images. It may be nil.
 	DiskFiles    func() []string
-	Mirror       Mirror                 // mirrors Disks
+	Mirror       DiskMirror             // mirrors Disks
 	TargetSocket string                 // Unix socket on which the replicator serves the mirror
 	NBDSocket    string                 // Unix socket on which QEMU exports the disks
 	Map          mirror.DirtyMapOptions // where the map of out-of-sync chunks is stored
-	Activity     *ActivityConfig        // if nil, every start of the mirrors causes a full resync
+	Activity     *ActivityLogConfig     // if nil, every start of the mirrors causes a full resync
 	ResyncRate   func() int64           // resync rate limit in bytes per second; nil or 0 for no limit
 	Machine      Machine
-	Share        *replica.LinkShare // shares the link with this node's other guests; may be nil
-	Pauses       *PauseScheduler    // serializes the pauses of this node's guests
+	Share        *replica.BandwidthArbiter // shares the link with this node's other guests; may be nil
+	Pauses       *PauseScheduler           // serializes the pauses of this node's guests
 
 	// Output buffers the guest's network output. It is nil if output is never buffered.
-	Output Output
+	Output OutputBuffer
 	// Budget returns the allowed cost of output buffering, which determines when checkpoints are
 	// taken. Nil means that output is not buffered.
-	Budget func() OutputBudget
+	Budget func() OutputBufferingBudget
 	// Pace returns the current migration settings. Nil means normal checkpointing.
 	Pace func() MigrationPace
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
@@ -163,14 +163,14 @@ type Protector struct {
 	writing            atomic.Bool // writeBehind is writing back the disks' page cache
 
 	mu            sync.Mutex
-	last          Report
+	last          Stats
 	reportChanged chan struct{} // closed when last changes; nil if there are no watchers
 	strain        string
 	tooBusyAt     time.Time     // start of the last attempt in which pre-copy did not converge
 	loopDone      chan struct{} // closed when the current link's checkpoint loop ends
 }
 
-// NewProtector opens the guest's memory and starts serving the disk mirrors. Call StartMirror to
+// NewProtector opens the guest's memory and starts serving the disk mirrors. Call StartDiskMirrors to
 // connect QEMU to them.
 func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 	p := &Protector{config: config, log: config.Log.With("guest", config.UUID), replicatorErr: make(chan error, 1), mirrorErr: make(chan error, 1), switchovers: make(chan switchoverRequest), invalidations: make(chan invalidateRequest), tasks: make(chan loopTask), captureLock: make(chan struct{}, 1), closed: make(chan struct{})}
@@ -208,7 +208,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		if p.activity, err = newActivityLogger(p); err != nil {
 			return err
 		}
-		listener, err := mirror.Listen(p.activity.Tracking.ActivityLogSocket)
+		listener, err := mirror.ListenUnix(p.activity.Tracking.ActivityLogSocket)
 		if err != nil {
 			return fmt.Errorf("listen for the activity log: %w", err)
 		}
@@ -241,7 +241,7 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	for _, d := range c.Disks {
 		disks = append(disks, mirror.Disk{
 			Name: d.Name, Size: d.Size, Socket: c.TargetSocket,
-			Source: func(ctx context.Context) (mirror.Source, error) { return nbd.Dial(ctx, export, d.Name) },
+			Source: func(ctx context.Context) (mirror.LiveDiskReader, error) { return nbd.Dial(ctx, export, d.Name) },
 		})
 	}
 	return disks
@@ -250,9 +250,9 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 // ackTimeout is how long a checkpoint transfer may make no progress.
 const ackTimeout = 5 * time.Second
 
-// StartMirror starts new mirrors from QEMU's disks to the replicator. The next resync covers the
+// StartDiskMirrors starts new mirrors from QEMU's disks to the replicator. The next resync covers the
 // writes that bypassed the mirrors, even if this process dies in the meantime.
-func (p *Protector) StartMirror(ctx context.Context) error {
+func (p *Protector) StartDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
@@ -268,10 +268,10 @@ func (p *Protector) StartMirror(ctx context.Context) error {
 	return p.afterMirrorsStart(ctx, false)
 }
 
-// StopMirror stops QEMU's mirrors, after which writes go only to the local disks. Writes that are
+// StopDiskMirrors stops QEMU's mirrors, after which writes go only to the local disks. Writes that are
 // waiting for the lost link complete immediately, so the replica must be durably outdated and
 // no link may be replicating.
-func (p *Protector) StopMirror(ctx context.Context) error {
+func (p *Protector) StopDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
@@ -288,7 +288,7 @@ func (p *Protector) StopMirror(ctx context.Context) error {
 	if err := p.removeMirrors(ctx); err != nil || p.activity == nil {
 		return err
 	}
-	return p.activity.Tracking.RemoveFilters(ctx)
+	return p.activity.Tracking.RemoveActivityLogFilters(ctx)
 }
 
 // removeMirrors stops the mirrors, whatever state they are in.
@@ -317,13 +317,13 @@ func (p *Protector) onDisksSynced(ctx context.Context) error {
 	return p.config.Synced(ctx)
 }
 
-// Dial opens a disk or checkpoint stream to the peer, and returns the peer's description of its
+// DialFunc opens a disk or checkpoint stream to the peer, and returns the peer's description of its
 // replica.
-type Dial func(ctx context.Context) (Stream, mirror.PeerInfo, error)
+type DialFunc func(ctx context.Context) (Stream, mirror.ReplicaInfo, error)
 
-// Protect replicates the guest over one link until the link is lost or ctx ends, and returns the
+// ReplicateOverLink replicates the guest over one link until the link is lost or ctx ends, and returns the
 // cause. interval returns the time between checkpoints.
-func (p *Protector) Protect(ctx context.Context, dialDisks, dialCheckpoints Dial, interval func() time.Duration) error {
+func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckpoints DialFunc, interval func() time.Duration) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var parts sync.WaitGroup
 	defer parts.Wait()
@@ -337,7 +337,7 @@ func (p *Protector) Protect(ctx context.Context, dialDisks, dialCheckpoints Dial
 		if err != nil {
 			return err
 		}
-		parts.Go(func() { cancel(p.replicator.Attach(ctx, stream, peer)) })
+		parts.Go(func() { cancel(p.replicator.AttachStream(ctx, stream, peer)) })
 	}
 	if p.sender == nil {
 		return p.watchMirrors(ctx)
@@ -400,16 +400,16 @@ func (p *Protector) waitForDiskSync(ctx context.Context) error {
 	return nil
 }
 
-// Last returns the report of the newest committed checkpoint, or the zero value if there is none.
-func (p *Protector) Last() Report {
+// LastCheckpoint returns the report of the newest committed checkpoint, or the zero value if there is none.
+func (p *Protector) LastCheckpoint() Stats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.last
 }
 
-// Watch returns the report of the newest committed checkpoint, and a channel that is closed when a
+// WatchCheckpoints returns the report of the newest committed checkpoint, and a channel that is closed when a
 // newer report is available.
-func (p *Protector) Watch() (latest Report, updated <-chan struct{}) {
+func (p *Protector) WatchCheckpoints() (latest Stats, updated <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.reportChanged == nil {
@@ -418,8 +418,8 @@ func (p *Protector) Watch() (latest Report, updated <-chan struct{}) {
 	return p.last, p.reportChanged
 }
 
-// Disks returns the state of disk replication.
-func (p *Protector) Disks() mirror.State {
+// MirrorState returns the state of disk replication.
+func (p *Protector) MirrorState() mirror.State {
 	if p.replicator == nil {
 		return mirror.State{Phase: mirror.InSync}
 	}
@@ -442,6 +442,6 @@ func (p *Protector) Close() error {
 	return p.closeMemory()
 }
 
-// Quiesced reports whether the guest has been switched over, so that killing QEMU cannot interrupt
+// HasSwitchedOver reports whether the guest has been switched over, so that killing QEMU cannot interrupt
 // a write.
-func (p *Protector) Quiesced() bool { return p.quiesced.Load() }
+func (p *Protector) HasSwitchedOver() bool { return p.quiesced.Load() }

@@ -9,16 +9,16 @@ import (
 )
 
 func (p *Protector) openMemory() (err error) {
-	if p.image, err = memory.Open(p.config.RAM, p.config.RAMSize); err != nil {
+	if p.image, err = memory.OpenImage(p.config.RAM, p.config.RAMSize); err != nil {
 		return err
 	}
 	if p.config.Dirty == nil {
-		p.config.Dirty = memory.NewUntrackedLog(p.image.Pages())
+		p.config.Dirty = memory.NewAlwaysDirtyLog(p.image.PageCount())
 	}
 	if p.copy, err = memory.NewCopier(p.image, p.config.Dirty); err != nil {
 		return err
 	}
-	counter, err := replica.OpenCounter(p.config.CounterPath)
+	counter, err := replica.OpenSequenceCounter(p.config.CounterPath)
 	if err != nil {
 		return err
 	}
@@ -29,21 +29,21 @@ func (p *Protector) openMemory() (err error) {
 	return err
 }
 
-// Tracking returns how the guest's dirty pages are detected, or the zero value for a guest without
+// DirtyPageTracking returns how the guest's dirty pages are detected, or the zero value for a guest without
 // checkpoints.
-func (p *Protector) Tracking() memory.Tracking {
+func (p *Protector) DirtyPageTracking() memory.DirtyTrackingStatus {
 	if p.copy == nil {
-		return memory.Tracking{}
+		return memory.DirtyTrackingStatus{}
 	}
-	return p.config.Dirty.Tracking()
+	return p.config.Dirty.TrackingStatus()
 }
 
-// Buffered returns how many bytes of host memory the dirty-page buffer uses.
-func (p *Protector) Buffered() int64 {
+// PageBufferBytes returns how many bytes of host memory the dirty-page buffer uses.
+func (p *Protector) PageBufferBytes() int64 {
 	if p.copy == nil {
 		return 0
 	}
-	return p.copy.Buffer().Allocated()
+	return p.copy.Buffer().AllocatedBytes()
 }
 
 func (p *Protector) closeMemory() (err error) {

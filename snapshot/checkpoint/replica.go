@@ -42,10 +42,10 @@ type ReplicaConfig struct {
 	// HoldLimit is the maximum number of bytes used to preserve the disks' consistent content
 	// during a resync. 0 means a quarter of their size.
 	HoldLimit        int64
-	Ledger           *ledger.Ledger   // resync metadata of this host's copy of the disks; may be nil
-	Retention        *Retention       // preserves the diverged blocks of a former owner's disks; may be nil
-	OwnerSilentSince func() time.Time // when the owner last became unreachable; may be nil
-	OwnerLastSeen    func() time.Time // when the last message from the owner arrived; may be nil
+	Ledger           *ledger.Ledger          // resync metadata of this host's copy of the disks; may be nil
+	Retention        *DivergedBlockRetention // preserves the diverged blocks of a former owner's disks; may be nil
+	OwnerSilentSince func() time.Time        // when the owner last became unreachable; may be nil
+	OwnerLastSeen    func() time.Time        // when the last message from the owner arrived; may be nil
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	OnEvent func(kind, text string)
 	Log     *slog.Logger
@@ -58,7 +58,7 @@ type ReplicaConfig struct {
 type Replica struct {
 	config        ReplicaConfig
 	disks         map[string]*undo.Disk
-	identity      *mirror.Identity
+	identity      *mirror.ReplicaIdentity
 	receiver      *mirror.Receiver // nil if the guest has no disks
 	replica       *replica.Replica
 	mergeReported bool // markers were merged since the last commit; guarded by the commit lock
@@ -92,7 +92,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 		if err := config.files.MakeDir(config.Dir); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
-		if r.identity, err = mirror.OpenIdentity(config.files, filepath.Join(config.Dir, "identity"), config.BootID, paths); err != nil {
+		if r.identity, err = mirror.OpenReplicaIdentity(config.files, filepath.Join(config.Dir, "identity"), config.BootID, paths); err != nil {
 			return nil, err
 		}
 		if fresh {
@@ -108,7 +108,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			OnResynced: resynced,
 			Guest:      config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, Ledger: config.Ledger, HoldLimit: config.HoldLimit, OwnerSilentSince: config.OwnerSilentSince, OwnerLastSeen: config.OwnerLastSeen, OnEvent: config.OnEvent,
 		}, config.Log)
-		if err := r.receiver.Recover(); err != nil {
+		if err := r.receiver.RecoverHeldContent(); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
 		rc.Disks = (*replicaDisks)(r)
@@ -117,9 +117,9 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 	return r, err
 }
 
-// IsDamaged reports whether OpenReplica failed because of the contents of the replica's files, in
+// IsReplicaDamaged reports whether OpenReplica failed because of the contents of the replica's files, in
 // which case retrying cannot help.
-func IsDamaged(err error) bool {
+func IsReplicaDamaged(err error) bool {
 	return errors.Is(err, undo.ErrSize) || errors.Is(err, undo.ErrDamaged) || errors.Is(err, undo.ErrMarker) || errors.Is(err, replica.ErrRecord)
 }
 
@@ -131,11 +131,11 @@ func openDisk(files durable.Files, d DiskImage) (*undo.Disk, error) {
 			return nil, err
 		}
 	}
-	return undo.OpenWith(files, d.Path, d.Size)
+	return undo.OpenWithFiles(files, d.Path, d.Size)
 }
 
-// ServeDisks applies the owner's disk writes until the stream ends.
-func (r *Replica) ServeDisks(ctx context.Context, stream Stream) error {
+// ReceiveDiskWrites applies the owner's disk writes until the stream ends.
+func (r *Replica) ReceiveDiskWrites(ctx context.Context, stream Stream) error {
 	if r.receiver == nil {
 		stream.Close()
 		return errors.New("the guest has no disks")
@@ -143,27 +143,27 @@ func (r *Replica) ServeDisks(ctx context.Context, stream Stream) error {
 	return r.receiver.Serve(ctx, stream)
 }
 
-// ServeCheckpoints receives the owner's checkpoints until the stream ends.
-func (r *Replica) ServeCheckpoints(ctx context.Context, stream Stream) error {
-	return r.replica.Receive(ctx, stream)
+// ReceiveCheckpoints receives the owner's checkpoints until the stream ends.
+func (r *Replica) ReceiveCheckpoints(ctx context.Context, stream Stream) error {
+	return r.replica.ReceiveCheckpoints(ctx, stream)
 }
 
 // PrepareRAMFile creates the RAM file for the first checkpoint before that checkpoint arrives.
 func (r *Replica) PrepareRAMFile(ctx context.Context) error { return r.replica.PrepareRAMFile(ctx) }
 
-// Describe returns the replica's identity, capabilities and ledger state, which the owner needs
+// PrepareDiskHandshake returns the replica's identity, capabilities and ledger state, which the owner needs
 // before it opens a disk stream. It also persists whatever must be durable before the first write,
 // so that no guest write has to wait for that.
-func (r *Replica) Describe() (mirror.PeerInfo, error) {
+func (r *Replica) PrepareDiskHandshake() (mirror.ReplicaInfo, error) {
 	if r.receiver == nil {
-		return mirror.PeerInfo{SupportsHold: true}, nil
+		return mirror.ReplicaInfo{SupportsHold: true}, nil
 	}
-	return r.receiver.Describe()
+	return r.receiver.PrepareForStream()
 }
 
-// MarkConsistent durably records that the disks hold the guest's consistent state as of the given
+// MarkDisksConsistent durably records that the disks hold the guest's consistent state as of the given
 // time. It is for disks that were the guest's primary disks and that no owner has written to since.
-func (r *Replica) MarkConsistent(asOf time.Time) error {
+func (r *Replica) MarkDisksConsistent(asOf time.Time) error {
 	if r.receiver == nil {
 		return nil
 	}
@@ -173,13 +173,13 @@ func (r *Replica) MarkConsistent(asOf time.Time) error {
 	return r.identity.SetConsistent(asOf)
 }
 
-// Content describes the contents of the replica's disks. It returns the zero value for a guest
+// DiskConsistency describes the contents of the replica's disks. It returns the zero value for a guest
 // without disks.
-func (r *Replica) Content() mirror.Content {
+func (r *Replica) DiskConsistency() mirror.ReplicaConsistency {
 	if r.receiver == nil {
-		return mirror.Content{}
+		return mirror.ReplicaConsistency{}
 	}
-	return r.receiver.Content()
+	return r.receiver.Consistency()
 }
 
 // Status returns the state of the replica's checkpoint.
@@ -187,17 +187,19 @@ func (r *Replica) Status(ctx context.Context) (replica.Status, error) { return r
 
 // Promote ends replication and returns the checkpoint to resume; see replica.Replica.Promote. No
 // further disk writes are applied.
-func (r *Replica) Promote(ctx context.Context, epoch uint64) (replica.Checkpoint, error) {
-	checkpoint, err := r.replica.Promote(ctx, epoch)
+func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (replica.Checkpoint, error) {
+	checkpoint, err := r.replica.Promote(ctx, newEpoch)
 	if err == nil && r.receiver != nil {
 		r.receiver.Stop()
 	}
 	return checkpoint, err
 }
 
-// RevertToPrevious abandons the last checkpoint in favour of the previous checkpoint; see
-// replica.Replica.RevertToPrevious.
-func (r *Replica) RevertToPrevious(ctx context.Context) error { return r.replica.RevertToPrevious(ctx) }
+// RevertToPreviousCheckpoint abandons the last checkpoint in favour of the previous checkpoint; see
+// replica.Replica.RevertToPreviousCheckpoint.
+func (r *Replica) RevertToPreviousCheckpoint(ctx context.Context) error {
+	return r.replica.RevertToPreviousCheckpoint(ctx)
+}
 
 // Activate rolls the disks back to the promoted checkpoint and returns the path of the guest's RAM
 // file. It must be called immediately before the guest runs; see replica.Replica.Activate.
@@ -208,13 +210,13 @@ func (r *Replica) Activate(ctx context.Context) (ramPath string, err error) {
 // PromoteDisks fences earlier owners and releases the disks, for a guest that will be booted
 // instead of resumed. The disks keep their last write. If a resync was in progress, the disks are
 // restored to their state before the resync, provided that state was preserved.
-func (r *Replica) PromoteDisks(ctx context.Context, epoch uint64) error {
-	if err := r.replica.Fence(ctx, epoch); err != nil {
+func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
+	if err := r.replica.FenceOlderEpochs(ctx, newEpoch); err != nil {
 		return err
 	}
 	if r.receiver != nil {
 		r.receiver.Stop()
-		asOf, err := r.receiver.Restore()
+		asOf, err := r.receiver.RestoreHeldContent()
 		if err != nil {
 			return fmt.Errorf("restore the disks to their state before the resync: %w", err)
 		}
@@ -222,7 +224,7 @@ func (r *Replica) PromoteDisks(ctx context.Context, epoch uint64) error {
 			r.config.OnEvent("disks-set-back", fmt.Sprintf("a disk resync was incomplete. The disks were restored to their state before the resync, from %s, "+
 				"%s ago. Later writes are lost", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
 		}
-		if err := r.identity.Forget(); err != nil {
+		if err := r.identity.RenewWithoutSync(); err != nil {
 			return err
 		}
 	}
@@ -247,15 +249,15 @@ func (r *Replica) closeDisks() (err error) {
 	return err
 }
 
-// DiscardUndo removes the undo files that an image has from its time as a replica. Call it before
+// DiscardUndoLogs removes the undo files that an image has from its time as a replica. Call it before
 // the image becomes a primary disk or a new replica.
-func DiscardUndo(path string) error { return undo.Discard(path) }
+func DiscardUndoLogs(imagePath string) error { return undo.DiscardLog(imagePath) }
 
 // replicaDisks adapts a Replica to the replica.Disks interface.
 type replicaDisks Replica
 
 func (r *replicaDisks) WaitForMarker(ctx context.Context, sequence uint64) error {
-	return r.receiver.WaitMark(ctx, sequence)
+	return r.receiver.WaitForMarker(ctx, sequence)
 }
 
 func (r *replicaDisks) Sync() error { return r.receiver.Sync() }
@@ -273,7 +275,7 @@ func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 	// Drop the old disk content that was preserved for an unfinished resync. It belongs to another
 	// point in time and must never be restored over the checkpoint. From here on the rollback
 	// completes even after a crash.
-	if err := errors.Join(r.receiver.DropHold(), r.identity.Forget()); err != nil {
+	if err := errors.Join(r.receiver.DropHeldContent(), r.identity.RenewWithoutSync()); err != nil {
 		return err
 	}
 	for name, disk := range r.disks {
@@ -286,7 +288,7 @@ func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 
 func (r *replicaDisks) areAtMarker(sequence uint64) bool {
 	for _, disk := range r.disks {
-		if !disk.IsAt(sequence) {
+		if !disk.IsAtMarker(sequence) {
 			return false
 		}
 	}
@@ -306,7 +308,7 @@ func (r *replicaDisks) syncUndoLogs(ready func() error) error {
 func (r *replicaDisks) DropMarkers(before uint64) error {
 	r.mergeReported = false
 	for name, disk := range r.disks {
-		if err := disk.Drop(before); err != nil {
+		if err := disk.DropMarkersBefore(before); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
@@ -319,11 +321,11 @@ func (r *replicaDisks) MergeMarkers(keep, before uint64) error {
 	merged := false
 	var used int64
 	for name, disk := range r.disks {
-		marks := len(disk.Marks())
-		if err := disk.Fold(keep, before); err != nil {
+		marks := len(disk.Markers())
+		if err := disk.MergeMarkers(keep, before); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
-		merged = merged || len(disk.Marks()) < marks
+		merged = merged || len(disk.Markers()) < marks
 		used += disk.LogBytes()
 	}
 	if merged && !r.mergeReported && r.config.OnEvent != nil {

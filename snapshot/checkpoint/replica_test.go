@@ -26,7 +26,7 @@ func TestReplicaIdentity(t *testing.T) {
 	}
 	identityOf := func(s *Replica) []byte {
 		t.Helper()
-		peer, err := s.Describe()
+		peer, err := s.PrepareDiskHandshake()
 		if err != nil || len(peer.Replica) == 0 {
 			t.Fatalf("%+v %v", peer, err)
 		}
@@ -91,7 +91,7 @@ func TestMarkerMergeIsReportedOnce(t *testing.T) {
 		t.Helper()
 		check(t, disks.MergeMarkers(committed, sequence))
 		for _, disk := range s.disks {
-			check(t, disk.Mark(sequence))
+			check(t, disk.SetMarker(sequence))
 			_, err := disk.WriteAt([]byte{byte(sequence)}, int64(sequence)*4096)
 			check(t, err)
 		}
@@ -115,7 +115,7 @@ func TestMarkerMergeIsReportedOnce(t *testing.T) {
 		t.Errorf("after a commit: noted %v", kinds)
 	}
 	for name, disk := range s.disks {
-		if marks := disk.Marks(); len(marks) > 3 {
+		if marks := disk.Markers(); len(marks) > 3 {
 			t.Errorf("disk %s keeps markers %v", name, marks)
 		}
 	}

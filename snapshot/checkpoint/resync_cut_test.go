@@ -48,12 +48,12 @@ func (g *scriptedOwner) beginResync() error {
 		g.holdMark = holdMarks + uint64(len(g.writeHistory.marks))
 		g.writeHistory.mark(g.holdMark)
 	}
-	if err := g.disks.Send(mirror.KindHold, &mirror.Hold{Keep: true}); err != nil {
+	if err := g.disks.Send(mirror.KindResyncBegin, &mirror.ResyncBegin{Keep: true}); err != nil {
 		return err
 	}
 	// An empty Zero frame is a barrier: its acknowledgement proves that the replica has processed
 	// the preceding request to preserve its disks.
-	err := g.frame(mirror.KindZero, func(id uint64) any { return &mirror.Zero{Disk: 0, ID: id, Offset: 0, Length: 0} })
+	err := g.frame(mirror.KindZero, func(id uint64) any { return &mirror.WriteZeroes{Disk: 0, ID: id, Offset: 0, Length: 0} })
 	g.preserved = err == nil && g.holdMark != 0
 	return err
 }
@@ -61,14 +61,14 @@ func (g *scriptedOwner) beginResync() error {
 // finishResync completes the resync.
 func (g *scriptedOwner) finishResync() error {
 	g.finishingResync = true
-	if err := g.disks.Send(mirror.KindConsistent, &mirror.Consistent{ID: 1}); err != nil {
+	if err := g.disks.Send(mirror.KindResyncEnd, &mirror.ResyncEnd{ID: 1}); err != nil {
 		return err
 	}
 	kind, body, err := g.disks.Receive()
-	if err == nil && kind != mirror.KindConsistent {
+	if err == nil && kind != mirror.KindResyncEnd {
 		err = fmt.Errorf("the replica says %q", body)
 	}
-	var m mirror.Consistent
+	var m mirror.ResyncEnd
 	if err = errors.Join(err, wire.Decode(body, &m)); err != nil {
 		return err
 	}

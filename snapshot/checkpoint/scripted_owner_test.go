@@ -37,7 +37,7 @@ type scriptedOwner struct {
 	lastID uint64
 
 	ram        []byte
-	file       *memory.File
+	file       *memory.WritableImage
 	image      *memory.Image
 	copy       *memory.Copier
 	agents     byte
@@ -79,9 +79,9 @@ func newScriptedOwner(t testing.TB, seed uint64, config ReplicaConfig) *scripted
 		ram: make([]byte, testRAMSize), ramAtPause: map[uint64][]byte{}}
 	path := filepath.Join(shmtest.TempDir(t), "ram")
 	var err error
-	g.file, err = memory.Create(path, testRAMSize)
+	g.file, err = memory.CreateImage(path, testRAMSize)
 	must(t, err)
-	g.image, err = memory.Open(path, testRAMSize)
+	g.image, err = memory.OpenImage(path, testRAMSize)
 	must(t, err)
 	t.Cleanup(func() {
 		must(t, errors.Join(g.closeSender(), g.image.Close(), g.file.Close()))
@@ -89,7 +89,7 @@ func newScriptedOwner(t testing.TB, seed uint64, config ReplicaConfig) *scripted
 	return g
 }
 
-// Next implements replica.Sequencer.
+// Next implements replica.SequenceSource.
 func (g *scriptedOwner) Next(above uint64) (uint64, error) {
 	g.number = max(g.number, above) + 1
 	return g.number, nil
@@ -102,7 +102,7 @@ func (g *scriptedOwner) restartAgent() error {
 		return err
 	}
 	var err error
-	if g.copy, err = memory.NewCopier(g.image, memory.NewUntrackedLog(g.image.Pages())); err != nil {
+	if g.copy, err = memory.NewCopier(g.image, memory.NewAlwaysDirtyLog(g.image.PageCount())); err != nil {
 		return err
 	}
 	g.agents++
@@ -110,7 +110,7 @@ func (g *scriptedOwner) restartAgent() error {
 	if err != nil {
 		return err
 	}
-	_, err = g.sender.Attach(context.Background(), connect(g.s.ServeCheckpoints))
+	_, err = g.sender.Attach(context.Background(), connect(g.s.ReceiveCheckpoints))
 	return err
 }
 
@@ -131,7 +131,7 @@ func connect(serve func(context.Context, Stream) error) Stream {
 
 // connectDisks opens a disk replication stream.
 func (g *scriptedOwner) connectDisks() error {
-	g.disks, g.lastID = connect(g.s.ServeDisks), 0
+	g.disks, g.lastID = connect(g.s.ReceiveDiskWrites), 0
 	hello := &mirror.Hello{Guest: g.config.UUID, Epoch: g.config.Epoch, Holds: true}
 	for _, d := range g.config.Disks {
 		hello.Disks = append(hello.Disks, mirror.DiskInfo{Name: d.Name, Size: d.Size})
@@ -140,7 +140,7 @@ func (g *scriptedOwner) connectDisks() error {
 }
 
 // frame sends one frame and waits until the replica has applied it.
-func (g *scriptedOwner) frame(kind wire.Kind, body func(id uint64) any) error {
+func (g *scriptedOwner) frame(kind wire.FrameKind, body func(id uint64) any) error {
 	g.lastID++
 	// Send in the background: a failed replica writes an error and stops reading, which would
 	// deadlock a synchronous send. The send error can be ignored, because an unread frame is never
@@ -179,7 +179,7 @@ func (g *scriptedOwner) write(w sectorWrite) error {
 func (g *scriptedOwner) zero(w sectorWrite) error {
 	number := uint32(slices.IndexFunc(g.config.Disks, func(d DiskImage) bool { return d.Name == w.disk }))
 	err := g.frame(mirror.KindZero, func(id uint64) any {
-		return &mirror.Zero{Disk: number, ID: id, Offset: int64(w.first) * sector, Length: int64(w.count) * sector}
+		return &mirror.WriteZeroes{Disk: number, ID: id, Offset: int64(w.first) * sector, Length: int64(w.count) * sector}
 	})
 	if err == nil {
 		g.writeHistory.done(w)
@@ -213,7 +213,7 @@ func (g *scriptedOwner) writeRandom(writes int) error {
 }
 
 // pause captures a checkpoint and sends only its disk marker.
-func (g *scriptedOwner) pause() (out replica.Outgoing, err error) {
+func (g *scriptedOwner) pause() (out replica.OutgoingCheckpoint, err error) {
 	for range 5 {
 		page := g.random.IntN(testRAMSize/memory.PageSize) * memory.PageSize
 		g.ram[page+g.random.IntN(memory.PageSize)]++
@@ -224,14 +224,14 @@ func (g *scriptedOwner) pause() (out replica.Outgoing, err error) {
 	if out.Sequence, err = g.sender.NextSequence(); err != nil {
 		return out, err
 	}
-	g.copy.RefreshStopped()
-	if _, err := g.copy.Fill(context.Background(), testRAMSize+1, 1); err != nil {
+	g.copy.CollectDirtyWhilePaused()
+	if _, err := g.copy.FillBuffer(context.Background(), testRAMSize+1, 1); err != nil {
 		return out, err
 	}
 	g.ramAtPause[out.Sequence] = slices.Clone(g.ram)
 	g.writeHistory.mark(out.Sequence)
 	out.DeviceState, out.RunState = fmt.Appendf(nil, "devices %d", out.Sequence), "running"
-	return out, g.frame(mirror.KindMarker, func(id uint64) any { return &mirror.Marker{ID: id, Sequence: out.Sequence} })
+	return out, g.frame(mirror.KindMarker, func(id uint64) any { return &mirror.RollbackMarker{ID: id, Sequence: out.Sequence} })
 }
 
 // checkpoint captures a checkpoint, writes more data, and then sends the checkpoint.
@@ -244,7 +244,7 @@ func (g *scriptedOwner) checkpoint() error {
 		return err
 	}
 	g.tried = out.Sequence
-	if _, err := g.sender.Send(context.Background(), out); err != nil {
+	if _, err := g.sender.SendCheckpoint(context.Background(), out); err != nil {
 		return err
 	}
 	g.acked, g.floor = out.Sequence, max(g.floor, g.config.Epoch)

@@ -11,19 +11,19 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// Capture is a point-in-time capture of a guest, to be stored as a snapshot.
-type Capture struct {
+// GuestCapture is a point-in-time capture of a guest, to be stored as a snapshot.
+type GuestCapture struct {
 	Time     time.Time
 	Pause    time.Duration // how long the guest was paused
 	RunState string        // QEMU's run state before the pause
 	Devices  []byte
-	Memory   *memory.Content // nil if only the disks were captured; its holder must close it
+	Memory   *memory.CapturedRAM // nil if only the disks were captured; its holder must close it
 	// Since names an earlier capture. Memory then holds only the pages that may have changed since
 	// that capture. If Since is empty, Memory is complete.
 	Since string
 	// Baseline holds the page hashes that let the next capture be incremental. Close closes
 	// Baseline unless the caller has taken it and set the field to nil.
-	Baseline *memory.Baseline
+	Baseline *memory.SnapshotBaseline
 }
 
 // CaptureConfig describes a one-time capture of a guest.
@@ -80,9 +80,9 @@ func (p *Protector) lockCapture(ctx context.Context) (release func(), err error)
 // HasCheckpoints reports whether the Protector replicates guest memory as well as disks.
 func (p *Protector) HasCheckpoints() bool { return p.sender != nil }
 
-// Capture captures the guest between two checkpoints, with or without its memory. Checkpoints
+// CaptureSnapshot captures the guest between two checkpoints, with or without its memory. Checkpoints
 // continue while most of the memory is copied.
-func (p *Protector) Capture(ctx context.Context, opts CaptureOptions, withMemory bool) (result Capture, err error) {
+func (p *Protector) CaptureSnapshot(ctx context.Context, opts CaptureOptions, withMemory bool) (result GuestCapture, err error) {
 	if withMemory {
 		result, err = p.captureWithMemory(ctx, opts)
 	} else if release, lockErr := p.lockCapture(ctx); lockErr != nil {
@@ -97,21 +97,21 @@ func (p *Protector) Capture(ctx context.Context, opts CaptureOptions, withMemory
 	return result, err
 }
 
-// CaptureGuest captures a guest for a snapshot when no Protector is taking checkpoints of it.
-func CaptureGuest(ctx context.Context, c CaptureConfig) (result Capture, err error) {
-	p := &Protector{log: c.Log.With("guest", c.UUID), captureLock: make(chan struct{}, 1), config: ProtectorConfig{
-		UUID: c.UUID, Machine: c.Machine, CounterPath: c.CounterPath, Pauses: c.Pauses, Log: c.Log,
-		RAM: c.RAM, RAMSize: c.RAMSize, Dirty: c.Dirty, PID: c.PID, SyncVideoRAM: c.SyncVideoRAM, DiskFiles: c.DiskFiles,
+// CaptureWithoutProtector captures a guest for a snapshot when no Protector is taking checkpoints of it.
+func CaptureWithoutProtector(ctx context.Context, config CaptureConfig) (result GuestCapture, err error) {
+	p := &Protector{log: config.Log.With("guest", config.UUID), captureLock: make(chan struct{}, 1), config: ProtectorConfig{
+		UUID: config.UUID, Machine: config.Machine, CounterPath: config.CounterPath, Pauses: config.Pauses, Log: config.Log,
+		RAM: config.RAM, RAMSize: config.RAMSize, Dirty: config.Dirty, PID: config.PID, SyncVideoRAM: config.SyncVideoRAM, DiskFiles: config.DiskFiles,
 	}}
 	defer p.serving.Wait()
-	if c.RAM == "" {
-		defer c.Pauses.acquire(ctx)()
+	if config.RAM == "" {
+		defer config.Pauses.acquire(ctx)()
 	}
-	return p.Capture(ctx, c.CaptureOptions, c.RAM != "")
+	return p.CaptureSnapshot(ctx, config.CaptureOptions, config.RAM != "")
 }
 
 // Close releases the captured memory and the baseline.
-func (s *Capture) Close() (err error) {
+func (s *GuestCapture) Close() (err error) {
 	s.Baseline.Close()
 	if s.Baseline = nil; s.Memory != nil {
 		err = s.Memory.Close()
@@ -122,8 +122,8 @@ func (s *Capture) Close() (err error) {
 
 // captureWithMemory copies most of the guest's memory to a temporary file while the guest runs, and
 // the remainder while it is paused.
-func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) (result Capture, err error) {
-	image, err := memory.Open(p.config.RAM, p.config.RAMSize)
+func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) (result GuestCapture, err error) {
+	image, err := memory.OpenImage(p.config.RAM, p.config.RAMSize)
 	if err != nil {
 		return result, err
 	}
@@ -140,7 +140,7 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 	if err != nil {
 		return result, err
 	}
-	result = Capture{Time: captured.pausedAt, Pause: captured.pause, RunState: captured.RunState, Devices: captured.DeviceState, Since: spool.BaseID()}
+	result = GuestCapture{Time: captured.pausedAt, Pause: captured.pause, RunState: captured.RunState, Devices: captured.DeviceState, Since: spool.BaseSnapshotID()}
 	result.Memory, result.Baseline, err = spool.Finish(opts.ID)
 	return result, err
 }
@@ -150,14 +150,14 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 func precopyToSpool(ctx context.Context, spool *memory.Spool) error {
 	var c convergence
 	for changed := uint64(unknownPages); ; {
-		remaining := spool.Refresh()
-		if !spool.IsTracked() {
+		remaining := spool.CollectDirty()
+		if !spool.HasDirtyTracker() {
 			remaining = changed
 		}
 		if c.next(remaining, 0) != copyAgain {
 			return nil
 		}
-		stats, err := spool.Pass(ctx)
+		stats, err := spool.PreCopyPass(ctx)
 		if err != nil {
 			return err
 		}
@@ -172,7 +172,7 @@ func (p *Protector) pauseAndSpool(ctx context.Context, opts CaptureOptions, spoo
 	}
 	defer release()
 	p.writeBehind(ctx)
-	if spool.IsTracked() { // catch up after a possibly long wait for the lock
+	if spool.HasDirtyTracker() { // catch up after a possibly long wait for the lock
 		if err := precopyToSpool(ctx, spool); err != nil {
 			return captured, err
 		}
@@ -181,9 +181,9 @@ func (p *Protector) pauseAndSpool(ctx context.Context, opts CaptureOptions, spoo
 		return captured, err
 	}
 	limit := max(bufferSize(p.config.RAMSize), min(burstSize(p.config.RAMSize), opts.Spool.SpareMemory))
-	captured.captureDisks, captured.copyMemory = opts.Disks, func(ctx context.Context) (memory.Stats, error) {
-		spool.RefreshStopped()
-		return spool.Drain(ctx, limit, runtime.NumCPU())
+	captured.captureDisks, captured.copyMemory = opts.Disks, func(ctx context.Context) (memory.CopyStats, error) {
+		spool.CollectDirtyWhilePaused()
+		return spool.CopyPendingPages(ctx, limit, runtime.NumCPU())
 	}
 	defer p.config.Pauses.acquire(ctx)()
 	err = opts.around(ctx, func(ctx context.Context) error { return p.pauseAndCapture(ctx, &captured, pauseTimeout, nil) })
@@ -191,7 +191,7 @@ func (p *Protector) pauseAndSpool(ctx context.Context, opts CaptureOptions, spoo
 }
 
 // captureDisksOnly pauses the guest to capture its disks, without memory or device state.
-func (p *Protector) captureDisksOnly(ctx context.Context, opts CaptureOptions) (result Capture, err error) {
+func (p *Protector) captureDisksOnly(ctx context.Context, opts CaptureOptions) (result GuestCapture, err error) {
 	if result.RunState, err = p.config.Machine.QueryStatus(ctx); err != nil {
 		return result, err
 	}

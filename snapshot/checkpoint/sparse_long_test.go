@@ -26,7 +26,7 @@ func TestSparse(t *testing.T) {
 	image := filepath.Join(dir, "disk.raw")
 	check(t, os.WriteFile(image, nil, 0o600))
 	check(t, os.Truncate(image, sparseDiskSize))
-	monitor := qmptest.StartQEMU(t, dir, image)
+	monitor := qmptest.StartRealQEMU(t, dir, image)
 	log := slog.New(slog.DiscardHandler)
 	config := mirrorConfig(monitor, dir, sparseDiskSize)
 	copied := filepath.Join(dir, "replica.raw")
@@ -48,7 +48,7 @@ func TestSparse(t *testing.T) {
 	check(t, config.Mirror.Start(ctx))
 	x, y := net.Pipe()
 	peer := mirror.NewReceiver(mirror.ReceiverOptions{Guest: "g", Epoch: 1, Disks: map[string]*undo.Disk{"disk": disk}}, log)
-	go func() { result <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), mirror.PeerInfo{}) }()
+	go func() { result <- owner.AttachStream(ctx, wire.NewConn(x, wire.Options{}), mirror.ReplicaInfo{}) }()
 	go func() { result <- peer.Serve(ctx, wire.NewConn(y, wire.Options{})) }()
 	defer func() { cancel(); <-result; <-result }()
 
@@ -73,7 +73,7 @@ func TestSparse(t *testing.T) {
 		{"write -P 9 8M 1M", 24, 21},
 		{"write -P 0 0 64M", 0, 0},
 	} {
-		monitor.IO(t, step.do)
+		monitor.RunQEMUIO(t, step.do)
 		synced()
 		want, err := os.ReadFile(image)
 		check(t, err)

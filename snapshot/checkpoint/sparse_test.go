@@ -25,7 +25,7 @@ type monitor interface {
 func mirrorConfig(monitor monitor, dir string, size int64) ProtectorConfig {
 	m := &vm.DiskMirror{Numbers: []int{0}, Monitor: monitor, Disks: []string{"disk"}, TargetSocket: filepath.Join(dir, "repl"), NBDSocket: filepath.Join(dir, "exp")}
 	return ProtectorConfig{
-		Disks: []Disk{{Name: "disk", Size: size}}, Mirror: m, TargetSocket: m.TargetSocket, NBDSocket: m.NBDSocket,
+		Disks: []MirroredDisk{{Name: "disk", Size: size}}, Mirror: m, TargetSocket: m.TargetSocket, NBDSocket: m.NBDSocket,
 		Machine: pausedMachine{monitor: monitor}, CounterPath: filepath.Join(dir, "counter"),
 	}
 }

@@ -20,7 +20,7 @@ func TestStopMirror(t *testing.T) {
 	check(t, m.Start(t.Context()))
 	agent.stop()
 	agent = newTestAgent(t, config, file, true) // the replica is in sync and cannot be marked outdated
-	monitor.IO(t, "aio_write -q -P 9 0 1M")
+	monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
 	eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
 	if err := monitor.ResizeDisk(t, 2*sparseDiskSize); err == nil {
 		t.Error("QEMU makes a mirrored disk larger: what is this for?")
@@ -29,7 +29,7 @@ func TestStopMirror(t *testing.T) {
 	const timeout = 5 * time.Second
 	stopCtx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	check(t, agent.StopMirror(stopCtx))
+	check(t, agent.StopDiskMirrors(stopCtx))
 	if took := time.Since(began); took > timeout/2 {
 		t.Errorf("it took %v", took)
 	}
@@ -40,8 +40,8 @@ func TestStopMirror(t *testing.T) {
 	config.Disks[0].Size *= 2
 	agent.stop()
 	agent = newTestAgent(t, config, file, false)
-	check(t, agent.StartMirror(t.Context()))
-	monitor.IO(t, "write -P 7 64k 64k")
+	check(t, agent.StartDiskMirrors(t.Context()))
+	monitor.RunQEMUIO(t, "write -P 7 64k 64k")
 	check(t, m.Check(t.Context()))
 }
 
@@ -50,12 +50,12 @@ func TestStopMirror(t *testing.T) {
 // bitmap, triggers the crash immediately.
 func TestStopMirrorDuringWrites(t *testing.T) {
 	const size = 1 << 40
-	start := func(t *testing.T) (testAgent, qmptest.QEMU) {
+	start := func(t *testing.T) (testAgent, qmptest.RealQEMU) {
 		dir := t.TempDir()
 		image := filepath.Join(dir, "disk.raw")
 		check(t, os.WriteFile(image, nil, 0o600))
 		check(t, os.Truncate(image, size))
-		monitor := qmptest.StartQEMU(t, dir, image)
+		monitor := qmptest.StartRealQEMU(t, dir, image)
 		config, file := mirrorConfig(monitor, dir, size), filepath.Join(dir, "map")
 		agent := newTestAgent(t, config, file, false)
 		check(t, config.Mirror.Start(t.Context()))
@@ -64,26 +64,26 @@ func TestStopMirrorDuringWrites(t *testing.T) {
 	}
 	t.Run("good", func(t *testing.T) {
 		agent, monitor := start(t)
-		monitor.IO(t, "aio_write -q -P 9 0 1M")
+		monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
 		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
 		ended := make(chan error, 1)
 		go func() { ended <- agent.removeMirrors(t.Context()) }()
 		time.Sleep(100 * time.Millisecond)
 		agent.replicator.SetOutdated() // lets the write complete
-		check(t, agent.replicator.Recheck())
+		check(t, agent.replicator.RequestFullResync())
 		check(t, <-ended)
-		monitor.IO(t, "write -P 3 0 1M")
+		monitor.RunQEMUIO(t, "write -P 3 0 1M")
 	})
 	t.Run("failed", func(t *testing.T) {
 		agent, monitor := start(t)
 		// Wait for the reconnect first. A connection that is being re-established cannot be cut,
 		// because QEMU would complete it anyway.
-		monitor.IO(t, "aio_write -q -P 9 0 1M")
+		monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
 		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
-		monitor.CutMirror(t)
-		monitor.IO(t, "write -P 3 0 1M")
-		monitor.IO(t, "aio_write -q -P 9 0 64M")
+		monitor.YankMirror(t)
+		monitor.RunQEMUIO(t, "write -P 3 0 1M")
+		monitor.RunQEMUIO(t, "aio_write -q -P 9 0 64M")
 		check(t, agent.removeMirrors(t.Context()))
-		monitor.IO(t, "write -P 3 0 1M")
+		monitor.RunQEMUIO(t, "write -P 3 0 1M")
 	})
 }

@@ -14,7 +14,7 @@ func backoff(cost time.Duration, failures int) time.Duration {
 
 // describeStrain explains why checkpoints are less frequent than configured or slow the guest down.
 // It returns "" if neither is the case. pause and cost are the medians of recent checkpoints.
-func describeStrain(r Report, err error, pause, cost, interval time.Duration, hashing bool) string {
+func describeStrain(r Stats, err error, pause, cost, interval time.Duration, hashing bool) string {
 	detail := ""
 	if hashing {
 		detail = " to hash all of its memory"
@@ -47,9 +47,9 @@ func describeDelay(throttle float64, r rates) string {
 	return fmt.Sprintf("the next checkpoint is delayed because the guest's pre-copy does not converge: %v", r)
 }
 
-// Strain explains why checkpoints are less frequent than configured or slow the guest down. It
+// SlowCheckpointReason explains why checkpoints are less frequent than configured or slow the guest down. It
 // returns "" if neither is the case.
-func (p *Protector) Strain() string {
+func (p *Protector) SlowCheckpointReason() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.strain

@@ -30,11 +30,11 @@ type switchoverRequest struct {
 // sequence number to the callback. The callback makes the peer the owner and terminates the local
 // QEMU. If any step fails, including the callback, the guest resumes on this host. If there is no
 // link with an in-sync replica, SwitchOver waits for one until ctx ends.
-func (p *Protector) SwitchOver(ctx context.Context, transfer func(ctx context.Context, sequence uint64) error) error {
+func (p *Protector) SwitchOver(ctx context.Context, transferOwnership func(ctx context.Context, sequence uint64) error) error {
 	if p.sender == nil {
 		return errors.New("switchover: the guest has no checkpoints")
 	}
-	req := switchoverRequest{ctx: ctx, transfer: transfer, done: make(chan error, 1)}
+	req := switchoverRequest{ctx: ctx, transfer: transferOwnership, done: make(chan error, 1)}
 	select {
 	case p.switchovers <- req:
 		return <-req.done
@@ -57,7 +57,7 @@ func (p *Protector) serveSwitchover(req switchoverRequest) error {
 
 // switchOver is the part of SwitchOver that runs in the checkpoint loop.
 func (p *Protector) switchOver(ctx context.Context, transfer func(context.Context, uint64) error) error {
-	captured := capturedState{Outgoing: replica.Outgoing{Urgent: true}, copyMemory: func(ctx context.Context) (memory.Stats, error) { return p.copyPaused(ctx, bufferBurst) }}
+	captured := capturedState{OutgoingCheckpoint: replica.OutgoingCheckpoint{Urgent: true}, copyMemory: func(ctx context.Context) (memory.CopyStats, error) { return p.copyPaused(ctx, bufferBurst) }}
 	err := p.precopyForSwitchover(ctx)
 	if err == nil {
 		captured.Sequence, err = p.sender.NextSequence()
@@ -66,14 +66,14 @@ func (p *Protector) switchOver(ctx context.Context, transfer func(context.Contex
 		return fmt.Errorf("switchover: %w", err)
 	}
 	err = p.pauseAndCapture(ctx, &captured, switchoverTimeout, func(ctx context.Context) error {
-		if err := p.sendOverflow(ctx, captured.Outgoing); err != nil {
+		if err := p.sendOverflow(ctx, captured.OutgoingCheckpoint); err != nil {
 			return err
 		}
-		sent, err := p.sender.Send(ctx, captured.Outgoing)
+		sent, err := p.sender.SendCheckpoint(ctx, captured.OutgoingCheckpoint)
 		if err != nil {
 			return err
 		}
-		p.publishReport(Report{Sequence: captured.Sequence, Time: captured.pausedAt, Pause: time.Since(captured.requestedAt), Full: sent.Full, PausePages: captured.memory.Pages,
+		p.publishReport(Stats{Sequence: captured.Sequence, Time: captured.pausedAt, Pause: time.Since(captured.requestedAt), Full: sent.Full, PausePages: captured.memory.Pages,
 			Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration})
 		return p.transferOwnership(ctx, captured, transfer)
 	})

@@ -30,7 +30,7 @@ type syntheticGuest struct {
 	dir          string
 	writeHistory *writeHistory
 	ram          []byte
-	disks        []Disk
+	disks        []MirroredDisk
 	export       *nbd.Server
 
 	mu         sync.Mutex
@@ -52,7 +52,7 @@ func newSyntheticGuest(t testing.TB, dir string, disks []DiskImage) *syntheticGu
 	t.Helper()
 	g := &syntheticGuest{dir: dir, writeHistory: newWriteHistory(disks), content: map[string][]byte{}, links: map[string]*mirrorLink{}, ramAtPause: map[uint64][]byte{}, run: make(chan struct{}, syntheticWriters)}
 	g.dead, g.kill = context.WithCancel(context.Background())
-	file, err := memory.Create(g.ramPath(), testRAMSize)
+	file, err := memory.CreateImage(g.ramPath(), testRAMSize)
 	must(t, err)
 	must(t, file.Close())
 	fd, err := unix.Open(g.ramPath(), unix.O_RDWR, 0)
@@ -61,7 +61,7 @@ func newSyntheticGuest(t testing.TB, dir string, disks []DiskImage) *syntheticGu
 	must(t, errors.Join(err, unix.Close(fd)))
 	exports := map[string]nbd.Export{}
 	for _, d := range disks {
-		g.disks = append(g.disks, Disk{Name: d.Name, Size: d.Size})
+		g.disks = append(g.disks, MirroredDisk{Name: d.Name, Size: d.Size})
 		g.content[d.Name] = make([]byte, d.Size)
 		g.links[d.Name] = &mirrorLink{g: g, disk: d.Name}
 		exports[d.Name] = nbd.Export{Device: &liveDisk{g, d.Name}, ReadOnly: true}

@@ -24,8 +24,8 @@ const idleOutputInterval = 200 * time.Millisecond
 // latency targets. It is exceeded if the guest's own checkpoints are slow.
 const maxYieldDelay = time.Second
 
-// OutputBudget limits the cost of output buffering.
-type OutputBudget struct {
+// OutputBufferingBudget limits the cost of output buffering.
+type OutputBufferingBudget struct {
 	Latency  time.Duration // target for the median output delay; 0 if output is not buffered
 	Slowdown float64       // fraction of time that the guest may be paused; 0 for the default
 }
@@ -66,7 +66,7 @@ const heavyBytes = 3 << 20
 
 func (r *checkpointTiming) isHeavy() bool { return r.bytes > heavyBytes }
 
-func (r *checkpointTiming) add(report Report) {
+func (r *checkpointTiming) add(report Stats) {
 	pause := report.Pause - report.SlowdownTime
 	r.pause, r.cost = r.pauses.add(pause), r.costs.add(report.PrepareTime+pause+report.SendTime)
 	if !report.Full {
@@ -81,7 +81,7 @@ func (r *checkpointTiming) addUtilization(utilization float64) {
 
 // minInterval returns the shortest checkpoint interval that keeps the guest's pause time within
 // budget.
-func (r *checkpointTiming) minInterval(budget OutputBudget) time.Duration {
+func (r *checkpointTiming) minInterval(budget OutputBufferingBudget) time.Duration {
 	fraction := budget.Slowdown
 	if fraction == 0 {
 		fraction = max(1.0/bufferedPauseDivisor, min(1/(bufferedPauseDivisor*max(r.busy, 0.01)), maxIdlePauseFraction))
@@ -96,7 +96,7 @@ func (r *checkpointTiming) minInterval(budget OutputBudget) time.Duration {
 // baseInterval returns the checkpoint interval while no output is waiting. The result is at least
 // interval, unless migrationInterval is set and shorter. With output buffering, the result is short
 // enough to keep the next checkpoint quick.
-func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duration, budget OutputBudget) time.Duration {
+func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duration, budget OutputBufferingBudget) time.Duration {
 	switch {
 	case budget.Latency > 0:
 		quick := idleOutputInterval
@@ -113,7 +113,7 @@ func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duratio
 // next returns when the next checkpoint is due, given the start of the previous checkpoint. If
 // output has been waiting since waitingSince, the checkpoint is due at the latest time at which the
 // peer can still acknowledge it within the latency budget.
-func (r *checkpointTiming) next(previousStart, waitingSince time.Time, interval, migrationInterval time.Duration, budget OutputBudget) time.Time {
+func (r *checkpointTiming) next(previousStart, waitingSince time.Time, interval, migrationInterval time.Duration, budget OutputBufferingBudget) time.Time {
 	latest := previousStart.Add(r.baseInterval(interval, migrationInterval, budget))
 	if budget.Latency == 0 || waitingSince.IsZero() {
 		return latest
@@ -130,9 +130,9 @@ func (r *checkpointTiming) next(previousStart, waitingSince time.Time, interval,
 	return at
 }
 
-func (p *Protector) budget() OutputBudget {
+func (p *Protector) budget() OutputBufferingBudget {
 	if p.config.Budget == nil {
-		return OutputBudget{}
+		return OutputBufferingBudget{}
 	}
 	return p.config.Budget()
 }

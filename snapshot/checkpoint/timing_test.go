@@ -26,8 +26,8 @@ func TestBaseInterval(t *testing.T) {
 		{500 * ms, 0, 50 * ms, 90 * ms, 60 * ms, 270 * ms},
 	} {
 		r := checkpointTiming{busy: 1}
-		r.add(Report{Pause: test.pause, SendTime: test.sent})
-		if got := r.baseInterval(test.interval, test.migrationInterval, OutputBudget{Latency: test.latency}); got != test.want {
+		r.add(Stats{Pause: test.pause, SendTime: test.sent})
+		if got := r.baseInterval(test.interval, test.migrationInterval, OutputBufferingBudget{Latency: test.latency}); got != test.want {
 			t.Errorf("%+v: %v", test, got)
 		}
 	}
@@ -53,11 +53,11 @@ func TestNextCheckpointTime(t *testing.T) {
 		{10 * ms, 0, 0, 1, 500 * ms},         // no output buffering
 	} {
 		r, since := checkpointTiming{busy: test.busy}, time.Time{}
-		r.add(Report{PrepareTime: 2 * ms, Pause: 10 * ms, SendTime: 13 * ms})
+		r.add(Stats{PrepareTime: 2 * ms, Pause: 10 * ms, SendTime: 13 * ms})
 		if test.since > 0 {
 			since = begun.Add(test.since)
 		}
-		got := r.next(begun, since, 500*ms, 0, OutputBudget{test.latency, test.slowdown}).Sub(begun)
+		got := r.next(begun, since, 500*ms, 0, OutputBufferingBudget{test.latency, test.slowdown}).Sub(begun)
 		if d := got - test.want; d < -ms/10 || d > ms/10 {
 			t.Errorf("%+v: %v", test, got)
 		}

@@ -7,9 +7,9 @@ import (
 	"vmctl/snapshot/mirror"
 )
 
-// Verify compares the guest's disks with the replica, which must be in sync; see
+// VerifyDisks compares the guest's disks with the replica, which must be in sync; see
 // mirror.Replicator.Verify. It does nothing for a guest without disks.
-func (p *Protector) Verify(ctx context.Context, progress func(mirror.VerifyResult)) (mirror.VerifyResult, error) {
+func (p *Protector) VerifyDisks(ctx context.Context, progress func(mirror.VerifyResult)) (mirror.VerifyResult, error) {
 	if p.replicator == nil {
 		return mirror.VerifyResult{}, nil
 	}
@@ -20,11 +20,11 @@ func (p *Protector) Verify(ctx context.Context, progress func(mirror.VerifyResul
 	return v, nil
 }
 
-// Repaired returns how many bytes the resync on the current link has sent, and the first ranges
+// ResyncRepairs returns how many bytes the resync on the current link has sent, and the first ranges
 // that differed.
-func (p *Protector) Repaired() (sentBytes int64, differences []mirror.Range) {
+func (p *Protector) ResyncRepairs() (sentBytes int64, differences []mirror.DiskRange) {
 	if p.replicator == nil {
 		return 0, nil
 	}
-	return p.replicator.State().Sent, p.replicator.Differences()
+	return p.replicator.State().Sent, p.replicator.ResyncedRanges()
 }

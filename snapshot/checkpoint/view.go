@@ -35,7 +35,7 @@ func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result Replic
 	result.source, result.id = r, opts.ID
 	disks := func(sequence uint64) error {
 		for _, d := range r.config.Disks {
-			view, err := r.disks[d.Name].View(sequence, opts.ID)
+			view, err := r.disks[d.Name].OpenView(sequence, opts.ID)
 			if err != nil {
 				return fmt.Errorf("disk %s: %w", d.Name, err)
 			}
@@ -54,21 +54,21 @@ func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result Replic
 	return result, nil
 }
 
-// BaseCandidates returns the snapshots that may serve as the base of an incremental snapshot, best
+// IncrementalBaseCandidates returns the snapshots that may serve as the base of an incremental snapshot, best
 // candidate first. The blocks changed since a candidate may still turn out to be unknown.
-func (s *ReplicaView) BaseCandidates() (names []string) {
-	if last, known := s.LastStored(); known {
+func (s *ReplicaView) IncrementalBaseCandidates() (names []string) {
+	if last, known := s.LastStoredSnapshot(); known {
 		names = append(names, last)
 	}
 	if changes := s.source.config.Ledger; changes != nil {
-		names = append(names, changes.Snapshots()...)
+		names = append(names, changes.TrackedSnapshotIDs()...)
 	}
 	return names
 }
 
-// LastStored returns the name of the most recently stored snapshot, provided that the writes since
+// LastStoredSnapshot returns the name of the most recently stored snapshot, provided that the writes since
 // that snapshot are known for all disks.
-func (s *ReplicaView) LastStored() (name string, known bool) {
+func (s *ReplicaView) LastStoredSnapshot() (name string, known bool) {
 	for _, disk := range s.source.disks {
 		last := disk.LastSavedView()
 		if last == "" || name != "" && last != name {
@@ -79,23 +79,23 @@ func (s *ReplicaView) LastStored() (name string, known bool) {
 	return name, name != ""
 }
 
-// Changed returns the ranges in which a disk may differ from the named snapshot, and reports
+// ChangedSince returns the ranges in which a disk may differ from the named snapshot, and reports
 // whether those ranges are known.
-func (s *ReplicaView) Changed(disk int, name string) (changedSpans []undo.Span, ok bool) {
-	image, changes := s.source.config.Disks[disk], s.source.config.Ledger
-	spans, known := s.source.disks[image.Name].Changed(name)
+func (s *ReplicaView) ChangedSince(diskIndex int, snapshotID string) (changedSpans []undo.ByteRange, ok bool) {
+	image, changes := s.source.config.Disks[diskIndex], s.source.config.Ledger
+	spans, known := s.source.disks[image.Name].ChangedSinceSavedView(snapshotID)
 	if known || changes == nil {
 		return spans, known
 	}
 	// The ledger compares the snapshot with the current image, but the view is older. Add the
 	// ranges written since the view was opened.
-	changed, known := changes.Changed(name, image.Name)
-	later, alsoKnown := s.source.disks[image.Name].SinceView(s.id)
+	changed, known := changes.ChangedSinceSnapshot(snapshotID, image.Name)
+	later, alsoKnown := s.source.disks[image.Name].ChangedSinceLatestView(s.id)
 	for _, span := range later {
 		changed.Add(span.Start, span.End-span.Start)
 	}
-	for span := range changed.Spans(image.Size) {
-		spans = append(spans, undo.Span(span))
+	for span := range changed.ByteRanges(image.Size) {
+		spans = append(spans, undo.ByteRange(span))
 	}
 	return spans, known && alsoKnown
 }
@@ -119,11 +119,11 @@ func (s *ReplicaView) track() error {
 	if changes == nil {
 		return nil
 	}
-	changes.Track(s.id, slices.Collect(maps.Keys(s.source.disks)))
-	defer changes.Untrack(s.id)
-	earlier := ledger.Maps{}
+	changes.TrackSnapshot(s.id, slices.Collect(maps.Keys(s.source.disks)))
+	defer changes.UntrackSnapshot(s.id)
+	earlier := ledger.ChunksByDisk{}
 	for name, disk := range s.source.disks {
-		spans, known := disk.SinceView(s.id)
+		spans, known := disk.ChangedSinceLatestView(s.id)
 		if !known {
 			return nil
 		}

@@ -6,11 +6,11 @@ import (
 )
 
 func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
-	pauses, now, budget := NewPauseScheduler(), time.Now(), OutputBudget{Latency: 25 * time.Millisecond}
+	pauses, now, budget := NewPauseScheduler(), time.Now(), OutputBufferingBudget{Latency: 25 * time.Millisecond}
 	var heavy checkpointTiming
 	pauses.shouldYield(&heavy, true, now) // the same guest had small checkpoints a moment ago
 	for range 5 {
-		heavy.add(Report{Pause: 10 * time.Millisecond, SendTime: 10 * time.Millisecond, PageBytes: 8 << 20})
+		heavy.add(Stats{Pause: 10 * time.Millisecond, SendTime: 10 * time.Millisecond, PageBytes: 8 << 20})
 	}
 	intervalAfter := func(after time.Duration) time.Duration {
 		heavy.yields = pauses.shouldYield(&heavy, true, now.Add(after))

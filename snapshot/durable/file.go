@@ -22,9 +22,9 @@ func (f *File) Write(p []byte) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := f.files.notify(Change{Kind: Write, Path: f.Name(), File: f, Offset: at, Data: p}); err != nil {
+	if err := f.files.notify(FileChange{Kind: Write, Path: f.Name(), File: f, Offset: at, Data: p}); err != nil {
 		if errors.Is(err, ErrTorn) {
-			_, _ = f.File.Write(p[:TornLength(p)])
+			_, _ = f.File.Write(p[:TornWriteLength(p)])
 		}
 		return 0, err
 	}
@@ -33,18 +33,18 @@ func (f *File) Write(p []byte) (int, error) {
 
 // WriteAt writes all of p at off.
 func (f *File) WriteAt(p []byte, off int64) (int, error) {
-	if err := f.files.notify(Change{Kind: Write, Path: f.Name(), File: f, Offset: off, Data: p}); err != nil {
+	if err := f.files.notify(FileChange{Kind: Write, Path: f.Name(), File: f, Offset: off, Data: p}); err != nil {
 		if errors.Is(err, ErrTorn) {
-			_, _ = f.File.WriteAt(p[:TornLength(p)], off)
+			_, _ = f.File.WriteAt(p[:TornWriteLength(p)], off)
 		}
 		return 0, err
 	}
 	return f.File.WriteAt(p, off)
 }
 
-// TornLength returns how many bytes of p a simulated torn write (one cut short by a crash) stores:
+// TornWriteLength returns how many bytes of p a simulated torn write (one cut short by a crash) stores:
 // half of them, rounded down to a sector if p consists of whole sectors.
-func TornLength(p []byte) int {
+func TornWriteLength(p []byte) int {
 	half := len(p) / 2
 	if len(p)%512 == 0 {
 		half -= half % 512
@@ -54,7 +54,7 @@ func TornLength(p []byte) int {
 
 // Truncate sets the file's length.
 func (f *File) Truncate(length int64) error {
-	if err := f.files.notify(Change{Kind: Truncate, Path: f.Name(), File: f, Offset: length}); err != nil {
+	if err := f.files.notify(FileChange{Kind: Truncate, Path: f.Name(), File: f, Offset: length}); err != nil {
 		return err
 	}
 	return f.File.Truncate(length)
@@ -62,7 +62,7 @@ func (f *File) Truncate(length int64) error {
 
 // Sync makes the file's content and length durable. Its directory entry needs SyncDir.
 func (f *File) Sync() error {
-	if err := f.files.notify(Change{Kind: Sync, Path: f.Name(), File: f}); err != nil {
+	if err := f.files.notify(FileChange{Kind: Sync, Path: f.Name(), File: f}); err != nil {
 		return err
 	}
 	return f.File.Sync()
@@ -70,24 +70,24 @@ func (f *File) Sync() error {
 
 // SyncData is like Sync, but skips metadata that reads do not need, such as timestamps (fdatasync).
 func (f *File) SyncData() error {
-	if err := f.files.notify(Change{Kind: Sync, Path: f.Name(), File: f}); err != nil {
+	if err := f.files.notify(FileChange{Kind: Sync, Path: f.Name(), File: f}); err != nil {
 		return err
 	}
-	return f.Control(unix.Fdatasync)
+	return f.WithDescriptor(unix.Fdatasync)
 }
 
-// Punch deallocates a range. It returns EOPNOTSUPP if the file system does not support holes.
-func (f *File) Punch(off, length int64) error {
-	if err := f.files.notify(Change{Kind: Punch, Path: f.Name(), File: f, Offset: off, Length: length}); err != nil {
+// PunchHole deallocates a range. It returns EOPNOTSUPP if the file system does not support holes.
+func (f *File) PunchHole(off, length int64) error {
+	if err := f.files.notify(FileChange{Kind: Punch, Path: f.Name(), File: f, Offset: off, Length: length}); err != nil {
 		return err
 	}
 	const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
-	return f.Control(func(fd int) error { return unix.Fallocate(fd, punch, off, length) })
+	return f.WithDescriptor(func(fd int) error { return unix.Fallocate(fd, punch, off, length) })
 }
 
-// Control runs a system call on the file's descriptor, which cannot be closed and reused during the
+// WithDescriptor runs a system call on the file's descriptor, which cannot be closed and reused during the
 // call. It retries on EINTR.
-func (f *File) Control(call func(fd int) error) error {
+func (f *File) WithDescriptor(call func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {
 		return err

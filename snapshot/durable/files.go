@@ -7,25 +7,25 @@ import (
 	"path/filepath"
 )
 
-// Kind is the type of a file operation, such as a write, sync or rename.
-type Kind string
+// FileOperation is the type of a file operation, such as a write, sync or rename.
+type FileOperation string
 
 // The kinds of changes.
 const (
-	Create   Kind = "create"
-	Mkdir    Kind = "mkdir"
-	Write    Kind = "write"
-	Punch    Kind = "punch"
-	Truncate Kind = "truncate"
-	Sync     Kind = "sync"
-	Rename   Kind = "rename"
-	Remove   Kind = "remove"
-	SyncDir  Kind = "syncdir"
+	Create   FileOperation = "create"
+	Mkdir    FileOperation = "mkdir"
+	Write    FileOperation = "write"
+	Punch    FileOperation = "punch"
+	Truncate FileOperation = "truncate"
+	Sync     FileOperation = "sync"
+	Rename   FileOperation = "rename"
+	Remove   FileOperation = "remove"
+	SyncDir  FileOperation = "syncdir"
 )
 
-// Change describes one operation on a file or on a directory's entries.
-type Change struct {
-	Kind   Kind
+// FileChange describes one operation on a file or on a directory's entries.
+type FileChange struct {
+	Kind   FileOperation
 	Path   string // the path at open, even if the file was renamed since
 	File   *File  // nil if only directory entries change
 	To     string // new path, for Rename
@@ -40,10 +40,10 @@ var ErrTorn = errors.New("torn write")
 // Files performs file operations. The zero value is ready to use. Only tests set Watch, which is
 // called before each change and fails the change by returning an error.
 type Files struct {
-	Watch func(Change) error
+	Watch func(FileChange) error
 }
 
-func (f Files) notify(c Change) error {
+func (f Files) notify(c FileChange) error {
 	if f.Watch == nil {
 		return nil
 	}
@@ -55,7 +55,7 @@ func (f Files) notify(c Change) error {
 func (f Files) Open(path string, flag int) (*File, error) {
 	file := &File{files: f}
 	if f.Watch != nil && flag&(os.O_CREATE|os.O_TRUNC) != 0 {
-		change := Change{Kind: Create, Path: path, File: file}
+		change := FileChange{Kind: Create, Path: path, File: file}
 		if _, err := os.Stat(path); err == nil {
 			change.Kind = Truncate
 		}
@@ -76,13 +76,13 @@ func (f Files) Open(path string, flag int) (*File, error) {
 // callback writes. After an error it leaves nothing new behind. The content survives a power loss
 // if the callback syncs it, and the directory entry is durable after SyncDir. The caller closes the
 // returned file.
-func (f Files) WriteAtomic(path string, fill func(*File) error) (*File, error) {
+func (f Files) WriteAtomic(path string, writeContent func(*File) error) (*File, error) {
 	temporary := path + TemporarySuffix
 	file, err := f.Open(temporary, os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return nil, err
 	}
-	if err = fill(file); err == nil {
+	if err = writeContent(file); err == nil {
 		err = f.Rename(temporary, path)
 	}
 	if err != nil { // the disk may be full, so do not leave the temporary file
@@ -105,7 +105,7 @@ func (f Files) MakeDir(path string) error {
 			return err
 		}
 	}
-	if err := f.notify(Change{Kind: Mkdir, Path: path}); err != nil {
+	if err := f.notify(FileChange{Kind: Mkdir, Path: path}); err != nil {
 		return err
 	}
 	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -116,7 +116,7 @@ func (f Files) MakeDir(path string) error {
 
 // Rename renames a file. The new name is durable after SyncDir.
 func (f Files) Rename(from, to string) error {
-	if err := f.notify(Change{Kind: Rename, Path: from, To: to}); err != nil {
+	if err := f.notify(FileChange{Kind: Rename, Path: from, To: to}); err != nil {
 		return err
 	}
 	return os.Rename(from, to)
@@ -124,7 +124,7 @@ func (f Files) Rename(from, to string) error {
 
 // Remove removes a file.
 func (f Files) Remove(path string) error {
-	if err := f.notify(Change{Kind: Remove, Path: path}); err != nil {
+	if err := f.notify(FileChange{Kind: Remove, Path: path}); err != nil {
 		return err
 	}
 	return os.Remove(path)
@@ -132,7 +132,7 @@ func (f Files) Remove(path string) error {
 
 // SyncDir makes the entries of a directory durable.
 func (f Files) SyncDir(path string) error {
-	if err := f.notify(Change{Kind: SyncDir, Path: path}); err != nil {
+	if err := f.notify(FileChange{Kind: SyncDir, Path: path}); err != nil {
 		return err
 	}
 	dir, err := os.Open(path)

@@ -22,7 +22,7 @@ type Disk struct {
 // resync must compare after a crash. As in DRBD, an extent must be marked hot before it is written.
 // A write filter in QEMU enforces this order, and lets writes to hot extents pass directly.
 //
-// Mark and Touch are safe for concurrent use. A single goroutine must call the other methods.
+// MarkHot and RecordMirroredWrite are safe for concurrent use. A single goroutine must call the other methods.
 type ActivityLog struct {
 	ledger *Ledger
 	id     string
@@ -71,9 +71,9 @@ func (l *Ledger) DropActivityLog() error {
 
 // NewActivityLog creates an empty activity log, which crash recovery trusts only after the first
 // EndCooling call. The limit is the size, in bytes, allowed for the hot (recently written) extents.
-func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error) {
+func (l *Ledger) NewActivityLog(disks []Disk, maxHotBytes int64) (*ActivityLog, error) {
 	a := &ActivityLog{
-		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, limit/ExtentSize/8),
+		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, maxHotBytes/ExtentSize/8),
 		wake: make(chan struct{}, 1), dirty: map[int64]bool{}, hot: map[extent]*hotExtent{},
 	}
 	var err error
@@ -86,9 +86,9 @@ func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error)
 	return a, nil
 }
 
-// Wake returns a channel that is signaled when extents are marked hot (recently written) or the log
+// HotExtentsChanged returns a channel that is signaled when extents are marked hot (recently written) or the log
 // fails.
-func (a *ActivityLog) Wake() <-chan struct{} { return a.wake }
+func (a *ActivityLog) HotExtentsChanged() <-chan struct{} { return a.wake }
 
 func (a *ActivityLog) signal() {
 	select {
@@ -97,20 +97,20 @@ func (a *ActivityLog) signal() {
 	}
 }
 
-// Mark durably marks the extents of a byte range hot, meaning that a resync must compare them after
+// MarkHot durably marks the extents of a byte range hot, meaning that a resync must compare them after
 // a crash. If it returns nil, the guest's write to the range may proceed: the log either covers the
 // write or has been removed.
-func (a *ActivityLog) Mark(disk int, off, length int64) error {
+func (a *ActivityLog) MarkHot(diskIndex int, off, length int64) error {
 	first, last := off/ExtentSize, (off+max(length, 1)-1)/ExtentSize
 	now := time.Now()
 	a.mu.Lock()
-	if off%ExtentSize == 0 && a.hot[extent{disk, first - 1}] != nil && a.hot[extent{disk, first}] == nil {
-		last = min(last+a.ahead, (a.disks[disk].Size-1)/ExtentSize)
+	if off%ExtentSize == 0 && a.hot[extent{diskIndex, first - 1}] != nil && a.hot[extent{diskIndex, first}] == nil {
+		last = min(last+a.ahead, (a.disks[diskIndex].Size-1)/ExtentSize)
 	}
 	var batch uint64
 	next := a.marked + 1
 	for index := first; index <= last && a.failure == nil; index++ {
-		e := extent{disk, index}
+		e := extent{diskIndex, index}
 		h := a.hot[e]
 		if h == nil {
 			h = &hotExtent{batch: next}
@@ -185,16 +185,16 @@ func (a *ActivityLog) invalidate(cause error) error {
 	return a.ledger.DropActivityLog()
 }
 
-// ErrBypassed means that QEMU wrote to an extent that the activity log had not marked hot.
-var ErrBypassed = errors.New("a write has bypassed the activity log")
+// errBypassed means that QEMU wrote to an extent that the activity log had not marked hot.
+var errBypassed = errors.New("a write has bypassed the activity log")
 
-// Touch updates the last-write time of the extents of a write that QEMU has mirrored. If an extent
+// RecordMirroredWrite updates the last-write time of the extents of a write that QEMU has mirrored. If an extent
 // is not marked hot, QEMU's write filter is broken, and the log is invalidated.
-func (a *ActivityLog) Touch(disk int, off, length int64) error {
+func (a *ActivityLog) RecordMirroredWrite(diskIndex int, off, length int64) error {
 	now, bypassed := time.Now(), false
 	a.mu.Lock()
 	for index := off / ExtentSize; index*ExtentSize < off+length; index++ {
-		if h := a.hot[extent{disk, index}]; h != nil {
+		if h := a.hot[extent{diskIndex, index}]; h != nil {
 			h.used = now
 		} else {
 			bypassed = a.armed
@@ -202,7 +202,7 @@ func (a *ActivityLog) Touch(disk int, off, length int64) error {
 	}
 	a.mu.Unlock()
 	if bypassed {
-		return a.invalidate(ErrBypassed)
+		return a.invalidate(errBypassed)
 	}
 	return nil
 }
@@ -216,24 +216,24 @@ func (a *ActivityLog) Err() error {
 
 // HotBytes returns the size of all hot extents, and the size of those that were not written since
 // the given time.
-func (a *ActivityLog) HotBytes(since time.Time) (all, idle int64) {
+func (a *ActivityLog) HotBytes(idleSince time.Time) (all, idle int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, h := range a.hot {
-		if h.used.Before(since) {
+		if h.used.Before(idleSince) {
 			idle += ExtentSize
 		}
 	}
 	return int64(len(a.hot)) * ExtentSize, idle
 }
 
-// Unlockable returns, for each disk, the extents that are durably marked hot but whose writes
+// TakeNewlyHotExtents returns, for each disk, the extents that are durably marked hot but whose writes
 // QEMU's write filter still intercepts. The caller may let those writes pass. Each extent is
 // returned once per filter.
-func (a *ActivityLog) Unlockable() []Set {
+func (a *ActivityLog) TakeNewlyHotExtents() []ChunkSet {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	sets := make([]Set, len(a.disks))
+	sets := make([]ChunkSet, len(a.disks))
 	for e, h := range a.hot {
 		if !h.unlocked && h.era == a.era && h.batch <= a.synced {
 			h.unlocked = true
@@ -248,7 +248,7 @@ func (a *ActivityLog) Unlockable() []Set {
 //
 // Before EndCooling, the caller must install a new write filter in QEMU, and wait until every write
 // that passed the old filter is recorded in the ledger.
-func (a *ActivityLog) BeginCooling(keep int64, since time.Time) {
+func (a *ActivityLog) BeginCooling(keepHotBytes int64, keepWrittenSince time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.era++
@@ -257,7 +257,7 @@ func (a *ActivityLog) BeginCooling(keep int64, since time.Time) {
 	})
 	for i, e := range all {
 		h := a.hot[e]
-		if h.unlocked = false; int64(i) < keep/ExtentSize && !h.used.Before(since) {
+		if h.unlocked = false; int64(i) < keepHotBytes/ExtentSize && !h.used.Before(keepWrittenSince) {
 			h.era = a.era
 		}
 	}
@@ -292,6 +292,6 @@ func (a *ActivityLog) EndCooling() error {
 	return nil
 }
 
-// Close closes the log file but does not remove it, because EndRun may need to read it. No Mark
+// Close closes the log file but does not remove it, because EndGuestRun may need to read it. No MarkHot
 // call may be running.
 func (a *ActivityLog) Close() error { return a.file.Close() }

@@ -61,7 +61,7 @@ var (
 )
 
 // readActivityLog returns the hot extents of the log with this ID.
-func readActivityLog(path, id string) (Maps, error) {
+func readActivityLog(path, id string) (ChunksByDisk, error) {
 	if id == "" {
 		return nil, errNoLog
 	}
@@ -75,11 +75,11 @@ func readActivityLog(path, id string) (Maps, error) {
 	return parseLog(content, id)
 }
 
-func parseLog(content []byte, id string) (Maps, error) {
+func parseLog(content []byte, id string) (ChunksByDisk, error) {
 	if len(content) == 0 || len(content)%sectorSize != 0 {
 		return nil, errDamagedLog
 	}
-	hot := Maps{}
+	hot := ChunksByDisk{}
 	for n := range len(content) / sectorSize {
 		s := sector(content[n*sectorSize:][:sectorSize])
 		field := func(at int) int64 { return int64(binary.LittleEndian.Uint32(s[at:])) }

@@ -12,18 +12,18 @@ const maxSnapshots = 4
 // is missing from the changed map are unknown.
 type snapshot struct {
 	id      string
-	changed Maps
+	changed ChunksByDisk
 	pending bool // the snapshot is still being taken
 }
 
-// Changes is the stored and transmitted form of a snapshot's changed blocks.
-type Changes struct {
-	Snapshot string  `msgpack:"snapshot"`
-	Changed  Encoded `msgpack:"changed"`
+// ChangedBlocks is the stored and transmitted form of a snapshot's changed blocks.
+type ChangedBlocks struct {
+	Snapshot string              `msgpack:"snapshot"`
+	Changed  EncodedChunksByDisk `msgpack:"changed"`
 }
 
 // addChanged adds chunks to every snapshot that tracks the disk. The caller holds mu.
-func (l *Ledger) addChanged(disk string, s Set) {
+func (l *Ledger) addChanged(disk string, s ChunkSet) {
 	for _, tracked := range l.snapshots {
 		if _, known := tracked.changed[disk]; known {
 			tracked.changed.union(disk, s)
@@ -35,18 +35,18 @@ func (l *Ledger) find(id string) int {
 	return slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return s.id == id })
 }
 
-// Track starts recording which blocks change after a snapshot. Call it before the snapshot's point
+// TrackSnapshot starts recording which blocks change after a snapshot. Call it before the snapshot's point
 // in time, or pass the earlier writes to CommitSnapshot. It must be followed by CommitSnapshot or
-// Untrack.
-func (l *Ledger) Track(id string, disks []string) {
+// UntrackSnapshot.
+func (l *Ledger) TrackSnapshot(id string, disks []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
 	l.fold()
-	s := &snapshot{id: id, changed: Maps{}, pending: true}
+	s := &snapshot{id: id, changed: ChunksByDisk{}, pending: true}
 	for _, disk := range disks {
 		l.entry(disk)
-		s.changed[disk] = Set{}
+		s.changed[disk] = ChunkSet{}
 	}
 	l.snapshots = append(l.snapshots, s)
 }
@@ -54,14 +54,14 @@ func (l *Ledger) Track(id string, disks []string) {
 // CommitSnapshot marks a tracked snapshot as completed and stores the ledger. The given writes,
 // which happened between the snapshot's point in time and the start of tracking, are added to the
 // snapshot's changed blocks.
-func (l *Ledger) CommitSnapshot(id string, earlier Maps) error {
+func (l *Ledger) CommitSnapshot(id string, writesBeforeTracking ChunksByDisk) error {
 	l.mu.Lock()
 	tracked := l.find(id) >= 0
 	l.mu.Unlock()
 	if !tracked {
 		return nil
 	}
-	flushErr := l.Flush() // a power loss must not undo data that the snapshot has read
+	flushErr := l.FlushImages() // a power loss must not undo data that the snapshot has read
 	return l.update(func() bool {
 		i := l.find(id)
 		if i < 0 {
@@ -73,7 +73,7 @@ func (l *Ledger) CommitSnapshot(id string, earlier Maps) error {
 			return false
 		}
 		for disk := range s.changed {
-			s.changed.union(disk, earlier[disk])
+			s.changed.union(disk, writesBeforeTracking[disk])
 		}
 		s.pending = false
 		l.trimSnapshots()
@@ -81,8 +81,8 @@ func (l *Ledger) CommitSnapshot(id string, earlier Maps) error {
 	})
 }
 
-// Untrack drops a snapshot that was not completed.
-func (l *Ledger) Untrack(id string) {
+// UntrackSnapshot drops a snapshot that was not completed.
+func (l *Ledger) UntrackSnapshot(id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.snapshots = slices.DeleteFunc(l.snapshots, func(s *snapshot) bool { return s.id == id && s.pending })
@@ -95,8 +95,8 @@ func (l *Ledger) trimSnapshots() {
 	}
 }
 
-// Snapshots returns the IDs of the tracked snapshots, newest first.
-func (l *Ledger) Snapshots() []string {
+// TrackedSnapshotIDs returns the IDs of the tracked snapshots, newest first.
+func (l *Ledger) TrackedSnapshotIDs() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.snapshotIDs()
@@ -111,16 +111,16 @@ func (l *Ledger) snapshotIDs() (ids []string) {
 	return ids
 }
 
-// Changed returns where a disk may differ from a snapshot. For a running guest the caller adds
+// ChangedSinceSnapshot returns where a disk may differ from a snapshot. For a running guest the caller adds
 // QEMU's dirty bitmap.
-func (l *Ledger) Changed(id, disk string) (changed Set, known bool) {
+func (l *Ledger) ChangedSinceSnapshot(snapshotID, disk string) (changed ChunkSet, known bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
 	l.fold()
-	i := l.find(id)
+	i := l.find(snapshotID)
 	if i < 0 || l.Lossy {
-		return Set{}, false
+		return ChunkSet{}, false
 	}
 	changed, known = l.snapshots[i].changed[disk]
 	return changed.Clone(), known
@@ -129,7 +129,7 @@ func (l *Ledger) Changed(id, disk string) (changed Set, known bool) {
 // AddDirtyBitmaps records the guest writes that QEMU's dirty bitmaps list (written). A disk that is
 // listed in disks but missing from written had no bitmap, so the ledger drops its metadata. Unless
 // mirrored is set, the writes are also marked out of sync.
-func (l *Ledger) AddDirtyBitmaps(disks []string, written Maps, mirrored bool) {
+func (l *Ledger) AddDirtyBitmaps(disks []string, written ChunksByDisk, mirrored bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, disk := range disks {
@@ -147,23 +147,23 @@ func (l *Ledger) AddDirtyBitmaps(disks []string, written Maps, mirrored bool) {
 // exportChanges encodes the changed blocks of each completed snapshot for which wanted is nil or
 // returns true. The chunks in the also parameter count as changed for every snapshot. The caller
 // holds mu.
-func (l *Ledger) exportChanges(wanted func(id string) bool, also Maps) (all []Changes) {
+func (l *Ledger) exportChanges(wanted func(id string) bool, also ChunksByDisk) (all []ChangedBlocks) {
 	for _, s := range l.snapshots {
 		if s.pending || wanted != nil && !wanted(s.id) {
 			continue
 		}
-		changed := Maps{}
+		changed := ChunksByDisk{}
 		for disk, set := range s.changed {
 			changed.union(disk, set)
 			changed.union(disk, also[disk])
 		}
-		all = append(all, Changes{s.id, changed.encode()})
+		all = append(all, ChangedBlocks{s.id, changed.encode()})
 	}
 	return all
 }
 
 // importChanges adds snapshots that are not tracked yet. The caller holds mu.
-func (l *Ledger) importChanges(all []Changes) error {
+func (l *Ledger) importChanges(all []ChangedBlocks) error {
 	for _, c := range all {
 		changed, err := c.Changed.decode()
 		if err != nil {

@@ -30,7 +30,7 @@ const (
 
 func offsetOf(chunk int) int64 { return int64(chunk/2)*ExtentSize + int64(chunk%2)*7*ChunkSize }
 
-func has(s Set, chunk int) bool {
+func has(s ChunkSet, chunk int) bool {
 	return slices.Contains(chunksOf(s, modelSize), offsetOf(chunk)/ChunkSize)
 }
 
@@ -40,7 +40,7 @@ type image [modelChunks + 1]int
 type host struct {
 	*Ledger
 	dir           string
-	simDisk       *durabletest.Disk
+	simDisk       *durabletest.CrashSimulator
 	cache, stable image
 	left          *image // the image after the power loss; nil while the host is up
 	boots         int
@@ -61,8 +61,8 @@ type world struct {
 
 	log       *ActivityLog
 	unlocked  map[int]bool // extents that QEMU's write filter lets writes pass to
-	bitmap    Set
-	dirty     Set
+	bitmap    ChunkSet
+	dirty     ChunkSet
 	mirrored  bool
 	linked    bool
 	lossy     bool
@@ -88,8 +88,8 @@ func (w *world) boot(h *host) {
 	h.Ledger = open(Options{
 		Dir: dir, LogName: "log", Guest: "g", Boot: fmt.Sprint(h.boots), HasRun: h.hasRun, Log: slog.New(slog.DiscardHandler),
 		Path: func(disk string) string { return filepath.Join(dir, disk) },
-		Stat: func(string) Seal { return Seal{"file", int64(h.cache[modelChunks])} },
-		Files: durable.Files{Watch: func(c durable.Change) error {
+		Stat: func(string) ImageSeal { return ImageSeal{"file", int64(h.cache[modelChunks])} },
+		Files: durable.Files{Watch: func(c durable.FileChange) error {
 			w.step()
 			if c.Kind == durable.Sync && filepath.Base(c.Path) == modelDisk {
 				h.stable = h.cache
@@ -138,7 +138,7 @@ func (w *world) apply(chunk int) {
 func (w *world) write() {
 	chunk := w.random.IntN(modelChunks)
 	if w.log != nil && !w.unlocked[chunk/2] {
-		_ = w.log.Mark(0, offsetOf(chunk), ChunkSize)
+		_ = w.log.MarkHot(0, offsetOf(chunk), ChunkSize)
 	}
 	w.put(w.owner, chunk, w.clock+1)
 	w.bitmap.Add(offsetOf(chunk), 1)
@@ -161,7 +161,7 @@ func (w *world) maybeWrite() {
 }
 
 func (w *world) unlock() {
-	for span := range w.log.Unlockable()[0].Spans(modelSize) {
+	for span := range w.log.TakeNewlyHotExtents()[0].ByteRanges(modelSize) {
 		for at := span.Start; at < span.End; at += ExtentSize {
 			w.unlocked[int(at/ExtentSize)] = true
 		}
@@ -171,10 +171,10 @@ func (w *world) unlock() {
 func (w *world) cool() {
 	w.log.BeginCooling(int64(w.random.IntN(2))*modelSize, time.Time{})
 	w.maybeWrite()
-	w.unlocked, w.bitmap = map[int]bool{}, Set{}
+	w.unlocked, w.bitmap = map[int]bool{}, ChunkSet{}
 	w.maybeWrite()
 	w.unlock()
-	w.owner.SetOutOfSync(Maps{modelDisk: w.dirty})
+	w.owner.SetOutOfSync(ChunksByDisk{modelDisk: w.dirty})
 	_ = w.log.EndCooling()
 }
 
@@ -188,14 +188,14 @@ func (w *world) closeLog() {
 // start boots the guest and starts mirroring.
 func (w *world) start() {
 	h := w.owner
-	h.CheckSeals()
+	h.CheckImageSeals()
 	h.hasRun = true
-	_ = h.BeginRun()
-	w.bitmap = Set{}
+	_ = h.BeginGuestRun()
+	w.bitmap = ChunkSet{}
 	w.maybeWrite()
 	w.step()
-	h.AddDirtyBitmaps([]string{modelDisk}, Maps{modelDisk: w.bitmap}, false)
-	w.dirty, w.mirrored = h.Bind(map[string]int64{modelDisk: modelSize})[modelDisk], true
+	h.AddDirtyBitmaps([]string{modelDisk}, ChunksByDisk{modelDisk: w.bitmap}, false)
+	w.dirty, w.mirrored = h.SetDiskSizes(map[string]int64{modelDisk: modelSize})[modelDisk], true
 	var err error
 	if w.log, err = h.NewActivityLog([]Disk{{modelDisk, modelSize}}, 0); err == nil {
 		w.unlocked = map[int]bool{}
@@ -209,23 +209,23 @@ func (w *world) stop(clean bool) {
 		w.write()
 	}
 	w.closeLog()
-	w.owner.SetOutOfSync(Maps{modelDisk: w.dirty})
-	w.owner.SetExact(true)
-	_ = w.owner.EndRun(clean)
+	w.owner.SetOutOfSync(ChunksByDisk{modelDisk: w.dirty})
+	w.owner.SetAllWritesRecorded(true)
+	_ = w.owner.EndGuestRun(clean)
 }
 
 func (w *world) link() {
 	if w.linked || !w.step() {
 		return
 	}
-	_, _ = w.replica.BeginReceive()
+	_, _ = w.replica.BeginReplicaWrites()
 	if !w.step() {
 		return
 	}
 	w.replica.hasRun = false
-	w.replica.Bind(map[string]int64{modelDisk: modelSize})
-	report := w.replica.Report()
-	match, _ := w.owner.Match(report, false)
+	w.replica.SetDiskSizes(map[string]int64{modelDisk: modelSize})
+	report := w.replica.ReplicaReport()
+	match, _ := w.owner.CompareWithReplica(report, false)
 	if w.links++; match.Generation == "" {
 		w.dirty.Add(0, modelSize)
 	} else {
@@ -238,21 +238,21 @@ func (w *world) link() {
 		}
 	}
 	if w.step() {
-		_ = w.replica.Admit(match.Generation)
+		_ = w.replica.AdmitStream(match.Generation)
 		w.linked, w.lossy, w.passed = true, report.Lossy, report.Snapshots
 	}
 }
 
 func (w *world) unlink() {
-	if w.linked = false; w.replica.left == nil && w.replica.Flush() == nil {
-		_ = w.replica.EndReceive()
+	if w.linked = false; w.replica.left == nil && w.replica.FlushImages() == nil {
+		_ = w.replica.EndReplicaWrites()
 	}
 }
 
 // resync compares either all dirty chunks or only the first few.
 func (w *world) resync() {
 	end := []int{modelChunks, modelChunks, w.random.IntN(modelChunks)}[w.random.IntN(3)]
-	var rest Set
+	var rest ChunkSet
 	for chunk := range modelChunks {
 		if has(w.dirty, chunk) && chunk >= end {
 			rest.Add(offsetOf(chunk), 1)
@@ -264,25 +264,25 @@ func (w *world) resync() {
 }
 
 func (w *world) renew() {
-	missing := slices.DeleteFunc(w.owner.Snapshots(), func(id string) bool { return slices.Contains(w.passed, id) })
-	w.owner.SetOutOfSync(Maps{modelDisk: w.dirty})
-	generation, _ := w.owner.Prepare()
+	missing := slices.DeleteFunc(w.owner.TrackedSnapshotIDs(), func(id string) bool { return slices.Contains(w.passed, id) })
+	w.owner.SetOutOfSync(ChunksByDisk{modelDisk: w.dirty})
+	generation, _ := w.owner.PrepareGeneration()
 	if w.maybeWrite(); !w.step() {
 		return
 	}
-	proposal := w.owner.Propose(generation, Maps{modelDisk: w.dirty}, w.lossy, missing)
+	proposal := w.owner.ProposeGeneration(generation, ChunksByDisk{modelDisk: w.dirty}, w.lossy, missing)
 	must(w.t, w.replica.ImportProposal(proposal))
-	_, _ = w.owner.Flush(), w.replica.Flush()
+	_, _ = w.owner.FlushImages(), w.replica.FlushImages()
 	w.maybeWrite()
-	if _, _ = w.replica.Accept(generation); w.step() {
-		_ = w.owner.Confirm(generation)
+	if _, _ = w.replica.AcceptGeneration(generation); w.step() {
+		_ = w.owner.ConfirmGeneration(generation)
 		w.lossy, w.passed = false, append(w.passed, missing...)
 	}
 }
 
 func (w *world) snapshot() {
 	id := fmt.Sprint("s", len(w.snapshots))
-	w.owner.Track(id, []string{modelDisk})
+	w.owner.TrackSnapshot(id, []string{modelDisk})
 	w.snapshots[id] = w.owner.cache
 	w.maybeWrite()
 	_ = w.owner.CommitSnapshot(id, nil)
@@ -291,11 +291,11 @@ func (w *world) snapshot() {
 // promote makes the replica the owner, at its last checkpoint if rollback is set.
 func (w *world) promote(rollback bool) {
 	h := w.replica
-	h.Promote()
+	h.PromoteReplica()
 	h.hasRun = true
 	for _, chunk := range slices.Sorted(maps.Keys(h.undo)) {
 		if rollback {
-			h.RecordLocalWrite(modelDisk, offsetOf(chunk), 1)
+			h.RecordUnreplicatedWrite(modelDisk, offsetOf(chunk), 1)
 			w.put(h, chunk, h.undo[chunk])
 		}
 	}
@@ -339,14 +339,14 @@ func (w *world) recover() {
 	ownerFailed, replicaFailed := w.owner.left != nil, w.replica.left != nil
 	if replicaFailed {
 		w.boot(w.replica)
-		_ = w.replica.EndRun(false)
+		_ = w.replica.EndGuestRun(false)
 	}
 	if w.linked = false; !ownerFailed {
 		return
 	}
 	w.closeLog()
 	w.boot(w.owner)
-	_ = w.owner.EndRun(false)
+	_ = w.owner.EndGuestRun(false)
 	if !w.replica.hasRun && w.chance.IntN(2) == 0 {
 		w.promote(true)
 	} else if !replicaFailed {
@@ -357,8 +357,8 @@ func (w *world) recover() {
 
 func (w *world) checkChanges() {
 	for _, h := range []*host{w.owner, w.replica} {
-		for _, id := range h.Snapshots() {
-			changed, known := h.Changed(id, modelDisk)
+		for _, id := range h.TrackedSnapshotIDs() {
+			changed, known := h.ChangedSinceSnapshot(id, modelDisk)
 			for chunk := range modelChunks {
 				if known && h.cache[chunk] != w.snapshots[id][chunk] && !has(changed, chunk) {
 					w.violation = fmt.Errorf("chunk %d differs from snapshot %s, and is not tracked", chunk, id)

@@ -43,12 +43,12 @@ type header struct {
 }
 
 type record struct {
-	Guest       string            `msgpack:"guest"`
-	Header      header            `msgpack:"header"`
-	Disks       map[string]*entry `msgpack:"disks"`
-	OutOfSync   Encoded           `msgpack:"out_of_sync"`
-	Unconfirmed Encoded           `msgpack:"unconfirmed"`
-	Snapshots   []Changes         `msgpack:"snapshots"`
+	Guest       string              `msgpack:"guest"`
+	Header      header              `msgpack:"header"`
+	Disks       map[string]*entry   `msgpack:"disks"`
+	OutOfSync   EncodedChunksByDisk `msgpack:"out_of_sync"`
+	Unconfirmed EncodedChunksByDisk `msgpack:"unconfirmed"`
+	Snapshots   []ChangedBlocks     `msgpack:"snapshots"`
 }
 
 func (l *Ledger) path() string    { return filepath.Join(l.opts.Dir, fileName) }
@@ -124,7 +124,7 @@ func (l *Ledger) save() error {
 	l.mu.Unlock()
 	var err error
 	if promoted { // flush first: unlike a replica's ledger, the new one implies no lost writes after a crash
-		err = l.Flush()
+		err = l.FlushImages()
 	}
 	var content []byte
 	if err == nil {

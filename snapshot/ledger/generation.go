@@ -7,53 +7,53 @@ import (
 	"slices"
 )
 
-// Report is the ledger state that a replica sends to the owner before a stream opens.
-type Report struct {
-	Generation  string   `msgpack:"generation"`
-	Proposed    string   `msgpack:"proposed,omitempty"`
-	Lossy       bool     `msgpack:"lossy,omitempty"`
-	Unverified  bool     `msgpack:"unverified,omitempty"`
-	Reason      string   `msgpack:"reason,omitempty"`
-	OutOfSync   Encoded  `msgpack:"out_of_sync"`
-	Unconfirmed Encoded  `msgpack:"unconfirmed"`
-	Snapshots   []string `msgpack:"snapshots,omitempty"` // snapshots whose changed blocks the replica tracks
+// ReplicaReport is the ledger state that a replica sends to the owner before a stream opens.
+type ReplicaReport struct {
+	Generation  string              `msgpack:"generation"`
+	Proposed    string              `msgpack:"proposed,omitempty"`
+	Lossy       bool                `msgpack:"lossy,omitempty"`
+	Unverified  bool                `msgpack:"unverified,omitempty"`
+	Reason      string              `msgpack:"reason,omitempty"`
+	OutOfSync   EncodedChunksByDisk `msgpack:"out_of_sync"`
+	Unconfirmed EncodedChunksByDisk `msgpack:"unconfirmed"`
+	Snapshots   []string            `msgpack:"snapshots,omitempty"` // snapshots whose changed blocks the replica tracks
 }
 
-// Report returns the replica's ledger state. Call BeginReceive and Bind first.
-func (l *Ledger) Report() *Report {
+// ReplicaReport returns the replica's ledger state. Call BeginReplicaWrites and SetDiskSizes first.
+func (l *Ledger) ReplicaReport() *ReplicaReport {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fold()
-	return &Report{l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.outOfSync.encode(), l.unconfirmed.encode(), l.snapshotIDs()}
+	return &ReplicaReport{l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.outOfSync.encode(), l.unconfirmed.encode(), l.snapshotIDs()}
 }
 
-// Match is the result of comparing the owner's ledger with the replica's.
-type Match struct {
+// ReplicaComparison is the result of comparing the owner's ledger with the replica's.
+type ReplicaComparison struct {
 	// Generation is the ID of the last state that both hosts flushed and recorded. If it is empty,
 	// the ledgers share no such state, and the resync must compare everything.
 	Generation string
 	// Differs lists the chunks in which the owner's disks and the replica may differ, in addition
 	// to the owner's own out-of-sync map.
-	Differs Maps
+	Differs ChunksByDisk
 	// Reason explains why there is no common generation, or why a whole disk differs.
 	Reason string
 }
 
-// Match compares the owner's ledger with a replica's report to find what a resync must compare. The
+// CompareWithReplica compares the owner's ledger with a replica's report to find what a resync must compare. The
 // report is nil if the peer has no ledger. Set noLostWrites if the replica is known to have lost no
 // write.
-func (l *Ledger) Match(r *Report, noLostWrites bool) (m Match, err error) {
+func (l *Ledger) CompareWithReplica(report *ReplicaReport, noLostWrites bool) (m ReplicaComparison, err error) {
 	err = l.update(func() bool {
-		m = l.match(r, noLostWrites)
+		m = l.match(report, noLostWrites)
 		l.next = nil
 		return m.Generation == "" && l.dropGeneration(m.Reason)
 	})
 	return m, err
 }
 
-func (l *Ledger) match(r *Report, noLostWrites bool) (m Match) {
+func (l *Ledger) match(r *ReplicaReport, noLostWrites bool) (m ReplicaComparison) {
 	if r == nil {
-		return Match{Reason: "the peer runs a version without disk generations"}
+		return ReplicaComparison{Reason: "the peer runs a version without disk generations"}
 	}
 	if m.Reason = l.Reason; m.Reason == "" && r.Reason != "" {
 		m.Reason = "on the peer, " + r.Reason
@@ -68,14 +68,14 @@ func (l *Ledger) match(r *Report, noLostWrites bool) (m Match) {
 	switch {
 	case m.Generation != "":
 	case r.Generation == "":
-		return Match{Reason: cmp.Or(m.Reason, "the replica is new, or was written by a version without disk generations")}
+		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the replica is new, or was written by a version without disk generations")}
 	case l.Generation == "": // an invalidated ledger is removed, so a restart loses its reason
-		return Match{Reason: cmp.Or(m.Reason, "the owner's disk ledger is missing or was invalidated")}
+		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the owner's disk ledger is missing or was invalidated")}
 	default:
-		return Match{Reason: cmp.Or(m.Reason, "the replica has another generation than the owner's disks")}
+		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the replica has another generation than the owner's disks")}
 	}
 	l.fold()
-	m.Differs = Maps{}
+	m.Differs = ChunksByDisk{}
 	for disk, e := range l.disks {
 		s, known := theirs[disk]
 		if !known {
@@ -96,27 +96,27 @@ func (l *Ledger) match(r *Report, noLostWrites bool) (m Match) {
 	return m
 }
 
-// Admit must be called on the replica before a replication stream writes, with the generation that
+// AdmitStream must be called on the replica before a replication stream writes, with the generation that
 // the owner sent. If the replica does not have that generation, no ledger records the stream's
 // writes, so the replica drops its own generation.
-func (l *Ledger) Admit(generation string) error {
+func (l *Ledger) AdmitStream(ownerGeneration string) error {
 	return l.update(func() bool {
-		if generation == "" || generation != l.Generation && generation != l.Proposed {
+		if ownerGeneration == "" || ownerGeneration != l.Generation && ownerGeneration != l.Proposed {
 			return l.dropGeneration("")
 		}
-		l.Generation, l.Proposed = generation, ""
+		l.Generation, l.Proposed = ownerGeneration, ""
 		return false
 	})
 }
 
 // SetOutOfSync replaces the out-of-sync map with the owner's current map. It does no I/O.
-func (l *Ledger) SetOutOfSync(outOfSync Maps) {
+func (l *Ledger) SetOutOfSync(outOfSync ChunksByDisk) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.setOutOfSync(outOfSync)
 }
 
-func (l *Ledger) setOutOfSync(outOfSync Maps) {
+func (l *Ledger) setOutOfSync(outOfSync ChunksByDisk) {
 	for disk := range l.disks {
 		l.outOfSync[disk] = outOfSync[disk].Clone()
 		l.unconfirmed.union(disk, outOfSync[disk])
@@ -129,41 +129,41 @@ func (l *Ledger) setOutOfSync(outOfSync Maps) {
 // Save stores the ledger.
 func (l *Ledger) Save() error { return l.save() }
 
-// Proposal is the owner's request that the replica flush its images and store a new generation ID.
+// GenerationProposal is the owner's request that the replica flush its images and store a new generation ID.
 // A later resync compares only what may have changed since that generation.
-type Proposal struct {
+type GenerationProposal struct {
 	Generation string `msgpack:"generation"`
 	// Lost lists the chunks in which the replica may have lost acknowledged writes. It is set only
 	// if the replica reported such a loss.
-	Lost Encoded `msgpack:"lost,omitempty"`
+	Lost EncodedChunksByDisk `msgpack:"lost,omitempty"`
 	// Snapshots holds the changed blocks of the snapshots that the replica does not track yet.
-	Snapshots []Changes `msgpack:"snapshots,omitempty"`
+	Snapshots []ChangedBlocks `msgpack:"snapshots,omitempty"`
 }
 
-// Prepare picks the ID of the next generation and stores it in the owner's ledger next to the
+// PrepareGeneration picks the ID of the next generation and stores it in the owner's ledger next to the
 // current ID. The two ledgers then still match if the owner fails right after the replica has
 // stored the new ID.
-func (l *Ledger) Prepare() (generation string, err error) {
+func (l *Ledger) PrepareGeneration() (generation string, err error) {
 	generation = rand.Text()
 	return generation, l.update(func() bool { l.Proposed = generation; return true })
 }
 
-// Propose returns the message that asks the replica to store a prepared generation, or nil if the
+// ProposeGeneration returns the message that asks the replica to store a prepared generation, or nil if the
 // generation was dropped meanwhile. The caller must queue the message before any further write.
 //
 // outOfSync is the owner's current out-of-sync map. The flag says whether the replica reported that
 // it may have lost writes. The message includes the changed blocks of the listed snapshots.
-func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshots []string) *Proposal {
+func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, replicaLostWrites bool, snapshotIDs []string) *GenerationProposal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.Proposed != generation {
 		return nil
 	}
 	l.fold()
-	l.next = Maps{}
+	l.next = ChunksByDisk{}
 	l.setOutOfSync(outOfSync)
-	p := &Proposal{Generation: generation, Snapshots: l.exportChanges(func(id string) bool { return slices.Contains(snapshots, id) }, outOfSync)}
-	if lossy {
+	p := &GenerationProposal{Generation: generation, Snapshots: l.exportChanges(func(id string) bool { return slices.Contains(snapshotIDs, id) }, outOfSync)}
+	if replicaLostWrites {
 		p.Lost = l.unconfirmed.encode()
 	}
 	return p
@@ -172,7 +172,7 @@ func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshot
 // ImportProposal adds the changed blocks in the owner's generation proposal to the replica's
 // ledger. Call it after applying the writes that precede the proposal in the replication stream,
 // and before any later write.
-func (l *Ledger) ImportProposal(p *Proposal) error {
+func (l *Ledger) ImportProposal(p *GenerationProposal) error {
 	lost, err := p.Lost.decode()
 	if err != nil {
 		return err
@@ -186,10 +186,10 @@ func (l *Ledger) ImportProposal(p *Proposal) error {
 	return l.importChanges(p.Snapshots)
 }
 
-// Accept stores a generation that the owner proposed in the replica's ledger. The caller must have
+// AcceptGeneration stores a generation that the owner proposed in the replica's ledger. The caller must have
 // flushed the replica's images. The replica's out-of-sync and unconfirmed maps are cleared, because
 // the owner's ledger has everything that the replica reported.
-func (l *Ledger) Accept(generation string) (accepted bool, err error) {
+func (l *Ledger) AcceptGeneration(generation string) (accepted bool, err error) {
 	err = l.update(func() bool {
 		if accepted = l.State == receiving && l.Replica && !l.promoted; !accepted {
 			return false
@@ -197,16 +197,16 @@ func (l *Ledger) Accept(generation string) (accepted bool, err error) {
 		l.fold()
 		l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason = generation, "", false, false, ""
 		for disk := range l.disks {
-			l.outOfSync[disk], l.unconfirmed[disk] = Set{}, Set{}
+			l.outOfSync[disk], l.unconfirmed[disk] = ChunkSet{}, ChunkSet{}
 		}
 		return true
 	})
 	return accepted, err
 }
 
-// Confirm makes a proposed generation the owner's current one. Call it after both hosts have
+// ConfirmGeneration makes a proposed generation the owner's current one. Call it after both hosts have
 // flushed their images.
-func (l *Ledger) Confirm(generation string) error {
+func (l *Ledger) ConfirmGeneration(generation string) error {
 	return l.update(func() bool {
 		if l.Proposed != generation || l.next == nil {
 			return false
@@ -217,9 +217,9 @@ func (l *Ledger) Confirm(generation string) error {
 	})
 }
 
-// IsConfirmed reports whether the ledger has a generation and both hosts have flushed every chunk
+// IsGenerationConfirmed reports whether the ledger has a generation and both hosts have flushed every chunk
 // written since. A new generation is then unnecessary.
-func (l *Ledger) IsConfirmed() bool {
+func (l *Ledger) IsGenerationConfirmed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fold()

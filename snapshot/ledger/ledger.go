@@ -32,7 +32,7 @@ type Options struct {
 	Log    *slog.Logger
 
 	Files durable.Files
-	Stat  func(path string) Seal // replaces statx in tests
+	Stat  func(path string) ImageSeal // replaces statx in tests
 }
 
 // state identifies what may write to the images.
@@ -55,10 +55,10 @@ type Ledger struct {
 	mu sync.Mutex
 	header
 	disks       map[string]*entry
-	outOfSync   Maps
-	unconfirmed Maps
-	written     Maps // recent writes, not yet added to unconfirmed, next and snapshots
-	next        Maps // replaces unconfirmed once the proposed generation is confirmed; nil if none is proposed
+	outOfSync   ChunksByDisk
+	unconfirmed ChunksByDisk
+	written     ChunksByDisk // recent writes, not yet added to unconfirmed, next and snapshots
+	next        ChunksByDisk // replaces unconfirmed once the proposed generation is confirmed; nil if none is proposed
 	snapshots   []*snapshot
 	promoted    bool // the replica was promoted, but the stored record does not show that yet
 	exact       bool // outOfSync and written cover every write of the QEMU that just exited
@@ -66,8 +66,8 @@ type Ledger struct {
 
 // entry is the ledger's metadata for one image.
 type entry struct {
-	Size int64 `msgpack:"size"` // size that the maps cover; everything beyond it differs
-	Seal Seal  `msgpack:"seal"`
+	Size int64     `msgpack:"size"` // size that the maps cover; everything beyond it differs
+	Seal ImageSeal `msgpack:"seal"`
 }
 
 // Open loads the ledger of this host's copy of the disks. A ledger that is missing or cannot be
@@ -107,7 +107,7 @@ func open(opts Options, m mutant) *Ledger {
 // reset discards all metadata. The caller holds mu.
 func (l *Ledger) reset(reason string) {
 	l.Generation, l.Proposed, l.LogID, l.Lossy, l.Reason = "", "", "", false, reason
-	l.disks, l.outOfSync, l.unconfirmed, l.written, l.next, l.snapshots = map[string]*entry{}, Maps{}, Maps{}, Maps{}, nil, nil
+	l.disks, l.outOfSync, l.unconfirmed, l.written, l.next, l.snapshots = map[string]*entry{}, ChunksByDisk{}, ChunksByDisk{}, ChunksByDisk{}, nil, nil
 }
 
 // forget discards the metadata of one disk. The caller holds mu.
@@ -118,8 +118,8 @@ func (l *Ledger) forget(disk string) {
 	}
 }
 
-func (l *Ledger) allMaps() []Maps {
-	all := []Maps{l.outOfSync, l.unconfirmed, l.written, l.next}
+func (l *Ledger) allMaps() []ChunksByDisk {
+	all := []ChunksByDisk{l.outOfSync, l.unconfirmed, l.written, l.next}
 	for _, s := range l.snapshots {
 		all = append(all, s.changed)
 	}
@@ -169,8 +169,8 @@ func (l *Ledger) RecordWrite(disk string, off, length int64) {
 	l.written.Add(disk, off, length)
 }
 
-// RecordLocalWrite records a write that the other copy does not receive, such as a rollback.
-func (l *Ledger) RecordLocalWrite(disk string, off, length int64) {
+// RecordUnreplicatedWrite records a write that the other copy does not receive, such as a rollback.
+func (l *Ledger) RecordUnreplicatedWrite(disk string, off, length int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written.Add(disk, off, length)
@@ -192,10 +192,10 @@ func (l *Ledger) fold() {
 	clear(l.written)
 }
 
-// Bind sets the disks and their sizes, and returns the chunks in which they may differ from the
+// SetDiskSizes sets the disks and their sizes, and returns the chunks in which they may differ from the
 // other host's disks. A new or shrunken disk differs everywhere, and a grown disk differs in its
 // new part.
-func (l *Ledger) Bind(sizes map[string]int64) Maps {
+func (l *Ledger) SetDiskSizes(sizes map[string]int64) ChunksByDisk {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
@@ -204,7 +204,7 @@ func (l *Ledger) Bind(sizes map[string]int64) Maps {
 			l.forget(disk)
 		}
 	}
-	differs := Maps{}
+	differs := ChunksByDisk{}
 	for disk, size := range sizes {
 		e := l.entry(disk)
 		l.outOfSync.Add(disk, e.Size, size-e.Size)
@@ -223,10 +223,10 @@ func (l *Ledger) entry(disk string) *entry {
 	return l.disks[disk]
 }
 
-// BeginRun durably records that QEMU is about to write. Call CheckSeals before QEMU opens the
+// BeginGuestRun durably records that QEMU is about to write. Call CheckImageSeals before QEMU opens the
 // images.
-func (l *Ledger) BeginRun() error {
-	if err := l.EndRun(false); err != nil { // a failed start may have left the ledger in the running state
+func (l *Ledger) BeginGuestRun() error {
+	if err := l.EndGuestRun(false); err != nil { // a failed start may have left the ledger in the running state
 		return err
 	}
 	return l.update(func() bool {
@@ -235,9 +235,9 @@ func (l *Ledger) BeginRun() error {
 	})
 }
 
-// Adopt must be called when the agent takes over a running QEMU that a previous agent started. It
+// AdoptGuestRun must be called when the agent takes over a running QEMU that a previous agent started. It
 // invalidates the ledger unless the ledger recorded the start of that QEMU.
-func (l *Ledger) Adopt() error {
+func (l *Ledger) AdoptGuestRun() error {
 	return l.update(func() bool {
 		if l.State == running && l.Boot == l.opts.Boot {
 			return false
@@ -248,17 +248,17 @@ func (l *Ledger) Adopt() error {
 	})
 }
 
-// SetExact declares whether every write of the running guest was recorded and no further write can
-// succeed. BeginRun clears the flag.
-func (l *Ledger) SetExact(exact bool) {
+// SetAllWritesRecorded declares whether every write of the running guest was recorded and no further write can
+// succeed. BeginGuestRun clears the flag.
+func (l *Ledger) SetAllWritesRecorded(recorded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.exact = exact
+	l.exact = recorded
 }
 
-// EndRun records that QEMU has exited, unless that is already recorded. clean means that QEMU
+// EndGuestRun records that QEMU has exited, unless that is already recorded. clean means that QEMU
 // completed and flushed all writes. Otherwise the activity log determines what may differ.
-func (l *Ledger) EndRun(clean bool) error {
+func (l *Ledger) EndGuestRun(clean bool) error {
 	l.mu.Lock()
 	was, id := l.State, l.LogID
 	clean = clean && l.exact
@@ -266,10 +266,10 @@ func (l *Ledger) EndRun(clean bool) error {
 	if was != running {
 		return nil
 	}
-	var hot Maps
+	var hot ChunksByDisk
 	var err error
 	if clean {
-		err = l.Flush()
+		err = l.FlushImages()
 	} else {
 		hot, err = readActivityLog(l.logPath(), id)
 	}
@@ -293,12 +293,12 @@ func (l *Ledger) EndRun(clean bool) error {
 }
 
 // recover marks the chunks that may differ after an unclean exit. The caller holds mu.
-func (l *Ledger) recover(hot Maps) {
+func (l *Ledger) recover(hot ChunksByDisk) {
 	l.fold()
 	for disk := range l.disks {
 		s := hot[disk].Clone()
 		if l.mutant == ignoreActivityLog {
-			s = Set{}
+			s = ChunkSet{}
 		}
 		if l.mutant != trustOwnPageCache {
 			s.Union(l.unconfirmed[disk])
@@ -309,11 +309,11 @@ func (l *Ledger) recover(hot Maps) {
 	l.Unverified = true
 }
 
-// BeginReceive durably records that the images are a replica that replication streams may write to.
+// BeginReplicaWrites durably records that the images are a replica that replication streams may write to.
 // It reports whether an image was replaced, or was modified while nothing was allowed to write to
 // it.
-func (l *Ledger) BeginReceive() (tampered bool, err error) {
-	if err := l.EndRun(false); err != nil {
+func (l *Ledger) BeginReplicaWrites() (tampered bool, err error) {
+	if err := l.EndGuestRun(false); err != nil {
 		return false, err
 	}
 	err = l.update(func() bool {
@@ -325,9 +325,9 @@ func (l *Ledger) BeginReceive() (tampered bool, err error) {
 	return tampered, err
 }
 
-// EndReceive records that a replica is idle, and stores its images' change times so that later
+// EndReplicaWrites records that a replica is idle, and stores its images' change times so that later
 // changes are detected. The images must be flushed, and no replication stream may be writing.
-func (l *Ledger) EndReceive() error {
+func (l *Ledger) EndReplicaWrites() error {
 	return l.update(func() bool {
 		if l.State != receiving || l.promoted {
 			return false
@@ -337,9 +337,9 @@ func (l *Ledger) EndReceive() error {
 	})
 }
 
-// Promote must be called before a replica's images are rolled back or used to run the guest. It
+// PromoteReplica must be called before a replica's images are rolled back or used to run the guest. It
 // does no I/O, because Options.HasRun covers a crash before the ledger is next stored.
-func (l *Ledger) Promote() {
+func (l *Ledger) PromoteReplica() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.checkSeals(); l.Replica && l.State != running {
@@ -347,9 +347,9 @@ func (l *Ledger) Promote() {
 	}
 }
 
-// SealPromoted stores the ledger of a promoted replica whose guest stays stopped. It records the
+// SealPromotedImages stores the ledger of a promoted replica whose guest stays stopped. It records the
 // images' change times, so that later changes are detected.
-func (l *Ledger) SealPromoted() error {
+func (l *Ledger) SealPromotedImages() error {
 	return l.update(func() bool {
 		if l.State != receiving || !l.promoted {
 			return false
@@ -365,8 +365,8 @@ func (l *Ledger) SavePromotion() error {
 	return l.update(func() bool { return l.promoted && l.State == running })
 }
 
-// Flush makes the images durable.
-func (l *Ledger) Flush() error {
+// FlushImages makes the images durable.
+func (l *Ledger) FlushImages() error {
 	l.mu.Lock()
 	disks := maps.Clone(l.disks)
 	l.mu.Unlock()

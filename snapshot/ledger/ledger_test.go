@@ -44,7 +44,7 @@ func newCopy(t *testing.T) *testCopy {
 
 func (c *testCopy) file(name string) string { return filepath.Join(c.opts.Dir, name) }
 func (c *testCopy) restart()                { c.Ledger = Open(c.opts) }
-func (c *testCopy) bind() Set               { return c.Bind(map[string]int64{"d": c.size})["d"] }
+func (c *testCopy) bind() ChunkSet          { return c.SetDiskSizes(map[string]int64{"d": c.size})["d"] }
 
 // edit modifies the image in place and restores its mtime, as a user could.
 func (c *testCopy) edit() {
@@ -60,15 +60,15 @@ func (c *testCopy) edit() {
 func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string) {
 	t.Helper()
 	work := owner.bind()
-	_, err := replica.BeginReceive()
+	_, err := replica.BeginReplicaWrites()
 	must(t, err)
 	replica.bind()
-	match, err := owner.Match(replica.Report(), false)
-	must(t, errors.Join(err, replica.Admit(match.Generation)))
+	match, err := owner.CompareWithReplica(replica.ReplicaReport(), false)
+	must(t, errors.Join(err, replica.AdmitStream(match.Generation)))
 	if work.Union(match.Differs["d"]); match.Generation == "" {
 		work.Add(0, owner.size)
 	}
-	for span := range work.Spans(owner.size) {
+	for span := range work.ByteRanges(owner.size) {
 		bytes += span.End - span.Start
 	}
 	return bytes, match.Reason
@@ -76,30 +76,30 @@ func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string
 
 func renew(t *testing.T, owner, replica *testCopy) {
 	t.Helper()
-	generation, err := owner.Prepare()
-	must(t, errors.Join(err, replica.ImportProposal(owner.Propose(generation, nil, false, owner.Snapshots()))))
-	_, err = replica.Accept(generation)
-	must(t, errors.Join(err, owner.Confirm(generation)))
+	generation, err := owner.PrepareGeneration()
+	must(t, errors.Join(err, replica.ImportProposal(owner.ProposeGeneration(generation, nil, false, owner.TrackedSnapshotIDs()))))
+	_, err = replica.AcceptGeneration(generation)
+	must(t, errors.Join(err, owner.ConfirmGeneration(generation)))
 }
 
 // inSync returns a running owner with one hot extent, its replica and its activity log.
 func inSync(t *testing.T) (owner, replica *testCopy, log *ActivityLog) {
 	owner, replica = newCopy(t), newCopy(t)
-	must(t, owner.BeginRun())
+	must(t, owner.BeginGuestRun())
 	connect(t, owner, replica)
 	log, err := owner.NewActivityLog([]Disk{{"d", testSize}}, testSize)
 	must(t, err)
 	t.Cleanup(func() { log.Close() })
 	log.BeginCooling(0, time.Time{})
-	must(t, errors.Join(log.EndCooling(), log.Mark(0, 5<<20, 1)))
+	must(t, errors.Join(log.EndCooling(), log.MarkHot(0, 5<<20, 1)))
 	renew(t, owner, replica)
 	return owner, replica, log
 }
 
 func TestResyncSizeAfterEachEvent(t *testing.T) {
 	shutDown := func(owner, replica *testCopy) {
-		owner.SetExact(true)
-		must(t, errors.Join(owner.EndRun(true), replica.EndReceive()))
+		owner.SetAllWritesRecorded(true)
+		must(t, errors.Join(owner.EndGuestRun(true), replica.EndReplicaWrites()))
 	}
 	flip := func(path string) {
 		raw, err := os.ReadFile(path)
@@ -115,11 +115,11 @@ func TestResyncSizeAfterEachEvent(t *testing.T) {
 	}{
 		{"clean stop", shutDown, 0, ""},
 		{"crash", func(_, _ *testCopy) {}, ExtentSize, ""},
-		{"exit with an unmirrored write", func(o, _ *testCopy) { must(t, o.EndRun(true)) }, ExtentSize, ""},
+		{"exit with an unmirrored write", func(o, _ *testCopy) { must(t, o.EndGuestRun(true)) }, ExtentSize, ""},
 		{"growth", func(o, r *testCopy) { shutDown(o, r); o.size, r.size = 2*testSize, 2*testSize }, testSize, ""},
 		{"edit of the disk", func(o, r *testCopy) { shutDown(o, r); o.edit() }, testSize, "modified outside"},
 		{"edit of the replica", func(o, r *testCopy) { shutDown(o, r); r.edit() }, testSize, "on the peer, the file of disk d was modified"},
-		{"edit by vmctl", func(o, r *testCopy) { shutDown(o, r); o.edit(); must(t, o.Reseal("d")) }, 0, ""},
+		{"edit by vmctl", func(o, r *testCopy) { shutDown(o, r); o.edit(); must(t, o.ResealImage("d")) }, 0, ""},
 		{"edit after a power cut", func(o, _ *testCopy) {
 			for o.opts.Boot, o.opts.Booted = "2", time.Now(); statSeal(o.file("d")).Changed < o.opts.Booted.UnixNano(); {
 				o.edit()
@@ -143,13 +143,13 @@ func TestResyncSizeAfterEachEvent(t *testing.T) {
 			renew(t, o, r)
 			must(t, errors.Join(err, os.WriteFile(r.file(fileName), old, 0o600)))
 		}, testSize, "another generation"},
-		{"stream of the release", func(_, r *testCopy) { must(t, r.Admit("")) }, testSize, "version without"},
+		{"stream of the release", func(_, r *testCopy) { must(t, r.AdmitStream("")) }, testSize, "version without"},
 	} {
 		owner, replica, _ := inSync(t)
 		c.happen(owner, replica)
 		owner.restart()
 		replica.restart()
-		must(t, owner.EndRun(false))
+		must(t, owner.EndGuestRun(false))
 		if bytes, reason := connect(t, owner, replica); bytes != c.bytes || !strings.Contains(reason, c.reason) || c.reason == "" && reason != "" {
 			t.Errorf("%s: %d bytes are compared, because %q; want %d, because %q", c.event, bytes, reason, c.bytes, c.reason)
 		}
@@ -175,7 +175,7 @@ func TestUncleanEndNeedsVerification(t *testing.T) {
 func TestFullDiskRemovesLedgerAndLog(t *testing.T) {
 	full := false
 	owner, replica := newCopy(t), newCopy(t)
-	owner.opts.Files.Watch = func(c durable.Change) error {
+	owner.opts.Files.Watch = func(c durable.FileChange) error {
 		if full && c.Kind == durable.Write {
 			return syscall.ENOSPC
 		}
@@ -188,7 +188,7 @@ func TestFullDiskRemovesLedgerAndLog(t *testing.T) {
 	must(t, err)
 	defer log.Close()
 	full = true
-	must(t, errors.Join(owner.BeginRun(), log.Mark(0, 0, 1)))
+	must(t, errors.Join(owner.BeginGuestRun(), log.MarkHot(0, 0, 1)))
 	if left, _ := filepath.Glob(owner.file("l*")); len(left) > 0 || !errors.Is(log.Err(), syscall.ENOSPC) {
 		t.Errorf("%q are left, and the log's error is %v", left, log.Err())
 	}
@@ -196,19 +196,19 @@ func TestFullDiskRemovesLedgerAndLog(t *testing.T) {
 
 func TestBypassInvalidatesLog(t *testing.T) {
 	owner, _, log := inSync(t)
-	if must(t, log.Touch(0, 5<<20, 1)); log.Err() != nil {
+	if must(t, log.RecordMirroredWrite(0, 5<<20, 1)); log.Err() != nil {
 		t.Fatal("a write to a hot extent counts as a bypass")
 	}
-	must(t, log.Touch(0, 100<<20, 1))
-	if _, err := os.Stat(owner.file("log")); err == nil || !errors.Is(log.Err(), ErrBypassed) {
+	must(t, log.RecordMirroredWrite(0, 100<<20, 1))
+	if _, err := os.Stat(owner.file("log")); err == nil || !errors.Is(log.Err(), errBypassed) {
 		t.Errorf("the log stays after a bypass: %v", log.Err())
 	}
 }
 
 func TestSequentialWriterGetsReadAhead(t *testing.T) {
 	_, _, log := inSync(t)
-	must(t, log.Mark(0, 2*ExtentSize, 1<<20))
-	if got, want := slices.Collect(log.Unlockable()[0].Spans(testSize)), []Span{{ExtentSize, (3 + readAhead) * ExtentSize}}; !slices.Equal(got, want) {
+	must(t, log.MarkHot(0, 2*ExtentSize, 1<<20))
+	if got, want := slices.Collect(log.TakeNewlyHotExtents()[0].ByteRanges(testSize)), []ByteRange{{ExtentSize, (3 + readAhead) * ExtentSize}}; !slices.Equal(got, want) {
 		t.Errorf("%v can be unlocked; want %v", got, want)
 	}
 	log.BeginCooling(3*ExtentSize, time.Time{})
@@ -220,18 +220,18 @@ func TestSequentialWriterGetsReadAhead(t *testing.T) {
 
 func TestChangedBlocksFollowTheReplica(t *testing.T) {
 	owner, replica, _ := inSync(t)
-	owner.Track("s", []string{"d"})
+	owner.TrackSnapshot("s", []string{"d"})
 	owner.RecordWrite("d", 0, 1)
 	must(t, owner.CommitSnapshot("s", nil))
 	renew(t, owner, replica)
 	replica.RecordWrite("d", 10*ChunkSize, 1)
-	must(t, replica.EndReceive())
+	must(t, replica.EndReplicaWrites())
 	replica.restart()
-	if changed, known := replica.Changed("s", "d"); !known || !slices.Equal(chunksOf(changed, testSize), []int64{0, 10}) {
+	if changed, known := replica.ChangedSinceSnapshot("s", "d"); !known || !slices.Equal(chunksOf(changed, testSize), []int64{0, 10}) {
 		t.Errorf("chunks %v have changed, known: %t", chunksOf(changed, testSize), known)
 	}
 	replica.edit()
-	if _, known := replica.Changed("s", "d"); known {
+	if _, known := replica.ChangedSinceSnapshot("s", "d"); known {
 		t.Error("the changed blocks are known after an outside edit")
 	}
 }
@@ -255,10 +255,10 @@ func TestSealCoversReferencedFiles(t *testing.T) {
 			return []string{named.file("d")}, nil
 		}
 		image.restart()
-		image.Track("snapshot", []string{"d"})
+		image.TrackSnapshot("snapshot", []string{"d"})
 		must(t, image.CommitSnapshot("snapshot", nil))
 		c.apply(named)
-		if _, known := image.Changed("snapshot", "d"); known == c.differs {
+		if _, known := image.ChangedSinceSnapshot("snapshot", "d"); known == c.differs {
 			t.Errorf("%s: the changed blocks are known: %t", c.change, known)
 		}
 	}

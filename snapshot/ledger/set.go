@@ -29,14 +29,14 @@ var fullRegion = func() *region {
 	return r
 }()
 
-// Span is the byte range [Start, End).
-type Span struct{ Start, End int64 }
+// ByteRange is the byte range [Start, End).
+type ByteRange struct{ Start, End int64 }
 
-// Set is a sparse set of the chunks of one disk. The zero value is empty.
-type Set struct{ regions map[int64]*region }
+// ChunkSet is a sparse set of the chunks of one disk. The zero value is empty.
+type ChunkSet struct{ regions map[int64]*region }
 
 // Add adds every chunk that overlaps the byte range.
-func (s *Set) Add(off, length int64) {
+func (s *ChunkSet) Add(off, length int64) {
 	if length <= 0 {
 		return
 	}
@@ -60,7 +60,7 @@ func (s *Set) Add(off, length int64) {
 	}
 }
 
-func (s *Set) region(index int64) *region {
+func (s *ChunkSet) region(index int64) *region {
 	r := s.regions[index]
 	if r == nil {
 		r = new(region)
@@ -70,7 +70,7 @@ func (s *Set) region(index int64) *region {
 }
 
 // Union adds all chunks of another set.
-func (s *Set) Union(other Set) {
+func (s *ChunkSet) Union(other ChunkSet) {
 	if s.regions == nil && len(other.regions) > 0 {
 		s.regions = map[int64]*region{}
 	}
@@ -86,19 +86,19 @@ func (s *Set) Union(other Set) {
 }
 
 // Clone returns an independent copy.
-func (s Set) Clone() (clone Set) {
+func (s ChunkSet) Clone() (clone ChunkSet) {
 	clone.Union(s)
 	return clone
 }
 
 // Empty reports whether the set has no chunk.
-func (s Set) Empty() bool { return len(s.regions) == 0 }
+func (s ChunkSet) Empty() bool { return len(s.regions) == 0 }
 
-// Spans returns the byte ranges of the set in ascending order, truncated at size.
-func (s Set) Spans(size int64) iter.Seq[Span] {
-	return func(yield func(Span) bool) {
+// ByteRanges returns the byte ranges of the set in ascending order, truncated at size.
+func (s ChunkSet) ByteRanges(size int64) iter.Seq[ByteRange] {
+	return func(yield func(ByteRange) bool) {
 		for first, end := range s.runs {
-			if first*ChunkSize >= size || !yield(Span{first * ChunkSize, min(end*ChunkSize, size)}) {
+			if first*ChunkSize >= size || !yield(ByteRange{first * ChunkSize, min(end*ChunkSize, size)}) {
 				return
 			}
 		}
@@ -106,7 +106,7 @@ func (s Set) Spans(size int64) iter.Seq[Span] {
 }
 
 // runs yields the maximal runs of chunk numbers in ascending order.
-func (s Set) runs(yield func(first, end int64) bool) {
+func (s ChunkSet) runs(yield func(first, end int64) bool) {
 	var first, end int64
 	extend := func(from, count int64) bool {
 		if from != end {
@@ -137,7 +137,7 @@ func (s Set) runs(yield func(first, end int64) bool) {
 
 // encode serializes the set as pairs of gap and run length. If that takes more than limit
 // bytes, it fills the smallest gaps, so the result may be a superset.
-func (s Set) encode(limit int) (raw []byte) {
+func (s ChunkSet) encode(limit int) (raw []byte) {
 	for fill := int64(0); ; fill = 2*fill + 1 {
 		raw = raw[:0]
 		var done, start, stop int64
@@ -162,15 +162,15 @@ func (s Set) encode(limit int) (raw []byte) {
 
 var errSet = errors.New("malformed chunk map")
 
-func decodeSet(raw []byte) (s Set, err error) {
+func decodeSet(raw []byte) (s ChunkSet, err error) {
 	for at := uint64(0); len(raw) > 0; {
 		gap, n := binary.Uvarint(raw)
 		if n <= 0 {
-			return Set{}, errSet
+			return ChunkSet{}, errSet
 		}
 		count, m := binary.Uvarint(raw[n:])
 		if m <= 0 || gap > maxChunk || count > maxChunk || at+gap+count > maxChunk {
-			return Set{}, errSet
+			return ChunkSet{}, errSet
 		}
 		s.Add(int64(at+gap)*ChunkSize, int64(count)*ChunkSize)
 		at, raw = at+gap+count, raw[n+m:]
@@ -178,40 +178,40 @@ func decodeSet(raw []byte) (s Set, err error) {
 	return s, nil
 }
 
-// Maps holds a set of chunks for each disk, keyed by disk name.
-type Maps map[string]Set
+// ChunksByDisk holds a set of chunks for each disk, keyed by disk name.
+type ChunksByDisk map[string]ChunkSet
 
 // Add adds a byte range of a disk.
-func (m Maps) Add(disk string, off, length int64) {
+func (m ChunksByDisk) Add(disk string, off, length int64) {
 	s := m[disk]
 	s.Add(off, length)
 	m[disk] = s
 }
 
-func (m Maps) union(disk string, other Set) {
+func (m ChunksByDisk) union(disk string, other ChunkSet) {
 	s := m[disk]
 	s.Union(other)
 	m[disk] = s
 }
 
-// Encoded is the stored and transmitted form of the chunk sets of several disks, keyed by disk
+// EncodedChunksByDisk is the stored and transmitted form of the chunk sets of several disks, keyed by disk
 // name.
-type Encoded map[string][]byte
+type EncodedChunksByDisk map[string][]byte
 
 // maxEncoded limits the size of one encoded map of chunk sets, so that all such maps in one message
 // fit into a 4 MiB frame.
 const maxEncoded = 512 << 10
 
-func (m Maps) encode() Encoded {
-	encoded := Encoded{}
+func (m ChunksByDisk) encode() EncodedChunksByDisk {
+	encoded := EncodedChunksByDisk{}
 	for disk, s := range m {
 		encoded[disk] = s.encode(maxEncoded / len(m))
 	}
 	return encoded
 }
 
-func (e Encoded) decode() (Maps, error) {
-	m := Maps{}
+func (e EncodedChunksByDisk) decode() (ChunksByDisk, error) {
+	m := ChunksByDisk{}
 	for disk, raw := range e {
 		s, err := decodeSet(raw)
 		if err != nil {

@@ -7,15 +7,15 @@ import "fmt"
 // If a page has changed that the tracker reports as clean, Audit returns ErrMissedWrite and
 // disables the tracker. Every Copier of the guest then hashes all memory, which repairs its
 // destination.
-func (c *Copier) Audit(bytes int64) (end bool, err error) {
+func (c *Copier) Audit(maxBytes int64) (reachedEnd bool, err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()
-	for ; bytes > 0; bytes -= blockSize {
+	for ; maxBytes > 0; maxBytes -= blockSize {
 		block, err := c.hashes.nextUsed(c.image, c.auditNext)
 		if err != nil {
 			return false, err
 		}
-		if block == c.image.blocks() || c.all || !c.IsTracked() {
+		if block == c.image.blocks() || c.all || !c.HasDirtyTracker() {
 			c.auditNext = 0
 			return true, nil
 		}
@@ -42,7 +42,7 @@ func (c *Copier) auditBlock(r *blockReader, block uint64) error {
 		suspects = differ &^ c.log.dirtyIn(c.cursor, block)
 		for n := range bitsOf(suspects) {
 			if r.sums[n] == zeroHash { // the balloon punches holes, which trackers do not see as writes
-				c.log.Mark(Run{block*blockPages + n, 1})
+				c.log.MarkDirty(PageRun{block*blockPages + n, 1})
 				suspects &^= 1 << n
 			}
 		}

@@ -23,18 +23,18 @@ func newBuffer(image *Image) (*Buffer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reserve address space for the dirty page buffer: %w", err)
 	}
-	return &Buffer{pages: NewPageSet(image.Pages()), slots: map[uint64]int{}, data: data}, nil
+	return &Buffer{pages: NewPageSet(image.PageCount()), slots: map[uint64]int{}, data: data}, nil
 }
 
 // Pages returns the set of pages in the buffer.
 func (b *Buffer) Pages() *PageSet { return b.pages }
 
-// Used returns how many bytes the buffered pages occupy. Zero pages occupy none.
-func (b *Buffer) Used() int64 { return int64(b.used) }
+// UsedBytes returns how many bytes the buffered pages occupy. Zero pages occupy none.
+func (b *Buffer) UsedBytes() int64 { return int64(b.used) }
 
-// Allocated returns how many bytes of memory the buffer has allocated. It is safe for concurrent
+// AllocatedBytes returns how many bytes of memory the buffer has allocated. It is safe for concurrent
 // use.
-func (b *Buffer) Allocated() int64 { return b.allocated.Load() }
+func (b *Buffer) AllocatedBytes() int64 { return b.allocated.Load() }
 
 // slot returns the slice to copy a page into, or nil for a zero page that has no slot.
 func (b *Buffer) slot(page uint64, zero bool) []byte {
@@ -67,9 +67,9 @@ func (b *Buffer) Reset() {
 	b.warm, b.used = max(b.warm, b.used), 0
 }
 
-// Trim frees the memory that recent checkpoints have not used, and all unused memory above limit
+// FreeUnused frees the memory that recent checkpoints have not used, and all unused memory above limit
 // bytes. Retaining some memory avoids page faults during the next pause.
-func (b *Buffer) Trim(limit int64) {
+func (b *Buffer) FreeUnused(limit int64) {
 	const step = 1 << 20
 	b.warm = min(b.warm-b.warm/8, int(limit))
 	keep := (max(b.warm, b.used) + step - 1) / step * step

@@ -44,12 +44,12 @@ type Chunk []byte
 // sum returns the checksum stored in the chunk.
 func (c Chunk) sum() uint64 { return binary.LittleEndian.Uint64(c) }
 
-// PageBytes returns the uncompressed size of the chunk's pages, excluding zero pages.
-func (c Chunk) PageBytes() int { return int(binary.LittleEndian.Uint32(c[20:])) }
+// UncompressedBytes returns the uncompressed size of the chunk's pages, excluding zero pages.
+func (c Chunk) UncompressedBytes() int { return int(binary.LittleEndian.Uint32(c[20:])) }
 
 // chunkRun is one run of a decoded chunk.
 type chunkRun struct {
-	Run
+	PageRun
 	zero bool
 }
 
@@ -77,7 +77,7 @@ func parseChunk(chunk Chunk, pages uint64, parts []chunkRun) (_ []chunkRun, payl
 	}
 	list, filled := chunk[chunkHeaderSize:chunkHeaderSize+int(runs)*runSize], uint64(0)
 	for ; len(list) > 0; list = list[runSize:] {
-		p := chunkRun{Run: Run{First: binary.LittleEndian.Uint64(list)}}
+		p := chunkRun{PageRun: PageRun{First: binary.LittleEndian.Uint64(list)}}
 		count := binary.LittleEndian.Uint32(list[8:])
 		p.zero, p.Count = count&zeroBit != 0, uint64(count&^zeroBit)
 		if p.Count == 0 || p.Count > pages || p.First > pages-p.Count {

@@ -13,7 +13,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-func encode(t testing.TB, c *Copier, opts EncodeOptions) ([]Chunk, Summary) {
+func encode(t testing.TB, c *Copier, opts EncodeOptions) ([]Chunk, EncodeSummary) {
 	t.Helper()
 	e, err := NewEncoder()
 	if err != nil {
@@ -30,7 +30,7 @@ func encode(t testing.TB, c *Copier, opts EncodeOptions) ([]Chunk, Summary) {
 	return chunks, sum
 }
 
-func apply(t testing.TB, chunks []Chunk, to *File, pages uint64) *Digest {
+func apply(t testing.TB, chunks []Chunk, to *WritableImage, pages uint64) *Digest {
 	t.Helper()
 	d, err := NewDecoder(pages)
 	if err != nil {
@@ -54,7 +54,7 @@ func TestPeerFollowsTheSource(t *testing.T) {
 		g := newGuest(t, size)
 		c := g.newCopier(t, nil)
 		path := filepath.Join(t.TempDir(), "peer")
-		peer, err := Create(path, size)
+		peer, err := CreateImage(path, size)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -74,7 +74,7 @@ func TestPeerFollowsTheSource(t *testing.T) {
 			if sum.Pages+sum.Zeros != c.buffer.pages.Len() || sum.Chunks != uint64(len(chunks)) {
 				t.Fatalf("summary %+v for %d pages in %d chunks", sum, c.buffer.pages.Len(), len(chunks))
 			}
-			if digest := apply(t, chunks, peer, c.image.Pages()); digest.Sum() != sum.Checksum {
+			if digest := apply(t, chunks, peer, c.image.PageCount()); digest.Sum() != sum.Checksum {
 				t.Fatal("digest differs")
 			}
 			c.buffer.Reset()
@@ -116,7 +116,7 @@ func TestDamagedChunksAreRefused(t *testing.T) {
 	catchUp(t, c)
 	for _, compress := range []bool{false, true} {
 		chunks, _ := encode(t, c, EncodeOptions{Compress: compress})
-		d, err := NewDecoder(c.image.Pages())
+		d, err := NewDecoder(c.image.PageCount())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -166,7 +166,7 @@ func FuzzDecoder(f *testing.F) {
 	c := g.newCopier(f, nil)
 	g.page(3)[5], g.page(4)[6], g.page(9)[0] = 1, 2, 3 // small seeds: fuzzing is slow on large ones
 	catchUp(f, c)
-	_ = c.buffer.pages.Add(Run{100, 50})
+	_ = c.buffer.pages.Add(PageRun{100, 50})
 	for _, compress := range []bool{false, true} {
 		chunks, _ := encode(f, c, EncodeOptions{Compress: compress})
 		quick, _ := encode(f, c, EncodeOptions{Compress: compress, UseS2: func() bool { return true }})
@@ -221,7 +221,7 @@ func TestRuns(t *testing.T) {
 		want := make([]bool, pages)
 		for range rng.IntN(12) {
 			first := rng.Uint64N(pages)
-			run := Run{first, 1 + rng.Uint64N(pages-first)%90}
+			run := PageRun{first, 1 + rng.Uint64N(pages-first)%90}
 			if err := []*PageSet{d, other}[rng.IntN(2)].Add(run); err != nil {
 				t.Fatal(err)
 			}
@@ -245,7 +245,7 @@ func TestRuns(t *testing.T) {
 			t.Fatalf("seed %d: runs do not give the set", seed)
 		}
 	}
-	if err := NewPageSet(5).Add(Run{4, 2}); !errors.Is(err, ErrOutOfRange) {
+	if err := NewPageSet(5).Add(PageRun{4, 2}); !errors.Is(err, ErrOutOfRange) {
 		t.Errorf("outside: %v", err)
 	}
 }

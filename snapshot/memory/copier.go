@@ -15,7 +15,7 @@ import (
 //
 // While the guest runs, callers alternately collect the dirty pages and fill the buffer. Pages
 // copied then may be torn, but such pages are dirty again. Finally the caller pauses the guest,
-// calls RefreshStopped and fills the buffer until no page is pending. The destination plus the
+// calls CollectDirtyWhilePaused and fills the buffer until no page is pending. The destination plus the
 // buffer then equal the guest's RAM at that point in time.
 type Copier struct {
 	image   *Image
@@ -33,33 +33,33 @@ type Copier struct {
 	auditNext uint64 // block at which the next Audit starts
 }
 
-// Stats describes the work of copying dirty pages into a Copier's buffer.
-type Stats struct {
+// CopyStats describes the work of copying dirty pages into a Copier's buffer.
+type CopyStats struct {
 	Read     uint64 // pages that were read and hashed
 	Pages    uint64 // pages that had changed
 	Duration time.Duration
 }
 
 // Plus returns the field-by-field sum of two results.
-func (s Stats) Plus(t Stats) Stats {
-	return Stats{s.Read + t.Read, s.Pages + t.Pages, s.Duration + t.Duration}
+func (s CopyStats) Plus(other CopyStats) CopyStats {
+	return CopyStats{s.Read + other.Read, s.Pages + other.Pages, s.Duration + other.Duration}
 }
 
 // NewCopier returns a Copier for a destination that is all zeros. The caller keeps ownership of
 // image.
-func NewCopier(image *Image, log *DirtyLog) (*Copier, error) {
-	return newCopier(image, log, make(hashes, image.blocks()), nil)
+func NewCopier(image *Image, dirtyLog *DirtyLog) (*Copier, error) {
+	return newCopier(image, dirtyLog, make(hashes, image.blocks()), nil)
 }
 
 func newCopier(image *Image, log *DirtyLog, known hashes, from *cursor) (*Copier, error) {
-	if log.pages != image.Pages() {
-		return nil, fmt.Errorf("copy %d pages with a dirty log of %d: %w", image.Pages(), log.pages, ErrSize)
+	if log.pages != image.PageCount() {
+		return nil, fmt.Errorf("copy %d pages with a dirty log of %d: %w", image.PageCount(), log.pages, ErrSize)
 	}
 	buffer, err := newBuffer(image)
 	if err != nil {
 		return nil, err
 	}
-	return &Copier{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewPageSet(image.Pages())}, nil
+	return &Copier{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewPageSet(image.PageCount())}, nil
 }
 
 // Image returns the source image.
@@ -68,31 +68,31 @@ func (c *Copier) Image() *Image { return c.image }
 // Buffer returns the buffer of changed pages. The caller resets it after delivering them.
 func (c *Copier) Buffer() *Buffer { return c.buffer }
 
-// IsTracked reports whether dirty pages are found by a tracker rather than by hashing all memory.
-func (c *Copier) IsTracked() bool { return c.log.Tracking().Name != Hashing }
+// HasDirtyTracker reports whether dirty pages are found by a tracker rather than by hashing all memory.
+func (c *Copier) HasDirtyTracker() bool { return c.log.TrackingStatus().Name != Hashing }
 
-// Refresh collects the pages that the running guest has written, and returns the number of pages
+// CollectDirty collects the pages that the running guest has written, and returns the number of pages
 // that are waiting to be copied.
-func (c *Copier) Refresh() (pendingPages uint64) {
+func (c *Copier) CollectDirty() (pendingPages uint64) {
 	c.all = c.log.fetch(c.cursor, false, c.pending) || c.all
-	return c.Pending()
+	return c.PendingPages()
 }
 
-// RefreshStopped collects the dirty pages of a paused guest. It does not reset the tracker, which
+// CollectDirtyWhilePaused collects the dirty pages of a paused guest. It does not reset the tracker, which
 // keeps the pause short.
-func (c *Copier) RefreshStopped() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
+func (c *Copier) CollectDirtyWhilePaused() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
 
-// Pending returns the maximum number of pages that still have to be read.
-func (c *Copier) Pending() uint64 {
+// PendingPages returns the maximum number of pages that still have to be read.
+func (c *Copier) PendingPages() uint64 {
 	if c.all {
-		return c.image.Pages()
+		return c.image.PageCount()
 	}
 	return c.pending.Len()
 }
 
-// Invalidate marks the destination's content of the given pages as unknown, so that they are copied
+// MarkForRecopy marks the destination's content of the given pages as unknown, so that they are copied
 // again.
-func (c *Copier) Invalidate(pages *PageSet) {
+func (c *Copier) MarkForRecopy(pages *PageSet) {
 	for block, word := range pages.blocks() {
 		c.invalidate(block, word)
 	}
@@ -105,17 +105,17 @@ func (c *Copier) invalidate(block, pages uint64) {
 	c.pending.put(block, pages)
 }
 
-// Restart resets the Copier for a destination that is all zeros.
-func (c *Copier) Restart() {
+// ResetToEmptyDestination resets the Copier for a destination that is all zeros.
+func (c *Copier) ResetToEmptyDestination() {
 	clear(c.hashes)
 	c.buffer.Reset()
 	c.all = true
 }
 
-// AdoptHashes imports the hashes of the pages that the destination already has. The Copier must
-// have been reset to an all-zero destination first. AdoptHashes reports whether the hashes reach
+// ImportDestinationHashes imports the hashes of the pages that the destination already has. The Copier must
+// have been reset to an all-zero destination first. ImportDestinationHashes reports whether the hashes reach
 // the end of the image.
-func (c *Copier) AdoptHashes(list HashList) (last bool, err error) {
+func (c *Copier) ImportDestinationHashes(list PageHashList) (reachedEnd bool, err error) {
 	return list.Next == c.image.blocks(), list.each(c.image.blocks(), func(block uint64, sums *[blockPages]uint64) {
 		if sums != nil {
 			*c.hashes.of(block) = *sums
@@ -123,10 +123,10 @@ func (c *Copier) AdoptHashes(list HashList) (last bool, err error) {
 	})
 }
 
-// Verify compares the destination's page hashes with the expected hashes, and schedules differing
+// VerifyDestinationHashes compares the destination's page hashes with the expected hashes, and schedules differing
 // pages to be copied again. The destination must have received everything except the current
 // buffer. The bool reports whether the hashes reach the end of the image.
-func (c *Copier) Verify(list HashList) (compared, differed uint64, last bool, err error) {
+func (c *Copier) VerifyDestinationHashes(list PageHashList) (comparedPages, differingPages uint64, reachedEnd bool, err error) {
 	err = list.each(c.image.blocks(), func(block uint64, theirs *[blockPages]uint64) {
 		if theirs == nil && c.hashes[block] == nil {
 			return
@@ -136,27 +136,27 @@ func (c *Copier) Verify(list HashList) (compared, differed uint64, last bool, er
 		}
 		ours := c.hashes.of(block)
 		for n := range bitsOf(c.pending.mask(block) &^ c.buffer.pages.words[block]) {
-			if compared++; ours[n] != theirs[n] && ours[n] != unknownHash {
-				differed++
+			if comparedPages++; ours[n] != theirs[n] && ours[n] != unknownHash {
+				differingPages++
 				c.invalidate(block, 1<<n)
 			}
 		}
 	})
-	return compared, differed, list.Next == c.image.blocks(), err
+	return comparedPages, differingPages, list.Next == c.image.blocks(), err
 }
 
 // pagesPerThread is the minimum number of pending pages that justifies another thread.
 const pagesPerThread = 1024
 
-// Fill reads the pending pages with up to the given number of threads, and puts the changed pages
+// FillBuffer reads the pending pages with up to the given number of threads, and puts the changed pages
 // into the buffer. It stops early once the buffer has reached the given size in bytes. After an
 // early stop or an error, the pages that were not copied are still pending.
-func (c *Copier) Fill(ctx context.Context, limit int64, threads int) (Stats, error) {
+func (c *Copier) FillBuffer(ctx context.Context, maxBytes int64, threads int) (CopyStats, error) {
 	started := time.Now()
 	if err := c.expandAll(); err != nil {
-		return Stats{}, err
+		return CopyStats{}, err
 	}
-	f := &fillJob{Copier: c, limit: limit}
+	f := &fillJob{Copier: c, limit: maxBytes}
 	var others sync.WaitGroup
 	for range min(uint64(threads-1), c.pending.Len()/pagesPerThread) {
 		others.Go(func() { f.work(ctx) })
@@ -188,7 +188,7 @@ type fillJob struct {
 
 	mu    sync.Mutex // also guards pending, units and the buffer's index
 	next  uint64
-	stats Stats
+	stats CopyStats
 	err   error
 }
 
@@ -219,7 +219,7 @@ func (f *fillJob) take(ctx context.Context) (block, pages, present uint64) {
 	if found && f.err == nil {
 		f.err = ctx.Err()
 	}
-	if !found || f.err != nil || f.buffer.Used() >= f.limit {
+	if !found || f.err != nil || f.buffer.UsedBytes() >= f.limit {
 		return 0, 0, 0
 	}
 	f.next, present = block+1, lowBits(blockPages)

@@ -77,7 +77,7 @@ func TestCopierReadsOnlyDirtyPages(t *testing.T) {
 	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 2 {
 		t.Errorf("after two writes: %+v", stats)
 	}
-	// RefreshStopped does not reset the tracker, so the same pages are read again but not sent
+	// CollectDirtyWhilePaused does not reset the tracker, so the same pages are read again but not sent
 	// again.
 	c.buffer.Reset()
 	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 0 || c.buffer.pages.Len() != 0 {
@@ -91,7 +91,7 @@ func TestCopierSkipsHoles(t *testing.T) {
 	if stats := catchUp(t, g.newCopier(t, nil)); stats.Read > 512 || stats.Pages != 1 {
 		t.Errorf("one page of 64 GiB is in use: %+v", stats)
 	}
-	if used, err := Allocated(g.path); err != nil || used > hugePageSize {
+	if used, err := AllocatedBytes(g.path); err != nil || used > hugePageSize {
 		t.Errorf("reading has allocated %d bytes: %v", used, err)
 	}
 }
@@ -101,13 +101,13 @@ func TestBufferIsBoundedAndFreed(t *testing.T) {
 	for _, g := range []*guest{newGuest(t, size), newGuestOnDisk(t, size)} {
 		scribble(rand.New(rand.NewPCG(2, 2)), g.ram, 8000)
 		c, got := g.newCopier(t, nil), make([]byte, size)
-		for c.RefreshStopped(); c.Pending() > 0; deliver(c, got) {
-			if _, err := c.Fill(t.Context(), limit, 2); err != nil || c.buffer.Allocated() > limit+2*blockSize {
-				t.Fatalf("the buffer holds %d bytes: %v", c.buffer.Allocated(), err)
+		for c.CollectDirtyWhilePaused(); c.PendingPages() > 0; deliver(c, got) {
+			if _, err := c.FillBuffer(t.Context(), limit, 2); err != nil || c.buffer.AllocatedBytes() > limit+2*blockSize {
+				t.Fatalf("the buffer holds %d bytes: %v", c.buffer.AllocatedBytes(), err)
 			}
 		}
-		if c.buffer.Trim(0); !bytes.Equal(got, g.ram) || c.buffer.Allocated() != 0 {
-			t.Errorf("the destination differs, or the buffer keeps %d bytes", c.buffer.Allocated())
+		if c.buffer.FreeUnused(0); !bytes.Equal(got, g.ram) || c.buffer.AllocatedBytes() != 0 {
+			t.Errorf("the destination differs, or the buffer keeps %d bytes", c.buffer.AllocatedBytes())
 		}
 	}
 }
@@ -118,14 +118,14 @@ func TestFailedFillLosesNothing(t *testing.T) {
 	c := g.newCopier(t, nil)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	c.RefreshStopped()
-	if _, err := c.Fill(ended, math.MaxInt64, 1); !errors.Is(err, context.Canceled) {
+	c.CollectDirtyWhilePaused()
+	if _, err := c.FillBuffer(ended, math.MaxInt64, 1); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
 	if err := os.Truncate(g.path, 1<<19); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Fill(t.Context(), math.MaxInt64, 1); !errors.Is(err, ErrSize) || !c.pending.Has(200) {
+	if _, err := c.FillBuffer(t.Context(), math.MaxInt64, 1); !errors.Is(err, ErrSize) || !c.pending.Has(200) {
 		t.Errorf("a RAM file that was cut short: %v", err)
 	}
 }
@@ -154,8 +154,8 @@ func TestAuditCatchesAMissedPage(t *testing.T) {
 	if deliver(c, got); !bytes.Equal(got, g.ram) {
 		t.Error("the fallback has not repaired the destination")
 	}
-	g.newCopier(t, log).Refresh()
-	if now := log.Tracking(); now.Name != Hashing || !errors.Is(now.Reason, ErrMissedWrite) || tracker.opened != 1 {
+	g.newCopier(t, log).CollectDirty()
+	if now := log.TrackingStatus(); now.Name != Hashing || !errors.Is(now.Reason, ErrMissedWrite) || tracker.opened != 1 {
 		t.Errorf("the tracker is trusted again: %+v", now)
 	}
 }
@@ -201,14 +201,14 @@ func TestSpoolsAtRandom(t *testing.T) {
 		replicated, stored := make([]byte, size), make([]byte, size)
 		work := func() {
 			if scribble(rng, g.ram, rng.IntN(10)); replica != nil && rng.IntN(2) == 0 {
-				replica.Refresh()
+				replica.CollectDirty()
 				catchUp(t, replica)
 				if deliver(replica, replicated); !bytes.Equal(replicated, g.ram) {
 					t.Fatalf("seed %d: the replica differs", seed)
 				}
 			}
 		}
-		var last *Baseline
+		var last *SnapshotBaseline
 		for round := range 12 {
 			work()
 			spool, err := NewSpool(g.image(t), log, SpoolOptions{Dir: t.TempDir(), SpareMemory: int64(rng.IntN(2)) * size, Baseline: last})
@@ -217,18 +217,18 @@ func TestSpoolsAtRandom(t *testing.T) {
 			}
 			read := uint64(0)
 			for range rng.IntN(3) {
-				spool.Refresh()
+				spool.CollectDirty()
 				work()
-				stats, err := spool.Pass(t.Context())
+				stats, err := spool.PreCopyPass(t.Context())
 				if read += stats.Read; err != nil {
 					t.Fatal(err)
 				}
 				// The fake tracker cannot see a write that restores the content it last saw.
-				spool.Refresh()
+				spool.CollectDirty()
 			}
 			work()
-			spool.RefreshStopped()
-			stats, err := spool.Drain(t.Context(), blockSize, 2)
+			spool.CollectDirtyWhilePaused()
+			stats, err := spool.CopyPendingPages(t.Context(), blockSize, 2)
 			if read += stats.Read; err != nil || last != nil && replica != nil && read > size/PageSize*3/4 {
 				t.Fatalf("seed %d: %d pages were read: %v", seed, read, err)
 			}
@@ -253,9 +253,9 @@ func TestSpoolsAtRandom(t *testing.T) {
 }
 
 // restore reads content the way a repository does: in complete units, and only where there is data.
-func restore(t *testing.T, content *Content, earlier []byte) []byte {
+func restore(t *testing.T, content *CapturedRAM, earlier []byte) []byte {
 	t.Helper()
-	runs, part := content.Runs()
+	runs, part := content.CopiedRuns()
 	now := make([]byte, len(earlier))
 	if part {
 		copy(now, earlier)
@@ -269,7 +269,7 @@ func restore(t *testing.T, content *Content, earlier []byte) []byte {
 		}
 	}
 	for at := int64(0); !part; {
-		start, end, err := content.Data(at)
+		start, end, err := content.NextDataRange(at)
 		if err == io.EOF {
 			break
 		}
@@ -281,10 +281,10 @@ func restore(t *testing.T, content *Content, earlier []byte) []byte {
 	return now
 }
 
-func (g *guest) snapshot(t *testing.T, since *Baseline) (*Content, *Baseline) {
+func (g *guest) snapshot(t *testing.T, since *SnapshotBaseline) (*CapturedRAM, *SnapshotBaseline) {
 	t.Helper()
 	image := g.image(t)
-	spool, err := NewSpool(image, NewUntrackedLog(image.Pages()), SpoolOptions{Baseline: since})
+	spool, err := NewSpool(image, NewAlwaysDirtyLog(image.PageCount()), SpoolOptions{Baseline: since})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -302,12 +302,12 @@ func TestBaselineKnowsWhatChanged(t *testing.T) {
 	g.page(1)[0], g.page(100)[0] = 1, 1
 	_, baseline := g.snapshot(t, nil)
 	g.page(100)[0], g.page(500)[0] = 0, 1
-	want := []Run{{96, unitPages}, {496, unitPages}}
-	if changed, err := baseline.Changed(t.Context(), g.image(t)); err != nil || !slices.Equal(slices.Collect(changed.Runs()), want) {
+	want := []PageRun{{96, unitPages}, {496, unitPages}}
+	if changed, err := baseline.ChangedPages(t.Context(), g.image(t)); err != nil || !slices.Equal(slices.Collect(changed.Runs()), want) {
 		t.Errorf("changed: %v, %v", slices.Collect(changed.Runs()), err)
 	}
 	part, _ := g.snapshot(t, baseline)
-	if runs, _ := part.Runs(); !slices.Equal(runs, want) {
+	if runs, _ := part.CopiedRuns(); !slices.Equal(runs, want) {
 		t.Errorf("copied: %v", runs)
 	}
 	if _, err := part.ReadAt(make([]byte, 1), PageSize); !errors.Is(err, ErrNotCopied) {
@@ -319,18 +319,18 @@ func FuzzHashList(f *testing.F) {
 	g := newGuest(f, 1<<20)
 	g.page(70)[0] = 1
 	c := g.newCopier(f, nil)
-	list, err := c.image.ListHashes(HashKey(), 0)
+	list, err := c.image.ListHashes(PageHashSeed(), 0)
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Add(list.First, list.Next, list.Blocks)
 	f.Fuzz(func(t *testing.T, first, next uint64, blocks []byte) {
-		list := HashList{first, next, blocks}
-		c.Restart()
-		if _, err := c.AdoptHashes(list); err != nil {
+		list := PageHashList{first, next, blocks}
+		c.ResetToEmptyDestination()
+		if _, err := c.ImportDestinationHashes(list); err != nil {
 			return
 		}
-		if _, differed, _, err := c.Verify(list); err != nil || differed > 0 {
+		if _, differed, _, err := c.VerifyDestinationHashes(list); err != nil || differed > 0 {
 			t.Errorf("%d pages differ from the list that was adopted: %v", differed, err)
 		}
 	})
@@ -341,7 +341,7 @@ func TestZeroKeepsHugePages(t *testing.T) {
 	for i := range g.ram {
 		g.ram[i] = 1
 	}
-	file, err := OpenFile(g.path, 4*hugePageSize)
+	file, err := OpenWritableImage(g.path, 4*hugePageSize)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -351,7 +351,7 @@ func TestZeroKeepsHugePages(t *testing.T) {
 	if err := file.Zero(from, end-from); err != nil {
 		t.Fatal(err)
 	}
-	if used, _ := Allocated(g.path); used != 3*hugePageSize {
+	if used, _ := AllocatedBytes(g.path); used != 3*hugePageSize {
 		t.Errorf("%d bytes are left", used)
 	}
 	if zeros := bytes.Count(g.ram, []byte{0}); zeros != end-from || g.ram[from] != 0 || g.ram[end-1] != 0 {

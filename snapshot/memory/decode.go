@@ -7,8 +7,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Target receives the pages of a decoded chunk.
-type Target interface {
+// DecodeTarget receives the pages of a decoded chunk.
+type DecodeTarget interface {
 	WriteAt(p []byte, off int64) (int, error)
 	Zero(off, length int64) error // makes the range read as zeros
 }
@@ -22,9 +22,9 @@ type Decoder struct {
 	buf          []byte
 }
 
-// Extent is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no memory.
-type Extent struct {
-	Run
+// DecodedRun is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no memory.
+type DecodedRun struct {
+	PageRun
 	Zero bool
 }
 
@@ -43,17 +43,19 @@ func (d *Decoder) Close() { d.decompressor.Close() }
 
 // Check validates a chunk without writing it. A chunk that passes can fail in Apply only because of
 // the target. If visit is not nil, Check calls it for each run.
-func (d *Decoder) Check(chunk Chunk, visit func(Extent) error) error {
-	return d.CheckAndApply(chunk, visit, nil)
+func (d *Decoder) Check(chunk Chunk, onRun func(DecodedRun) error) error {
+	return d.CheckAndApply(chunk, onRun, nil)
 }
 
 // Apply writes a chunk's pages to target. It writes nothing unless the entire chunk is valid, and
 // it is idempotent.
-func (d *Decoder) Apply(chunk Chunk, target Target) error { return d.CheckAndApply(chunk, nil, target) }
+func (d *Decoder) Apply(chunk Chunk, target DecodeTarget) error {
+	return d.CheckAndApply(chunk, nil, target)
+}
 
 // CheckAndApply combines Check and Apply, and decodes the chunk only once. A nil target skips
 // Apply.
-func (d *Decoder) CheckAndApply(chunk Chunk, visit func(Extent) error, target Target) error {
+func (d *Decoder) CheckAndApply(chunk Chunk, visit func(DecodedRun) error, target DecodeTarget) error {
 	payload, err := d.decode(chunk)
 	if err != nil {
 		return err
@@ -62,7 +64,7 @@ func (d *Decoder) CheckAndApply(chunk Chunk, visit func(Extent) error, target Ta
 		if visit == nil {
 			break
 		}
-		if err := visit(Extent{p.Run, p.zero}); err != nil {
+		if err := visit(DecodedRun{p.PageRun, p.zero}); err != nil {
 			return err
 		}
 	}

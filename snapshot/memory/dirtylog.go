@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// Tracker reports the pages that a guest has written. uffd.Tracker implements it.
+// Tracker reports the pages that a guest has written. uffd.DirtyPageTracker implements it.
 type Tracker interface {
 	// Collect reports the pages that may have been written since the last Collect, and resets the
 	// tracker.
@@ -26,8 +26,8 @@ const Hashing = "hashing"
 // ErrMissedWrite is returned when an audit finds a changed page that the tracker reports as clean.
 var ErrMissedWrite = errors.New("the audit found a changed page that dirty page tracking had missed")
 
-// Tracking describes how a guest's dirty pages are found.
-type Tracking struct {
+// DirtyTrackingStatus describes how a guest's dirty pages are found.
+type DirtyTrackingStatus struct {
 	Name   string // the tracker's name or Hashing; empty if no Copier exists
 	Reason error  // why Hashing is used
 }
@@ -38,7 +38,7 @@ type DirtyLog struct {
 	pages      uint64
 	open       func() (Tracker, error)
 	onFallback func(reason error)
-	tracking   atomic.Pointer[Tracking]
+	tracking   atomic.Pointer[DirtyTrackingStatus]
 
 	mu      sync.Mutex
 	tracker Tracker // if nil, every page is dirty
@@ -56,19 +56,19 @@ type cursor struct {
 
 // NewDirtyLog returns a log for an image with the given number of pages. onFallback is called once
 // if a running tracker fails, and must not call the log's methods.
-func NewDirtyLog(pages uint64, open func() (Tracker, error), onFallback func(reason error)) *DirtyLog {
-	l := &DirtyLog{pages: pages, open: open, onFallback: onFallback, cursors: map[*cursor]struct{}{}}
-	l.tracking.Store(&Tracking{})
+func NewDirtyLog(pages uint64, openTracker func() (Tracker, error), onFallback func(reason error)) *DirtyLog {
+	l := &DirtyLog{pages: pages, open: openTracker, onFallback: onFallback, cursors: map[*cursor]struct{}{}}
+	l.tracking.Store(&DirtyTrackingStatus{})
 	return l
 }
 
-// NewUntrackedLog returns a log in which every page is always dirty.
-func NewUntrackedLog(pages uint64) *DirtyLog {
+// NewAlwaysDirtyLog returns a log in which every page is always dirty.
+func NewAlwaysDirtyLog(pages uint64) *DirtyLog {
 	return NewDirtyLog(pages, func() (Tracker, error) { return nil, errors.New("there is no tracker") }, nil)
 }
 
-// NewManualLog returns a log for an image whose only writer marks the pages that it writes.
-func NewManualLog(pages uint64) *DirtyLog {
+// NewManualDirtyLog returns a log for an image whose only writer marks the pages that it writes.
+func NewManualDirtyLog(pages uint64) *DirtyLog {
 	l := NewDirtyLog(pages, nil, nil)
 	l.tracker, l.copiers = manualTracker{}, 1
 	return l
@@ -81,14 +81,14 @@ func (manualTracker) Peek(_, _ uint64, _ func(first, count uint64)) error { retu
 func (manualTracker) Name() string                                        { return "marks" }
 func (manualTracker) Close() error                                        { return nil }
 
-// Pages returns the number of pages in the image.
-func (l *DirtyLog) Pages() uint64 { return l.pages }
+// PageCount returns the number of pages in the image.
+func (l *DirtyLog) PageCount() uint64 { return l.pages }
 
-// Tracking returns the current tracking mode. It never blocks.
-func (l *DirtyLog) Tracking() Tracking { return *l.tracking.Load() }
+// TrackingStatus returns the current tracking mode. It never blocks.
+func (l *DirtyLog) TrackingStatus() DirtyTrackingStatus { return *l.tracking.Load() }
 
-// Mark marks pages as dirty whose writes the tracker cannot see.
-func (l *DirtyLog) Mark(runs ...Run) {
+// MarkDirty marks pages as dirty whose writes the tracker cannot see.
+func (l *DirtyLog) MarkDirty(runs ...PageRun) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, run := range runs {
@@ -96,8 +96,8 @@ func (l *DirtyLog) Mark(runs ...Run) {
 	}
 }
 
-// MarkAll marks every page as dirty.
-func (l *DirtyLog) MarkAll() {
+// MarkAllDirty marks every page as dirty.
+func (l *DirtyLog) MarkAllDirty() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.markAll()
@@ -111,7 +111,7 @@ func (l *DirtyLog) markAll() {
 
 func (l *DirtyLog) add(first, count uint64) {
 	for c := range l.cursors {
-		if c.dirty.Add(Run{first, count}) != nil {
+		if c.dirty.Add(PageRun{first, count}) != nil {
 			c.all = true
 		}
 	}
@@ -142,11 +142,11 @@ func (l *DirtyLog) start() {
 		var tracker Tracker
 		if tracker, err = l.open(); err == nil {
 			l.tracker = tracker
-			l.tracking.Store(&Tracking{Name: tracker.Name()})
+			l.tracking.Store(&DirtyTrackingStatus{Name: tracker.Name()})
 			return
 		}
 	}
-	l.tracking.Store(&Tracking{Hashing, err})
+	l.tracking.Store(&DirtyTrackingStatus{Hashing, err})
 }
 
 // release ends a Copier's use of the tracker. The Copier's cursor stays until remove is called.
@@ -156,7 +156,7 @@ func (l *DirtyLog) release() (err error) {
 	if l.copiers--; l.copiers > 0 {
 		return nil
 	}
-	l.tracking.Store(&Tracking{})
+	l.tracking.Store(&DirtyTrackingStatus{})
 	if l.tracker != nil {
 		err, l.tracker = l.tracker.Close(), nil
 	}
@@ -180,7 +180,7 @@ func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *PageSet) (all bool) {
 		}
 	}
 	if l.tracker != nil && stopped {
-		l.fallBackOnError(l.tracker.Peek(0, l.pages, func(first, count uint64) { c.all = c.all || pending.Add(Run{first, count}) != nil }))
+		l.fallBackOnError(l.tracker.Peek(0, l.pages, func(first, count uint64) { c.all = c.all || pending.Add(PageRun{first, count}) != nil }))
 	} else if l.tracker != nil {
 		l.fallBackOnError(l.tracker.Collect(l.add))
 	}
@@ -224,7 +224,7 @@ func (l *DirtyLog) fallBackOnError(err error) {
 		return
 	}
 	l.failed, l.tracker = errors.Join(err, l.tracker.Close()), nil
-	l.tracking.Store(&Tracking{Hashing, l.failed})
+	l.tracking.Store(&DirtyTrackingStatus{Hashing, l.failed})
 	l.markAll()
 	if l.onFallback != nil && !errors.Is(err, os.ErrProcessDone) {
 		l.onFallback(l.failed)

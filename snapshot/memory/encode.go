@@ -21,8 +21,8 @@ type EncodeOptions struct {
 	UseS2 func() bool
 }
 
-// Summary describes an encoded sequence of chunks. It is sent in the trailer that follows them.
-type Summary struct {
+// EncodeSummary describes an encoded sequence of chunks. It is sent in the trailer that follows them.
+type EncodeSummary struct {
 	Chunks   uint64
 	Pages    uint64 // pages with data
 	Zeros    uint64 // pages sent as zero
@@ -56,9 +56,9 @@ var zeroPage [PageSize]byte
 
 // Encode passes the buffer's pages to emit as chunks. Each chunk is valid only until emit returns.
 // Encode stops at the first error from emit.
-func (e *Encoder) Encode(ctx context.Context, buffer *Buffer, opts EncodeOptions, emit func(Chunk) error) (Summary, error) {
+func (e *Encoder) Encode(ctx context.Context, buffer *Buffer, opts EncodeOptions, emit func(Chunk) error) (EncodeSummary, error) {
 	e.pages, e.parts, e.skip = e.pages[:0], e.parts[:0], 0
-	var sum Summary
+	var sum EncodeSummary
 	digest := NewDigest()
 	flush := func() error {
 		if err := ctx.Err(); err != nil {
@@ -122,7 +122,7 @@ func (e *Encoder) add(index uint64, zero bool, page []byte) {
 	if e.extends(index, zero) {
 		e.parts[len(e.parts)-1].Count++
 	} else {
-		e.parts = append(e.parts, chunkRun{Run{index, 1}, zero})
+		e.parts = append(e.parts, chunkRun{PageRun{index, 1}, zero})
 	}
 	if !zero {
 		e.pages = append(e.pages, page...)

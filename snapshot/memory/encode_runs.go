@@ -6,10 +6,10 @@ import (
 	"io"
 )
 
-// EncodeRuns reads the given pages of image and passes them to emit as uncompressed chunks in the
+// EncodePageRuns reads the given pages of image and passes them to emit as uncompressed chunks in the
 // format of Encoder.Encode. It is used to save pages before they are overwritten, so that they can
 // be restored. The runs must be in ascending order.
-func EncodeRuns(image io.ReaderAt, runs []Run, emit func(Chunk) error) (sum Summary, err error) {
+func EncodePageRuns(image io.ReaderAt, runs []PageRun, emit func(Chunk) error) (sum EncodeSummary, err error) {
 	e, digest, page := &Encoder{pages: make([]byte, 0, blockSize)}, NewDigest(), make([]byte, PageSize)
 	flush := func() error {
 		chunk := e.chunk(false, false)

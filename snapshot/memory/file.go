@@ -8,22 +8,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is a writable RAM file, such as the replica's memory image. It is not mapped, so that a full
+// WritableImage is a writable RAM file, such as the replica's memory image. It is not mapped, so that a full
 // tmpfs causes an error instead of SIGBUS.
-type File struct {
+type WritableImage struct {
 	file *os.File
 	huge bool // backed by transparent huge pages
 }
 
 const hugePageSize = 2 << 20
 
-func newFile(file *os.File) *File {
+func newFile(file *os.File) *WritableImage {
 	var stat unix.Stat_t
-	return &File{file, unix.Fstat(int(file.Fd()), &stat) == nil && stat.Blksize == hugePageSize && onTmpfs(file)}
+	return &WritableImage{file, unix.Fstat(int(file.Fd()), &stat) == nil && stat.Blksize == hugePageSize && onTmpfs(file)}
 }
 
-// Create creates a sparse RAM file of size bytes. The file must not exist yet.
-func Create(path string, size int64) (*File, error) {
+// CreateImage creates a sparse RAM file of size bytes. The file must not exist yet.
+func CreateImage(path string, size int64) (*WritableImage, error) {
 	if size <= 0 || size%PageSize != 0 {
 		return nil, fmt.Errorf("create RAM file of %d bytes: not a whole number of pages: %w", size, ErrSize)
 	}
@@ -37,8 +37,8 @@ func Create(path string, size int64) (*File, error) {
 	return newFile(file), nil
 }
 
-// OpenFile opens a RAM file for writing. It fails unless the file has size bytes.
-func OpenFile(path string, size int64) (*File, error) {
+// OpenWritableImage opens a RAM file for writing. It fails unless the file has size bytes.
+func OpenWritableImage(path string, size int64) (*WritableImage, error) {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open RAM file: %w", err)
@@ -51,11 +51,11 @@ func OpenFile(path string, size int64) (*File, error) {
 }
 
 // ReadAt implements io.ReaderAt.
-func (f *File) ReadAt(p []byte, off int64) (int, error)  { return f.file.ReadAt(p, off) }
-func (f *File) WriteAt(p []byte, off int64) (int, error) { return f.file.WriteAt(p, off) }
+func (f *WritableImage) ReadAt(p []byte, off int64) (int, error)  { return f.file.ReadAt(p, off) }
+func (f *WritableImage) WriteAt(p []byte, off int64) (int, error) { return f.file.WriteAt(p, off) }
 
 // HasData reports whether any byte in [from, end) is backed by memory rather than a hole.
-func (f *File) HasData(from, end int64) (bool, error) {
+func (f *WritableImage) HasData(from, end int64) (bool, error) {
 	start, err := unix.Seek(int(f.file.Fd()), from, unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
 		return false, nil
@@ -68,10 +68,10 @@ func (f *File) HasData(from, end int64) (bool, error) {
 
 // Zero makes a page-aligned range read as zeros and frees its memory. A partly covered huge page is
 // overwritten instead, because punching a hole would split it.
-func (f *File) Zero(off, length int64) error {
-	first, last := off, off+length
+func (f *WritableImage) Zero(offset, length int64) error {
+	first, last := offset, offset+length
 	if f.huge {
-		first = min((off+hugePageSize-1)/hugePageSize*hugePageSize, last)
+		first = min((offset+hugePageSize-1)/hugePageSize*hugePageSize, last)
 		last = max(last/hugePageSize*hugePageSize, first)
 	}
 	if first < last {
@@ -82,11 +82,11 @@ func (f *File) Zero(off, length int64) error {
 			return err
 		}
 	}
-	return errors.Join(f.overwrite(off, first), f.overwrite(last, off+length))
+	return errors.Join(f.overwrite(offset, first), f.overwrite(last, offset+length))
 }
 
 // overwrite writes zeros over the pages in [from, end) that are not holes.
-func (f *File) overwrite(from, end int64) error {
+func (f *WritableImage) overwrite(from, end int64) error {
 	for ; from < end; from += PageSize {
 		has, err := f.HasData(from, from+PageSize)
 		if has {
@@ -99,12 +99,12 @@ func (f *File) overwrite(from, end int64) error {
 	return nil
 }
 
-// Reserve allocates memory for a range, so that a later WriteAt cannot run out of space. It does
+// Preallocate allocates memory for a range, so that a later WriteAt cannot run out of space. It does
 // not change the content.
-func (f *File) Reserve(off, length int64) error { return allocate(f.file, 0, off, length) }
+func (f *WritableImage) Preallocate(off, length int64) error { return allocate(f.file, 0, off, length) }
 
 // Close closes the file.
-func (f *File) Close() error { return f.file.Close() }
+func (f *WritableImage) Close() error { return f.file.Close() }
 
 func allocate(file *os.File, mode uint32, off, length int64) error {
 	for {

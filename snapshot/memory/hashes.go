@@ -117,9 +117,9 @@ func (r *blockReader) differing(image *Image, block, pages uint64, known *[block
 	return differ, nil
 }
 
-// HashList is the wire form of the page hashes of the 256 KiB blocks in [First, Next). A block in
+// PageHashList is the wire form of the page hashes of the 256 KiB blocks in [First, Next). A block in
 // that range that is not listed is all zeros.
-type HashList struct {
+type PageHashList struct {
 	First uint64 `msgpack:"first"`
 	Next  uint64 `msgpack:"next"`
 	// Blocks holds the number and the 64 hashes of each block, little-endian and in ascending block
@@ -132,23 +132,23 @@ const (
 	maxListBlocks = 64 // 16 MiB of RAM, hashed in a few milliseconds
 )
 
-// HashKey returns the random seed of this process's page hashes. Another host must hash with the
+// PageHashSeed returns the random seed of this process's page hashes. Another host must hash with the
 // same seed for its hashes to be comparable.
-func HashKey() uint64 { return hashKey }
+func PageHashSeed() uint64 { return hashKey }
 
 // ListHashes returns the page hashes of the next batch of blocks that have data, starting at the
 // given block.
-func (m *Image) ListHashes(key, first uint64) (HashList, error) {
-	r := newBlockReader(key)
+func (m *Image) ListHashes(seed, firstBlock uint64) (PageHashList, error) {
+	r := newBlockReader(seed)
 	defer r.release()
-	list := HashList{First: first, Next: min(first, m.blocks())}
+	list := PageHashList{First: firstBlock, Next: min(firstBlock, m.blocks())}
 	for range maxListBlocks {
 		block, err := m.nextData(list.Next)
 		if list.Next = block; err != nil || block == m.blocks() {
 			return list, err
 		}
 		clear(r.sums[:])
-		if err := r.read(m, block, lowBits(m.Pages()-block*blockPages)); err != nil {
+		if err := r.read(m, block, lowBits(m.PageCount()-block*blockPages)); err != nil {
 			return list, err
 		}
 		list.Blocks = binary.LittleEndian.AppendUint64(list.Blocks, block)
@@ -161,7 +161,7 @@ func (m *Image) ListHashes(key, first uint64) (HashList, error) {
 }
 
 // each calls visit for every block in the list's range. The hashes are nil for a block of zeros.
-func (l HashList) each(blocks uint64, visit func(block uint64, sums *[blockPages]uint64)) error {
+func (l PageHashList) each(blocks uint64, visit func(block uint64, sums *[blockPages]uint64)) error {
 	rest := l.Blocks
 	if l.First >= l.Next || l.Next > blocks || len(rest)%listEntrySize != 0 {
 		return fmt.Errorf("%d bytes of hashes for the blocks %d to %d of %d: %w", len(rest), l.First, l.Next, blocks, ErrOutOfRange)
@@ -193,7 +193,7 @@ func (m *Image) NonZeroBytes(ctx context.Context) (bytes int64, err error) {
 		if block, err = m.nextData(block); err != nil || block == m.blocks() {
 			return bytes, err
 		}
-		differ, err := r.differing(m, block, lowBits(m.Pages()-block*blockPages), &[blockPages]uint64{})
+		differ, err := r.differing(m, block, lowBits(m.PageCount()-block*blockPages), &[blockPages]uint64{})
 		if err != nil {
 			return 0, err
 		}

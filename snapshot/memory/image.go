@@ -29,8 +29,8 @@ type Image struct {
 	holes bool // the file system reports holes reliably
 }
 
-// Open opens the RAM file of a guest. Its size must be size bytes, a multiple of the page size.
-func Open(path string, size int64) (*Image, error) {
+// OpenImage opens the RAM file of a guest. Its size must be size bytes, a multiple of the page size.
+func OpenImage(path string, size int64) (*Image, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("open guest RAM: %w", err)
@@ -42,13 +42,13 @@ func Open(path string, size int64) (*Image, error) {
 	return &Image{file: file, size: size, holes: onTmpfs(file)}, nil
 }
 
-// Pages returns the number of pages in the image.
-func (m *Image) Pages() uint64 { return uint64(m.size) / PageSize }
+// PageCount returns the number of pages in the image.
+func (m *Image) PageCount() uint64 { return uint64(m.size) / PageSize }
 
 // Size returns the size of the image in bytes.
 func (m *Image) Size() int64 { return m.size }
 
-func (m *Image) blocks() uint64 { return (m.Pages() + blockPages - 1) / blockPages }
+func (m *Image) blocks() uint64 { return (m.PageCount() + blockPages - 1) / blockPages }
 
 // Close closes the file.
 func (m *Image) Close() error { return m.file.Close() }
@@ -107,8 +107,8 @@ func (m *Image) read(block, pages uint64, to []byte) error {
 	return nil
 }
 
-// Allocated returns how many bytes of memory the image occupies.
-func (m *Image) Allocated() (int64, error) {
+// AllocatedBytes returns how many bytes of memory the image occupies.
+func (m *Image) AllocatedBytes() (int64, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(int(m.file.Fd()), &st); err != nil {
 		return 0, fmt.Errorf("stat %s: %w", m.file.Name(), err)
@@ -116,8 +116,8 @@ func (m *Image) Allocated() (int64, error) {
 	return st.Blocks * 512, nil
 }
 
-// Allocated returns how many bytes of memory or disk space a file occupies.
-func Allocated(path string) (int64, error) {
+// AllocatedBytes returns how many bytes of memory or disk space a file occupies.
+func AllocatedBytes(path string) (int64, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
 		return 0, fmt.Errorf("stat %s: %w", path, err)

@@ -60,7 +60,7 @@ func (g *guest) page(i int) []byte { return g.ram[i*PageSize : (i+1)*PageSize] }
 
 func (g *guest) image(t testing.TB) *Image {
 	t.Helper()
-	image, err := Open(g.path, int64(len(g.ram)))
+	image, err := OpenImage(g.path, int64(len(g.ram)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +72,7 @@ func (g *guest) image(t testing.TB) *Image {
 func (g *guest) newCopier(t testing.TB, log *DirtyLog) *Copier {
 	t.Helper()
 	image := g.image(t)
-	c, err := NewCopier(image, cmp.Or(log, NewUntrackedLog(image.Pages())))
+	c, err := NewCopier(image, cmp.Or(log, NewAlwaysDirtyLog(image.PageCount())))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,10 +106,10 @@ func scribble(rng *rand.Rand, ram []byte, n int) {
 }
 
 // catchUp copies all dirty pages, as during a checkpoint pause.
-func catchUp(t testing.TB, c *Copier) Stats {
+func catchUp(t testing.TB, c *Copier) CopyStats {
 	t.Helper()
-	c.RefreshStopped()
-	stats, err := c.Fill(context.Background(), math.MaxInt64, 2)
+	c.CollectDirtyWhilePaused()
+	stats, err := c.FillBuffer(context.Background(), math.MaxInt64, 2)
 	if err != nil {
 		t.Fatal(err)
 	}

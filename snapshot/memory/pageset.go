@@ -21,8 +21,8 @@ func NewPageSet(pages uint64) *PageSet {
 	return &PageSet{pages: pages, words: make([]uint64, blocks), summary: make([]uint64, (blocks+63)/64)}
 }
 
-// Run is a range of consecutive pages.
-type Run struct {
+// PageRun is a range of consecutive pages.
+type PageRun struct {
 	First, Count uint64
 }
 
@@ -88,7 +88,7 @@ func (d *PageSet) Reset() {
 }
 
 // Add adds the pages of run. It fails with ErrOutOfRange if the run exceeds the image.
-func (d *PageSet) Add(run Run) error {
+func (d *PageSet) Add(run PageRun) error {
 	if run.Count > d.pages || run.First > d.pages-run.Count {
 		return fmt.Errorf("pages %d+%d of %d: %w", run.First, run.Count, d.pages, ErrOutOfRange)
 	}
@@ -106,16 +106,16 @@ func (d *PageSet) Merge(other *PageSet) {
 }
 
 // Runs yields the pages as maximal runs, in ascending order.
-func (d *PageSet) Runs() iter.Seq[Run] {
-	return func(yield func(Run) bool) {
-		var run Run
+func (d *PageSet) Runs() iter.Seq[PageRun] {
+	return func(yield func(PageRun) bool) {
+		var run PageRun
 		for block, pages := range d.blocks() {
 			for first, count := range runsOf(pages) {
 				if first += block * blockPages; run.First+run.Count != first {
 					if run.Count > 0 && !yield(run) {
 						return
 					}
-					run = Run{First: first}
+					run = PageRun{First: first}
 				}
 				run.Count += count
 			}

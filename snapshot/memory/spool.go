@@ -17,10 +17,10 @@ import (
 // include.
 var ErrNotCopied = errors.New("this part of the memory was not copied")
 
-// Baseline holds the page hashes of a stored snapshot's memory, so that the next snapshot can be
+// SnapshotBaseline holds the page hashes of a stored snapshot's memory, so that the next snapshot can be
 // incremental. While the guest's dirty-page tracker keeps running, it also accumulates the pages
 // dirtied since the snapshot. Its hashes are immutable, so it may be shared.
-type Baseline struct {
+type SnapshotBaseline struct {
 	ID     string // ID of the snapshot
 	size   int64
 	hashes hashes
@@ -29,15 +29,15 @@ type Baseline struct {
 }
 
 // Close stops collecting dirty pages; the hashes stay valid. It does nothing on a nil receiver.
-func (b *Baseline) Close() {
+func (b *SnapshotBaseline) Close() {
 	if b != nil {
 		b.log.remove(b.cursor)
 	}
 }
 
-// Changed returns the pages of the 64 KiB units in which image differs from the baseline. The image
+// ChangedPages returns the pages of the 64 KiB units in which image differs from the baseline. The image
 // must not be written during the call.
-func (b *Baseline) Changed(ctx context.Context, image *Image) (*PageSet, error) {
+func (b *SnapshotBaseline) ChangedPages(ctx context.Context, image *Image) (*PageSet, error) {
 	if b.size != image.Size() {
 		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrSize)
 	}
@@ -45,7 +45,7 @@ func (b *Baseline) Changed(ctx context.Context, image *Image) (*PageSet, error) 
 	errs := make([]error, len(parts))
 	var threads sync.WaitGroup
 	for i := range parts {
-		parts[i] = NewPageSet(image.Pages())
+		parts[i] = NewPageSet(image.PageCount())
 		threads.Go(func() { errs[i] = b.compare(ctx, image, uint64(i), uint64(len(parts)), parts[i]) })
 	}
 	threads.Wait()
@@ -56,7 +56,7 @@ func (b *Baseline) Changed(ctx context.Context, image *Image) (*PageSet, error) 
 }
 
 // compare adds the differing units of every n-th block, starting at block first, to changed.
-func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, changed *PageSet) (err error) {
+func (b *SnapshotBaseline) compare(ctx context.Context, image *Image, first, n uint64, changed *PageSet) (err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()
 	for block := uint64(0); ctx.Err() == nil; block++ {
@@ -93,36 +93,36 @@ type SpoolOptions struct {
 	SpareMemory int64  // bytes of RAM that the host can spare
 	// Baseline, if not nil, is an earlier snapshot. Only the memory that differs from it is
 	// spooled.
-	Baseline *Baseline
+	Baseline *SnapshotBaseline
 }
 
 // Spool copies a guest's memory into a temporary file, for a snapshot or a backup.
 type Spool struct {
 	*Copier
-	file   *File
+	file   *WritableImage
 	onDisk bool
 	baseID string
 }
 
 // NewSpool creates a spool. The caller must call Finish or Close, and keeps ownership of image.
-func NewSpool(image *Image, log *DirtyLog, o SpoolOptions) (s *Spool, err error) {
-	used, err := image.Allocated()
+func NewSpool(image *Image, dirtyLog *DirtyLog, opts SpoolOptions) (s *Spool, err error) {
+	used, err := image.AllocatedBytes()
 	if err != nil {
 		return nil, err
 	}
-	s = &Spool{onDisk: o.Dir != "" && used > min(maxSpoolInRAM, o.SpareMemory)}
-	file, err := s.create(o.Dir)
+	s = &Spool{onDisk: opts.Dir != "" && used > min(maxSpoolInRAM, opts.SpareMemory)}
+	file, err := s.create(opts.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("create a temporary file for the guest's memory: %w", err)
 	}
-	s.file = &File{file: file}
+	s.file = &WritableImage{file: file}
 	if err := file.Truncate(image.Size()); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	if b := o.Baseline; b == nil || b.size != image.Size() {
-		s.Copier, err = NewCopier(image, log)
-	} else if s.Copier, err = newCopier(image, log, b.hashes.clone(), b.cursor); err == nil {
-		s.baseID, s.units = b.ID, NewPageSet(image.Pages())
+	if b := opts.Baseline; b == nil || b.size != image.Size() {
+		s.Copier, err = NewCopier(image, dirtyLog)
+	} else if s.Copier, err = newCopier(image, dirtyLog, b.hashes.clone(), b.cursor); err == nil {
+		s.baseID, s.units = b.ID, NewPageSet(image.PageCount())
 	}
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
@@ -148,25 +148,25 @@ func (s *Spool) create(dir string) (*os.File, error) {
 	return file, nil
 }
 
-// BaseID returns the ID of the earlier snapshot on which an incremental spool builds, or "" if the
+// BaseSnapshotID returns the ID of the earlier snapshot on which an incremental spool builds, or "" if the
 // spool receives all memory.
-func (s *Spool) BaseID() string { return s.baseID }
+func (s *Spool) BaseSnapshotID() string { return s.baseID }
 
-// Pass writes all pending pages to the file. It uses one thread, to leave the CPUs to the running
+// PreCopyPass writes all pending pages to the file. It uses one thread, to leave the CPUs to the running
 // guest.
-func (s *Spool) Pass(ctx context.Context) (Stats, error) {
-	stats, err := s.Drain(ctx, spoolBatch, 1)
+func (s *Spool) PreCopyPass(ctx context.Context) (CopyStats, error) {
+	stats, err := s.CopyPendingPages(ctx, spoolBatch, 1)
 	if err == nil {
 		err = s.flush()
 	}
 	return stats, err
 }
 
-// Drain reads all pending pages. It writes to the file only when the buffer reaches limit bytes.
-func (s *Spool) Drain(ctx context.Context, limit int64, threads int) (sum Stats, err error) {
+// CopyPendingPages reads all pending pages. It writes to the file only when the buffer reaches limit bytes.
+func (s *Spool) CopyPendingPages(ctx context.Context, bufferLimit int64, threads int) (sum CopyStats, err error) {
 	for {
-		stats, err := s.Fill(ctx, limit, threads)
-		if sum = sum.Plus(stats); err != nil || s.Pending() == 0 {
+		stats, err := s.FillBuffer(ctx, bufferLimit, threads)
+		if sum = sum.Plus(stats); err != nil || s.PendingPages() == 0 {
 			return sum, err
 		}
 		if err := s.flush(); err != nil {
@@ -215,7 +215,7 @@ func (s *Spool) checkSpace() error {
 		return nil
 	}
 	free, reserve := int64(fs.Bavail)*fs.Bsize, min(int64(fs.Blocks)*fs.Bsize/20, 1<<30)
-	if free-s.buffer.Used() < reserve {
+	if free-s.buffer.UsedBytes() < reserve {
 		return fmt.Errorf("write the guest's memory to a temporary file: %w: the state directory has %d MiB left, which guests' disks need; free some space, or leave the memory out",
 			unix.ENOSPC, free>>20)
 	}
@@ -224,14 +224,14 @@ func (s *Spool) checkSpace() error {
 
 // Finish returns the copied memory and the page hashes for the next incremental snapshot. All dirty
 // pages must have been copied while the guest was paused. The caller must close both results.
-func (s *Spool) Finish(id string) (*Content, *Baseline, error) {
+func (s *Spool) Finish(snapshotID string) (*CapturedRAM, *SnapshotBaseline, error) {
 	if err := s.flush(); err != nil {
 		return nil, nil, err
 	}
 	c, file := s.Copier, s.file
 	s.Copier = nil
-	content := &Content{file: file, size: c.image.Size(), hashes: c.hashes, copied: c.units}
-	baseline := &Baseline{ID: id, size: c.image.Size(), hashes: c.hashes, log: c.log, cursor: c.cursor}
+	content := &CapturedRAM{file: file, size: c.image.Size(), hashes: c.hashes, copied: c.units}
+	baseline := &SnapshotBaseline{ID: snapshotID, size: c.image.Size(), hashes: c.hashes, log: c.log, cursor: c.cursor}
 	if err := c.closeKeepingCursor(); err != nil {
 		baseline.Close()
 		return nil, nil, errors.Join(err, content.Close())
@@ -249,19 +249,19 @@ func (s *Spool) Close() error {
 	return errors.Join(c.Close(), s.file.Close())
 }
 
-// Content is a guest's memory at one point in time. It is safe for concurrent reads.
-type Content struct {
-	file   *File
+// CapturedRAM is a guest's memory at one point in time. It is safe for concurrent reads.
+type CapturedRAM struct {
+	file   *WritableImage
 	size   int64
 	hashes hashes
 	copied *PageSet // the pages that were copied; nil means all
 }
 
 // Size returns the size of the memory in bytes.
-func (c *Content) Size() int64 { return c.size }
+func (c *CapturedRAM) Size() int64 { return c.size }
 
 // ReadAt implements io.ReaderAt.
-func (c *Content) ReadAt(p []byte, off int64) (int, error) {
+func (c *CapturedRAM) ReadAt(p []byte, off int64) (int, error) {
 	if off < 0 || off > c.size {
 		return 0, fmt.Errorf("read at %d of %d: %w", off, c.size, ErrOutOfRange)
 	}
@@ -273,9 +273,9 @@ func (c *Content) ReadAt(p []byte, off int64) (int, error) {
 	return c.file.ReadAt(p, off)
 }
 
-// Runs returns the copied pages and true if the content is incremental, and nil and false if it is
+// CopiedRuns returns the copied pages and true if the content is incremental, and nil and false if it is
 // complete.
-func (c *Content) Runs() (runs []Run, incremental bool) {
+func (c *CapturedRAM) CopiedRuns() (runs []PageRun, incremental bool) {
 	if c.copied == nil {
 		return nil, false
 	}
@@ -286,9 +286,9 @@ func (c *Content) Runs() (runs []Run, incremental bool) {
 // finding it.
 const maxDataBlocks = 256
 
-// Data returns the first byte range at or after from that may contain non-zero bytes. It returns
+// NextDataRange returns the first byte range at or after from that may contain non-zero bytes. It returns
 // io.EOF if there is none.
-func (c *Content) Data(from int64) (start, end int64, err error) {
+func (c *CapturedRAM) NextDataRange(from int64) (start, end int64, err error) {
 	block, blocks := uint64(from)/blockSize, uint64(len(c.hashes))
 	for ; block < blocks && c.hashes.isZero(block); block++ {
 	}
@@ -302,7 +302,7 @@ func (c *Content) Data(from int64) (start, end int64, err error) {
 }
 
 // Close deletes the temporary file. It may be called more than once.
-func (c *Content) Close() error {
+func (c *CapturedRAM) Close() error {
 	if c.file == nil {
 		return nil
 	}

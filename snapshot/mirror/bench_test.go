@@ -32,7 +32,7 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 	l := &liveDisk{bytes: make([]byte, disk)}
 	owner, err := New(Options{
 		Guest: "g", Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
-		Disks: []Disk{{Name: "d", Size: disk, Socket: socket, Source: func(context.Context) (Source, error) { return l, nil }}},
+		Disks: []Disk{{Name: "d", Size: disk, Socket: socket, Source: func(context.Context) (LiveDiskReader, error) { return l, nil }}},
 	}, discardLogger())
 	must(b, err)
 	listeners, err := owner.Listen()
@@ -43,13 +43,13 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 	x, y := loopback(b)
 	receiver := NewReceiver(ReceiverOptions{Guest: "g", Disks: map[string]*undo.Disk{"d": replica}}, discardLogger())
 	go func() { ended <- receiver.Serve(ctx, wire.NewConn(y, wire.Options{})) }()
-	go func() { ended <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), PeerInfo{}) }()
+	go func() { ended <- owner.AttachStream(ctx, wire.NewConn(x, wire.Options{}), ReplicaInfo{}) }()
 
 	conn, err := net.Dial("unix", socket)
 	must(b, err)
 	defer conn.Close()
 	openExport(b, conn, "d")
-	must(b, replica.Mark(1))
+	must(b, replica.SetMarker(1))
 	b.SetBytes(int64(size))
 	b.ReportAllocs()
 	b.ResetTimer()

@@ -13,7 +13,7 @@ type consistentRequest struct {
 
 // handleHold handles the message with which the owner starts a resync.
 func (s *session) handleHold(ctx context.Context, body []byte) error {
-	var m Hold
+	var m ResyncBegin
 	if err := decode(body, &m); err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (s *session) handleHold(ctx context.Context, body []byte) error {
 // queueConsistent passes the owner's end-of-resync message to consistentLoop, so that the flush it
 // requires does not delay writes.
 func (s *session) queueConsistent(ctx context.Context, body []byte) error {
-	var m Consistent
+	var m ResyncEnd
 	if err := decode(body, &m); err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (s *session) consistentLoop(ctx context.Context) error {
 		if !committed {
 			continue
 		}
-		if err := s.stream.Send(KindConsistent, &Consistent{ID: w.id}); err != nil {
+		if err := s.stream.Send(KindResyncEnd, &ResyncEnd{ID: w.id}); err != nil {
 			return fmt.Errorf("tell the owner that the replica is consistent: %w", err)
 		}
 	}
@@ -80,7 +80,7 @@ func (l *link) awaitConsistent(ctx context.Context) error {
 	l.lastConsistentID++
 	replied := make(chan struct{})
 	l.awaitedConsistentID, l.consistentAck = l.lastConsistentID, replied
-	l.push(frame{KindConsistent, &Consistent{ID: l.lastConsistentID}})
+	l.push(frame{KindResyncEnd, &ResyncEnd{ID: l.lastConsistentID}})
 	l.r.mu.Unlock()
 	select {
 	case <-replied:
@@ -92,7 +92,7 @@ func (l *link) awaitConsistent(ctx context.Context) error {
 
 // deliverConsistent handles the peer's reply to an end-of-resync message. The reply may belong to
 // an earlier message than the one being waited for.
-func (l *link) deliverConsistent(m Consistent) error {
+func (l *link) deliverConsistent(m ResyncEnd) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if m.ID == 0 || m.ID > l.lastConsistentID {
@@ -111,6 +111,6 @@ func (l *link) deliverConsistent(m Consistent) error {
 // outdated, because an automatic failover never checks for preserved content. r.mu must be held.
 func (l *link) beginHold(keep bool) {
 	if l.peer.SupportsHold {
-		l.push(frame{KindHold, &Hold{Keep: keep}})
+		l.push(frame{KindResyncBegin, &ResyncBegin{Keep: keep}})
 	}
 }

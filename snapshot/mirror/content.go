@@ -12,8 +12,8 @@ import (
 //   - held: a resync is in progress, and the last consistent content is preserved in an undo log.
 //   - inconsistent: neither of the above.
 
-// Content describes the consistency of a replica's disks.
-type Content struct {
+// ReplicaConsistency describes the consistency of a replica's disks.
+type ReplicaConsistency struct {
 	Consistent  bool // the disks are consistent as they are
 	Replicating bool // an owner's stream is being applied
 	Held        bool // an undo log can restore the consistent content as of Time
@@ -24,14 +24,14 @@ type Content struct {
 	Bytes     int64     // size of the undo logs that preserve the consistent content
 }
 
-// Content returns the recorded consistency state, or the zero value if i is nil.
-func (i *Identity) Content() Content {
+// Consistency returns the recorded consistency state, or the zero value if i is nil.
+func (i *ReplicaIdentity) Consistency() ReplicaConsistency {
 	if i == nil {
-		return Content{}
+		return ReplicaConsistency{}
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	c := Content{Consistent: i.rec.Whole, Held: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0}
+	c := ReplicaConsistency{Consistent: i.rec.Whole, Held: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0}
 	switch {
 	case c.Held:
 		c.Time = time.Unix(0, i.rec.Held)
@@ -45,15 +45,15 @@ func (i *Identity) Content() Content {
 
 // SetConsistent durably records that the disks are consistent as of the given time, and that no
 // earlier content is preserved.
-func (i *Identity) SetConsistent(asOf time.Time) error {
+func (i *ReplicaIdentity) SetConsistent(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
 		rec.Whole, rec.Held, rec.Until = true, 0, asOf.UnixNano()
 	})
 }
 
-// SetHeld durably records that an undo log preserves the consistent content from the given time,
+// SetConsistentContentHeld durably records that an undo log preserves the consistent content from the given time,
 // and that the disks themselves are about to become inconsistent.
-func (i *Identity) SetHeld(asOf time.Time) error {
+func (i *ReplicaIdentity) SetConsistentContentHeld(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
 		rec.Whole, rec.Held = false, asOf.UnixNano()
 	})
@@ -61,7 +61,7 @@ func (i *Identity) SetHeld(asOf time.Time) error {
 
 // SetInconsistent durably records that the disks are inconsistent and that no earlier content is
 // preserved. It works on a full disk.
-func (i *Identity) SetInconsistent() error {
+func (i *ReplicaIdentity) SetInconsistent() error {
 	if i == nil {
 		return nil
 	}
@@ -82,7 +82,7 @@ func (i *Identity) SetInconsistent() error {
 
 // update applies change to the record. It rewrites the identity file if the file may be out of date
 // or the consistency state has changed.
-func (i *Identity) update(change func(*identityRecord)) error {
+func (i *ReplicaIdentity) update(change func(*identityRecord)) error {
 	if i == nil {
 		return nil
 	}
@@ -102,8 +102,8 @@ func (i *Identity) update(change func(*identityRecord)) error {
 
 // lastConsistentTime returns the time of a consistent replica's content: the recorded time or the
 // last write to an image, whichever is later.
-func (i *Identity) lastConsistentTime(disks map[string]*undo.Disk) (time.Time, error) {
-	last := i.Content().Time
+func (i *ReplicaIdentity) lastConsistentTime(disks map[string]*undo.Disk) (time.Time, error) {
+	last := i.Consistency().Time
 	for _, disk := range disks {
 		written, err := disk.ModTime()
 		if err != nil {

@@ -42,12 +42,15 @@ func TestResyncSendsOnlyDirtyChunks(t *testing.T) {
 // Each of these events leaves the replica's content unknown to the owner, and must force a full
 // resync.
 func TestUnknownReplicaGetsFullResync(t *testing.T) {
-	for name, change := range map[string]func(g *rig){
-		"another replica":              func(g *rig) { must(g.t, g.identity.Renew()) },
-		"peer's host went down":        func(g *rig) { g.beginWrites(); g.openIdentity("other boot") },
-		"a replica without identity":   func(g *rig) { g.identity, g.receiver.opts.Identity = nil, nil },
-		"a mirror that connects anew":  func(g *rig) { g.owner.onConnect(1)() },
-		"an image that another one is": func(g *rig) { replaceWithCopy(g.t, filepath.Join(g.dir, names[0])); g.openIdentity("boot") },
+	for name, change := range map[string]func(g *replicationFixture){
+		"another replica":             func(g *replicationFixture) { must(g.t, g.identity.Renew()) },
+		"peer's host went down":       func(g *replicationFixture) { g.beginWrites(); g.openIdentity("other boot") },
+		"a replica without identity":  func(g *replicationFixture) { g.identity, g.receiver.opts.Identity = nil, nil },
+		"a mirror that connects anew": func(g *replicationFixture) { g.owner.onConnect(1)() },
+		"an image that another one is": func(g *replicationFixture) {
+			replaceWithCopy(g.t, filepath.Join(g.dir, names[0]))
+			g.openIdentity("boot")
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -115,21 +118,21 @@ func TestKilledWhileDegraded(t *testing.T) {
 
 // A previous agent's dirty map is ignored in each of these cases.
 func TestUnusableDirtyMapIsIgnored(t *testing.T) {
-	for name, spoil := range map[string]func(t *testing.T, g *rig){
-		"not adopted":     func(t *testing.T, g *rig) { g.opts.DirtyMap.Load = false },
-		"another QEMU":    func(t *testing.T, g *rig) { g.opts.DirtyMap.Instance = "boot other" },
-		"another epoch":   func(t *testing.T, g *rig) { g.opts.Epoch++ },
-		"a larger disk":   func(t *testing.T, g *rig) { g.opts.Disks[1].Size++ },
-		"missing":         func(t *testing.T, g *rig) { must(t, os.Remove(g.opts.DirtyMap.Path)) },
-		"cut off":         func(t *testing.T, g *rig) { must(t, os.Truncate(g.opts.DirtyMap.Path, blockSize)) },
-		"damaged header":  func(t *testing.T, g *rig) { flipBit(t, g.opts.DirtyMap.Path, 50) },
-		"of a bad mirror": func(t *testing.T, g *rig) {},
+	for name, spoil := range map[string]func(t *testing.T, g *replicationFixture){
+		"not adopted":     func(t *testing.T, g *replicationFixture) { g.opts.DirtyMap.Load = false },
+		"another QEMU":    func(t *testing.T, g *replicationFixture) { g.opts.DirtyMap.Instance = "boot other" },
+		"another epoch":   func(t *testing.T, g *replicationFixture) { g.opts.Epoch++ },
+		"a larger disk":   func(t *testing.T, g *replicationFixture) { g.opts.Disks[1].Size++ },
+		"missing":         func(t *testing.T, g *replicationFixture) { must(t, os.Remove(g.opts.DirtyMap.Path)) },
+		"cut off":         func(t *testing.T, g *replicationFixture) { must(t, os.Truncate(g.opts.DirtyMap.Path, blockSize)) },
+		"damaged header":  func(t *testing.T, g *replicationFixture) { flipBit(t, g.opts.DirtyMap.Path, 50) },
+		"of a bad mirror": func(t *testing.T, g *replicationFixture) {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newDegradedRig(t, 4<<20, withDirtyMap(t.TempDir()))
 				if name == "of a bad mirror" {
-					must(t, g.owner.Recheck())
+					must(t, g.owner.RequestFullResync())
 				}
 				g.stop()
 				g.opts.DirtyMap.Load = true
@@ -209,7 +212,7 @@ func TestReplicaEqualsDiskAfterAgentKills(t *testing.T) {
 }
 
 // writeWithResend writes like QEMU, which resends a write when the agent is killed.
-func (g *rig) writeWithResend(random *rand.Rand, size, guest, writes int) {
+func (g *replicationFixture) writeWithResend(random *rand.Rand, size, guest, writes int) {
 	for range writes {
 		off := int64((random.IntN(size/1024/4)*4 + guest) * 1024)
 		p := bytes.Repeat([]byte{byte(random.Uint32())}, 1+random.IntN(min(1024, size-int(off))))

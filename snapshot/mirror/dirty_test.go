@@ -13,7 +13,7 @@ import (
 
 // newDegradedRig returns an owner and a peer whose replica was in sync until the link was cut, and
 // is now outdated.
-func newDegradedRig(t *testing.T, size int, change func(*Options)) *rig {
+func newDegradedRig(t *testing.T, size int, change func(*Options)) *replicationFixture {
 	t.Helper()
 	g := newRig(t, size, change)
 	c := g.attach()
@@ -74,7 +74,7 @@ func TestReattachWhileOldWorkersRun(t *testing.T) {
 }
 
 // beginWrites prepares the replica's identity for a stream.
-func (g *rig) beginWrites() {
+func (g *replicationFixture) beginWrites() {
 	g.t.Helper()
 	_, err := g.identity.BeginWrites()
 	must(g.t, err)
@@ -86,9 +86,9 @@ func TestIdentityChangeBeforeHello(t *testing.T) {
 		g := newDegradedRig(t, 1<<20, nil)
 		c := &connection{attachErr: make(chan error, 1)}
 		owner, peer := pipe()
-		info := PeerInfo{Replica: g.identity.Value(), SupportsHold: true}
+		info := ReplicaInfo{Replica: g.identity.Value(), SupportsHold: true}
 		must(t, g.identity.Renew())
-		go func() { c.attachErr <- g.owner.Attach(t.Context(), owner, info) }()
+		go func() { c.attachErr <- g.owner.AttachStream(t.Context(), owner, info) }()
 		if err := g.receiver.Serve(t.Context(), peer); !errors.Is(err, errIdentityMismatch) {
 			t.Errorf("Serve: %v", err)
 		}

@@ -16,7 +16,7 @@
 //   - The outdated flag is cleared before InSync is called, so losing the link while InSync runs
 //     requires a new Degrade.
 //   - The replica is in sync only after every chunk that may differ has been compared. If those
-//     chunks are unknown, or Recheck was called, all chunks are compared.
+//     chunks are unknown, or RequestFullResync was called, all chunks are compared.
 //
 // # Write path
 //
@@ -49,7 +49,7 @@
 //
 // # Resync bitmap and dirty map
 //
-// The resync bitmap has one bit per 64 KiB chunk and applies to one replica, named by its Identity.
+// The resync bitmap has one bit per 64 KiB chunk and applies to one replica, named by its identity.
 // Disk and replica are equal except in the dirty chunks and in writes that have not completed in
 // QEMU. The bitmap starts as the ledger's out-of-sync map. A bit is set before a write completes
 // with the replica outdated and the link down, and when the guest discards the chunk. A bit is
@@ -65,7 +65,7 @@
 //
 // The dirty map is never synced. It is bound to one host boot and one QEMU process, belongs on a
 // tmpfs, and is suspended while the mirrors are down. Without a usable map, or for a replica with
-// another Identity, the ledgers of both hosts determine what may differ. Without ledgers,
+// another identity, the ledgers of both hosts determine what may differ. Without ledgers,
 // everything is compared. docs/design/resync.md lists the cases.
 //
 // All of this assumes that nothing else modifies either disk. Verify checks that assumption.
@@ -73,24 +73,24 @@
 // # Replica identity
 //
 // An acknowledged write is at least in the peer's page cache, and is flushed within a second. The
-// Identity changes whenever such writes may have been lost. The owner sends the identity it expects
+// identity changes whenever such writes may have been lost. The owner sends the identity it expects
 // in Hello, and a Receiver whose replica has another identity refuses the stream.
 //
 // # Holding the last consistent content
 //
 // Resync data does not arrive in the guest's write order, so the replica is inconsistent until the
-// resync is complete. The owner sends Hold before the first chunk, and a replica that is consistent
-// at that point preserves its content in an undo log (undo.Disk.Hold). The owner sends Consistent
+// resync is complete. The owner sends ResyncBegin before the first chunk, and a replica that is consistent
+// at that point preserves its content in an undo log (undo.Disk.HoldContent). The owner sends ResyncEnd
 // at the end, and the replica replies once all data is durable and the hold is released. The
-// Identity file records both states and switches between them in one write.
+// identity file records both states and switches between them in one write.
 //
-//   - Hold with Keep is sent only while the replica is durably outdated, and InSync is called only
-//     after the reply to Consistent. A replica that is eligible for failover therefore has no hold,
+//   - ResyncBegin with Keep is sent only while the replica is durably outdated, and InSync is called only
+//     after the reply to ResyncEnd. A replica that is eligible for failover therefore has no hold,
 //     and a failover that finds a hold was forced by an operator.
 //   - The owner decides whether the content is consistent. After Verify found a difference, or when
 //     writes may have bypassed only some of the mirrors, the content is inconsistent until the next
-//     Consistent.
-//   - A change of Identity clears the consistent flag. A hold survives the change, because its log
+//     ResyncEnd.
+//   - A change of identity clears the consistent flag. A hold survives the change, because its log
 //     is made durable before the data is overwritten. Writes wait for that sync in a backlog, in
 //     batches.
 //   - If the hold cannot be maintained, the hold is abandoned and the resync continues.

@@ -13,9 +13,9 @@ import (
 // new generation ID in their ledgers. A resync after a crash starts from the last generation.
 const generationInterval = 30 * time.Second
 
-// RequestGeneration asks both hosts to flush their disks and store a new generation ID in their
+// RequestLedgerGeneration asks both hosts to flush their disks and store a new generation ID in their
 // ledgers. It does not wait, and does nothing while the peer is disconnected.
-func (r *Replicator) RequestGeneration() {
+func (r *Replicator) RequestLedgerGeneration() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.link != nil {
@@ -23,10 +23,10 @@ func (r *Replicator) RequestGeneration() {
 	}
 }
 
-// AwaitGeneration waits for the end of the current connection's first attempt to store a common
+// AwaitLedgerGeneration waits for the end of the current connection's first attempt to store a common
 // generation ID in both hosts' ledgers. It returns at once if the peer is disconnected or either
 // host has no ledger.
-func (r *Replicator) AwaitGeneration(ctx context.Context) {
+func (r *Replicator) AwaitLedgerGeneration(ctx context.Context) {
 	r.mu.Lock()
 	l := r.link
 	r.mu.Unlock()
@@ -56,9 +56,9 @@ func (l *link) renewGenerations() error {
 	defer ticker.Stop()
 	lossy, passed := report.Lossy, report.Snapshots
 	for first := true; ; first = false {
-		tracked := diskLedger.Snapshots()
+		tracked := diskLedger.TrackedSnapshotIDs()
 		missing := slices.DeleteFunc(slices.Clone(tracked), func(id string) bool { return slices.Contains(passed, id) })
-		if first || len(missing) > 0 || !diskLedger.IsConfirmed() {
+		if first || len(missing) > 0 || !diskLedger.IsGenerationConfirmed() {
 			done, err := l.renewGeneration(lossy, missing)
 			if err != nil {
 				return fmt.Errorf("start a new generation of the disks: %w", err)
@@ -89,20 +89,20 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 		return false, nil
 	}
 	r.UpdateLedger()
-	generation, err := diskLedger.Prepare()
+	generation, err := diskLedger.PrepareGeneration()
 	if err != nil {
 		return false, err
 	}
 	r.mu.Lock()
-	proposal := diskLedger.Propose(generation, r.outOfSync(), lossy, snapshots)
+	proposal := diskLedger.ProposeGeneration(generation, r.outOfSync(), lossy, snapshots)
 	if proposal != nil {
-		l.push(frame{KindPropose, proposal})
+		l.push(frame{KindGenerationProposal, proposal})
 	}
 	r.mu.Unlock()
 	if proposal == nil {
 		return false, nil
 	}
-	flushErr := diskLedger.Flush()
+	flushErr := diskLedger.FlushImages()
 	select {
 	case <-l.ctx.Done():
 		return false, nil
@@ -115,10 +115,10 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 		r.log.Warn("cannot flush the disks for a new generation", "error", flushErr)
 		return false, diskLedger.DropGeneration(flushErr.Error())
 	}
-	return true, diskLedger.Confirm(generation)
+	return true, diskLedger.ConfirmGeneration(generation)
 }
 
-func (l *link) deliverAccepted(m Accepted) error {
+func (l *link) deliverAccepted(m GenerationAccepted) error {
 	select {
 	case l.accepted <- m.Generation:
 		return nil
@@ -130,7 +130,7 @@ func (l *link) deliverAccepted(m Accepted) error {
 // queueProposal handles the owner's proposal of a new ledger generation, in order with the writes
 // in the stream. acceptGenerations does the flush, so that the flush does not delay writes.
 func (s *session) queueProposal(ctx context.Context, body []byte) error {
-	p := new(ledger.Proposal)
+	p := new(ledger.GenerationProposal)
 	if err := decode(body, p); err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func (s *session) acceptGenerations(ctx context.Context) error {
 			if err := s.r.acceptGeneration(s.streamID, p.Generation); err != nil {
 				return err
 			}
-			if err := s.stream.Send(KindAccepted, &Accepted{p.Generation}); err != nil {
+			if err := s.stream.Send(KindGenerationAccepted, &GenerationAccepted{p.Generation}); err != nil {
 				return fmt.Errorf("tell the owner that a generation is stored: %w", err)
 			}
 		}
@@ -181,7 +181,7 @@ func (r *Receiver) acceptGeneration(streamID uint64, generation string) error {
 	if !current {
 		return errStopped
 	}
-	accepted, err := r.opts.Ledger.Accept(generation)
+	accepted, err := r.opts.Ledger.AcceptGeneration(generation)
 	if err == nil && !accepted {
 		err = errStopped
 	}
@@ -193,9 +193,9 @@ func (r *Receiver) observeDisks() {
 	diskLedger := r.opts.Ledger
 	r.opts.Identity.ledger = diskLedger
 	for name, disk := range r.opts.Disks {
-		disk.Observe(func(off, length int64, undone bool) {
+		disk.SetWriteObserver(func(off, length int64, undone bool) {
 			if undone {
-				diskLedger.RecordLocalWrite(name, off, length)
+				diskLedger.RecordUnreplicatedWrite(name, off, length)
 			} else {
 				diskLedger.RecordWrite(name, off, length)
 			}
@@ -203,20 +203,20 @@ func (r *Receiver) observeDisks() {
 	}
 }
 
-// Describe prepares the replica for a replication stream. It returns the description of the replica
-// that the owner passes to Replicator.Attach.
-func (r *Receiver) Describe() (PeerInfo, error) {
+// PrepareForStream prepares the replica for a replication stream. It returns the description of the replica
+// that the owner passes to Replicator.AttachStream.
+func (r *Receiver) PrepareForStream() (ReplicaInfo, error) {
 	if _, err := r.opts.Identity.BeginWrites(); err != nil {
-		return PeerInfo{}, err
+		return ReplicaInfo{}, err
 	}
-	peer := PeerInfo{Replica: r.opts.Identity.Value(), SupportsHold: true, SupportsHoles: true}
+	peer := ReplicaInfo{Replica: r.opts.Identity.Value(), SupportsHold: true, SupportsHoles: true}
 	if diskLedger := r.opts.Ledger; diskLedger != nil {
 		sizes := map[string]int64{}
 		for name, disk := range r.opts.Disks {
 			sizes[name] = disk.Size()
 		}
-		diskLedger.Bind(sizes)
-		peer.Ledger = diskLedger.Report()
+		diskLedger.SetDiskSizes(sizes)
+		peer.Ledger = diskLedger.ReplicaReport()
 	}
 	return peer, nil
 }

@@ -26,7 +26,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// liveDisk is an in-memory guest disk that implements Source.
+// liveDisk is an in-memory guest disk that implements LiveDiskReader.
 type liveDisk struct {
 	mu    sync.Mutex
 	bytes []byte
@@ -61,14 +61,14 @@ func (l *liveDisk) set(p []byte, off int64) {
 	copy(l.bytes[off:], p)
 }
 
-// rig is a test fixture with the owner and the peer of one guest, without QEMU.
-type rig struct {
+// replicationFixture is a test fixture with the owner and the peer of one guest, without QEMU.
+type replicationFixture struct {
 	t         testing.TB
 	live      []*liveDisk
 	owner     *Replicator
 	replicas  map[string]*undo.Disk
 	receiver  *Receiver
-	identity  *Identity
+	identity  *ReplicaIdentity
 	dir       string
 	opts      Options
 	cancel    context.CancelFunc
@@ -87,16 +87,16 @@ var names = []string{"d0", "d1"}
 
 // newRig returns an owner and a peer with two disks of the given size. The owner's disks contain
 // data, and the replicas are empty.
-func newRig(t testing.TB, size int, change func(*Options)) *rig {
+func newRig(t testing.TB, size int, change func(*Options)) *replicationFixture {
 	t.Helper()
-	g := &rig{t: t, replicas: map[string]*undo.Disk{}, served: make(chan error, 1)}
+	g := &replicationFixture{t: t, replicas: map[string]*undo.Disk{}, served: make(chan error, 1)}
 	opts := Options{Guest: "g", Epoch: 3}
 	dir := t.TempDir()
 	for i, name := range names {
 		l := &liveDisk{bytes: bytes.Repeat([]byte{byte(17 * (i + 1)), 0, 1}, size)[:size]}
 		clear(l.bytes[size/2 : size*3/4])
 		g.live = append(g.live, l)
-		opts.Disks = append(opts.Disks, Disk{Name: name, Size: int64(size), Source: func(context.Context) (Source, error) { return l, nil }})
+		opts.Disks = append(opts.Disks, Disk{Name: name, Size: int64(size), Source: func(context.Context) (LiveDiskReader, error) { return l, nil }})
 		replica, err := undo.Open(filepath.Join(dir, name), int64(size))
 		must(t, err)
 		t.Cleanup(func() { replica.Close() })
@@ -132,7 +132,7 @@ func newRig(t testing.TB, size int, change func(*Options)) *rig {
 }
 
 // openIdentity simulates a start of the peer's agent under the given boot ID.
-func (g *rig) openIdentity(boot string) {
+func (g *replicationFixture) openIdentity(boot string) {
 	g.t.Helper()
 	if g.receiver != nil {
 		g.receiver.Stop()
@@ -143,13 +143,13 @@ func (g *rig) openIdentity(boot string) {
 		images = append(images, filepath.Join(g.dir, name))
 	}
 	var err error
-	g.identity, err = OpenIdentity(durable.Files{}, filepath.Join(g.dir, "identity"), boot, images)
+	g.identity, err = OpenReplicaIdentity(durable.Files{}, filepath.Join(g.dir, "identity"), boot, images)
 	must(g.t, err)
 	g.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: g.replicas, Identity: g.identity}, discardLogger())
 }
 
 // serve simulates a start of the owner's agent.
-func (g *rig) serve() {
+func (g *replicationFixture) serve() {
 	g.t.Helper()
 	owner, err := New(g.opts, discardLogger())
 	must(g.t, err)
@@ -162,14 +162,14 @@ func (g *rig) serve() {
 }
 
 // stop shuts down the owner.
-func (g *rig) stop() {
+func (g *replicationFixture) stop() {
 	g.t.Helper()
 	g.cancel()
 	must(g.t, <-g.served)
 	g.peerCalls.Wait()
 }
 
-func (g *rig) counts() (degraded, synced int) {
+func (g *replicationFixture) counts() (degraded, synced int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.degraded, g.synced
@@ -181,7 +181,7 @@ type mutableStream struct {
 	silent atomic.Bool
 }
 
-func (m *mutableStream) Send(kind wire.Kind, body any) error {
+func (m *mutableStream) Send(kind wire.FrameKind, body any) error {
 	if m.silent.Load() {
 		return nil
 	}
@@ -192,7 +192,7 @@ func (m *mutableStream) Send(kind wire.Kind, body any) error {
 type connection struct {
 	owner               *wire.Conn
 	peer                *mutableStream
-	attachErr, serveErr chan error // results of Attach and Serve
+	attachErr, serveErr chan error // results of AttachStream and Serve
 	attachDone          chan struct{}
 }
 
@@ -202,7 +202,7 @@ func pipe() (a, b *wire.Conn) {
 }
 
 // attach connects the owner to the receiver.
-func (g *rig) attach() *connection {
+func (g *replicationFixture) attach() *connection {
 	c := g.attachTo(nil)
 	receiver := g.receiver
 	g.peerCalls.Go(func() { c.serveErr <- receiver.Serve(context.Background(), c.peer) })
@@ -210,7 +210,7 @@ func (g *rig) attach() *connection {
 }
 
 // attachTo connects the owner to a fake peer. If play is not nil, it acts as that peer.
-func (g *rig) attachTo(play func(peer *wire.Conn)) *connection {
+func (g *replicationFixture) attachTo(play func(peer *wire.Conn)) *connection {
 	c := &connection{attachErr: make(chan error, 1), serveErr: make(chan error, 1), attachDone: make(chan struct{})}
 	g.last = c
 	owner, peer := pipe()
@@ -218,10 +218,10 @@ func (g *rig) attachTo(play func(peer *wire.Conn)) *connection {
 		g.t.Error(err)
 	}
 	c.owner, c.peer = owner, &mutableStream{Conn: peer}
-	link, info := g.owner, PeerInfo{Replica: g.identity.Value(), SupportsHold: true}
+	link, info := g.owner, ReplicaInfo{Replica: g.identity.Value(), SupportsHold: true}
 	go func() {
 		defer close(c.attachDone)
-		c.attachErr <- link.Attach(context.Background(), c.owner, info)
+		c.attachErr <- link.AttachStream(context.Background(), c.owner, info)
 	}()
 	if play != nil {
 		go func() {
@@ -248,7 +248,7 @@ func unresponsivePeer(peer *wire.Conn) {
 }
 
 // write performs a guest write as QEMU does: first to the disk, then to the mirror.
-func (g *rig) write(disk int, p []byte, off int64) error {
+func (g *replicationFixture) write(disk int, p []byte, off int64) error {
 	g.live[disk].set(p, off)
 	done := make(chan error, 1)
 	(&device{g.owner, disk}).StartWrite(p, off, func(err error) { done <- err })
@@ -256,7 +256,7 @@ func (g *rig) write(disk int, p []byte, off int64) error {
 }
 
 // checkEqual returns an error if a replica differs from its live disk.
-func (g *rig) checkEqual() error {
+func (g *replicationFixture) checkEqual() error {
 	for i, name := range names {
 		got := make([]byte, len(g.live[i].bytes))
 		if _, err := g.replicas[name].ReadAt(got, 0); err != nil {
@@ -279,7 +279,7 @@ var _ Stream = (*wire.Conn)(nil)
 var _ io.ReaderAt = (*liveDisk)(nil)
 
 // resyncAndStop ends a test by checking that a new link brings the replica in sync.
-func (g *rig) resyncAndStop(t *testing.T) {
+func (g *replicationFixture) resyncAndStop(t *testing.T) {
 	t.Helper()
 	g.attach()
 	expectPhase(g, InSync)

@@ -26,19 +26,19 @@ func (r *Receiver) isHolding() bool {
 	return r.holding
 }
 
-// Recover must be called at startup, before Serve. After a crash, the identity file and the disks'
+// RecoverHeldContent must be called at startup, before Serve. After a crash, the identity file and the disks'
 // undo logs may disagree on whether the content from before a resync is preserved. It keeps that
 // content only if the file records it and every disk has a usable log.
-func (r *Receiver) Recover() error {
+func (r *Receiver) RecoverHeldContent() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.opts.Identity.Content().Held {
+	if !r.opts.Identity.Consistency().Held {
 		return r.releaseHolds()
 	}
 	for name, disk := range r.opts.Disks {
-		if err := disk.CheckHold(); err != nil {
+		if err := disk.CheckHeldContent(); err != nil {
 			r.recordEvent("the last consistent state of the replica of %s cannot be restored (disk %s: %v); its disks are inconsistent until the resync is complete", r.opts.Guest, name, err)
 			return r.dropHold()
 		}
@@ -63,10 +63,10 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 		return errStopped
 	}
 	r.holdCount++
-	content := r.opts.Identity.Content()
+	content := r.opts.Identity.Consistency()
 	switch {
 	case r.holding: // the last consistent content is already preserved
-		return r.opts.Identity.SetHeld(content.Time)
+		return r.opts.Identity.SetConsistentContentHeld(content.Time)
 	case !keep || !content.Consistent:
 		return r.opts.Identity.SetInconsistent()
 	}
@@ -85,11 +85,11 @@ func (r *Receiver) holdAll() error {
 		return err
 	}
 	for name, disk := range r.opts.Disks {
-		if err := disk.Hold(); err != nil {
+		if err := disk.HoldContent(); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
-	if err := r.opts.Identity.SetHeld(last); err != nil {
+	if err := r.opts.Identity.SetConsistentContentHeld(last); err != nil {
 		return err
 	}
 	r.holding = true
@@ -109,7 +109,7 @@ func (r *Receiver) dropHold() error {
 
 func (r *Receiver) releaseHolds() (err error) {
 	for _, disk := range r.opts.Disks {
-		err = errors.Join(err, disk.Release())
+		err = errors.Join(err, disk.ReleaseHeldContent())
 	}
 	return err
 }
@@ -119,7 +119,7 @@ func (r *Receiver) releaseHolds() (err error) {
 func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 	err := r.apply(streamID, func() error {
 		for _, c := range batch {
-			if err := c.disk.Prepare(c.off, c.length); err != nil {
+			if err := c.disk.LogBeforeWrite(c.off, c.length); err != nil {
 				return err
 			}
 		}
@@ -130,7 +130,7 @@ func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 	}
 	for _, disk := range disksOf(batch) {
 		if err == nil {
-			err = disk.SyncHold()
+			err = disk.SyncHeldContent()
 		}
 	}
 	if err == nil && r.holdBytes() > r.holdLimit() {
@@ -147,7 +147,7 @@ func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 
 func (r *Receiver) holdBytes() (sum int64) {
 	for _, disk := range r.opts.Disks {
-		sum += disk.HoldBytes()
+		sum += disk.HeldContentBytes()
 	}
 	return sum
 }
@@ -191,7 +191,7 @@ func (r *Receiver) abandonHold(streamID uint64, cause error) error {
 		return nil
 	}
 	r.recordEvent("the replica of %s dropped its consistent state from %s (%d MiB); its disks are inconsistent until the resync is complete: %v",
-		r.opts.Guest, r.opts.Identity.Content().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, cause)
+		r.opts.Guest, r.opts.Identity.Consistency().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, cause)
 	return r.dropHold()
 }
 
@@ -232,13 +232,13 @@ func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool,
 	return true, r.releaseHolds()
 }
 
-// Restore rolls the disks back to the consistent content that was preserved when a resync started,
+// RestoreHeldContent rolls the disks back to the consistent content that was preserved when a resync started,
 // and returns the time of that content. If no usable content is preserved, it leaves the disks
 // unchanged and returns the zero Time. Call it after Stop.
 //
 // An interrupted call must be repeated. That is safe, because the preserved content is discarded
 // only after the rollback is durable.
-func (r *Receiver) Restore() (asOf time.Time, err error) {
+func (r *Receiver) RestoreHeldContent() (asOf time.Time, err error) {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
 	r.mu.Lock()
@@ -246,9 +246,9 @@ func (r *Receiver) Restore() (asOf time.Time, err error) {
 	if !r.holding {
 		return time.Time{}, nil
 	}
-	asOf = r.opts.Identity.Content().Time
+	asOf = r.opts.Identity.Consistency().Time
 	for name, disk := range r.opts.Disks { // restore all disks or none
-		if err := disk.VerifyHold(); errors.Is(err, undo.ErrDamaged) {
+		if err := disk.VerifyHeldContent(); errors.Is(err, undo.ErrDamaged) {
 			r.recordEvent("the last consistent state of the replica of %s cannot be restored; its disks are left unchanged and inconsistent: disk %s: %v", r.opts.Guest, name, err)
 			return time.Time{}, r.dropHold()
 		} else if err != nil {
@@ -261,16 +261,16 @@ func (r *Receiver) Restore() (asOf time.Time, err error) {
 		}
 	}
 	for name, disk := range r.opts.Disks {
-		if err := disk.Restore(); err != nil {
+		if err := disk.RestoreHeldContent(); err != nil {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
 	return asOf, r.dropHold()
 }
 
-// DropHold discards the content that was preserved when a resync started, if any. Call it before
+// DropHeldContent discards the content that was preserved when a resync started, if any. Call it before
 // the disks are put to another use.
-func (r *Receiver) DropHold() error {
+func (r *Receiver) DropHeldContent() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
 	r.mu.Lock()
@@ -281,9 +281,9 @@ func (r *Receiver) DropHold() error {
 	return r.dropHold()
 }
 
-// Content returns the consistency state of the replica's disks.
-func (r *Receiver) Content() Content {
-	c := r.opts.Identity.Content()
+// Consistency returns the consistency state of the replica's disks.
+func (r *Receiver) Consistency() ReplicaConsistency {
+	c := r.opts.Identity.Consistency()
 	c.Bytes = r.holdBytes()
 	r.mu.Lock()
 	defer r.mu.Unlock()

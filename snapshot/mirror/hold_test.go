@@ -19,8 +19,8 @@ import (
 type holdFixture struct {
 	*Receiver
 	disk     *undo.Disk
-	identity *Identity
-	fail     func(durable.Change) error // injects faults, if set
+	identity *ReplicaIdentity
+	fail     func(durable.FileChange) error // injects faults, if set
 
 	mu     sync.Mutex
 	events []string
@@ -29,17 +29,17 @@ type holdFixture struct {
 func newHoldFixture(t *testing.T, limit int64) *holdFixture {
 	t.Helper()
 	h, dir := &holdFixture{}, t.TempDir()
-	files := durable.Files{Watch: func(c durable.Change) error {
+	files := durable.Files{Watch: func(c durable.FileChange) error {
 		if h.fail != nil {
 			return h.fail(c)
 		}
 		return nil
 	}}
 	var err error
-	h.disk, err = undo.OpenWith(files, filepath.Join(dir, "d"), replicaSize)
+	h.disk, err = undo.OpenWithFiles(files, filepath.Join(dir, "d"), replicaSize)
 	must(t, err)
 	t.Cleanup(func() { h.disk.Close() })
-	h.identity, err = OpenIdentity(files, filepath.Join(dir, "identity"), "1", []string{filepath.Join(dir, "d")})
+	h.identity, err = OpenReplicaIdentity(files, filepath.Join(dir, "identity"), "1", []string{filepath.Join(dir, "d")})
 	must(t, err)
 	h.Receiver = NewReceiver(ReceiverOptions{
 		Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": h.disk}, Identity: h.identity, HoldLimit: limit,
@@ -82,9 +82,9 @@ func (h *holdFixture) runSession(t *testing.T, frames ...frame) {
 		switch m := f.body.(type) {
 		case *Write:
 			left[m.ID] = true
-		case *Zero:
+		case *WriteZeroes:
 			left[m.ID] = true
-		case *Consistent:
+		case *ResyncEnd:
 			whole = true
 		}
 	}
@@ -100,7 +100,7 @@ func (h *holdFixture) runSession(t *testing.T, frames ...frame) {
 					delete(left, id)
 				}
 			}
-		case KindConsistent:
+		case KindResyncEnd:
 			whole = false
 		default:
 			t.Fatalf("the replica says %q", body)
@@ -122,8 +122,8 @@ func (h *holdFixture) firstByte(t *testing.T) byte {
 // replica is consistent again, a failover keeps the latest writes.
 func TestHoldOfAReplica(t *testing.T) {
 	const old, mixed = 1, 9
-	whole := []frame{helloWithHolds(), writeFrame(1, 0, old), {KindConsistent, &Consistent{ID: 1}}}
-	hold, noKeep := frame{KindHold, &Hold{Keep: true}}, frame{KindHold, &Hold{}}
+	whole := []frame{helloWithHolds(), writeFrame(1, 0, old), {KindResyncEnd, &ResyncEnd{ID: 1}}}
+	hold, noKeep := frame{KindResyncBegin, &ResyncBegin{Keep: true}}, frame{KindResyncBegin, &ResyncBegin{}}
 	for name, c := range map[string]struct {
 		before [][]frame
 		last   []frame
@@ -132,7 +132,7 @@ func TestHoldOfAReplica(t *testing.T) {
 		"in a resync":              {[][]frame{whole}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
 		"in the next one":          {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
 		"no matter what is doubt":  {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), noKeep, writeFrame(1, 0, mixed)}, old},
-		"after it":                 {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), writeFrame(1, 0, mixed), {KindConsistent, &Consistent{ID: 7}}}, mixed},
+		"after it":                 {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), writeFrame(1, 0, mixed), {KindResyncEnd, &ResyncEnd{ID: 7}}}, mixed},
 		"without one":              {[][]frame{whole}, []frame{helloWithHolds(), writeFrame(1, 0, mixed)}, mixed},
 		"never whole":              {[][]frame{{helloWithHolds(), writeFrame(1, 0, old)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
 		"in doubt before":          {[][]frame{whole, {helloWithHolds(), noKeep, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
@@ -145,7 +145,7 @@ func TestHoldOfAReplica(t *testing.T) {
 			}
 			h.runSession(t, c.last...)
 			h.Stop()
-			of, err := h.Restore()
+			of, err := h.RestoreHeldContent()
 			must(t, err)
 			if got := h.firstByte(t); got != c.want {
 				t.Errorf("the disk has %d, want %d", got, c.want)
@@ -153,7 +153,7 @@ func TestHoldOfAReplica(t *testing.T) {
 			if back := c.want == old; back == of.IsZero() || back && time.Since(of) > time.Minute {
 				t.Errorf("set back to what it was at %v", of)
 			}
-			if content := h.Content(); content.Held || content.Bytes != 0 {
+			if content := h.Consistency(); content.Held || content.Bytes != 0 {
 				t.Errorf("after it: %+v", content)
 			}
 		})
@@ -166,18 +166,18 @@ func TestHoldIsAbandoned(t *testing.T) {
 	full := errors.New("no space left on device")
 	for name, c := range map[string]struct {
 		limit int64
-		fail  func(durable.Change) error
+		fail  func(durable.FileChange) error
 	}{
 		"limit": {limit: 20 << 10},
-		"log": {limit: 1 << 30, fail: func(c durable.Change) error {
+		"log": {limit: 1 << 30, fail: func(c durable.FileChange) error {
 			if c.Kind == durable.Write && strings.HasPrefix(filepath.Base(c.Path), "hold.log") && c.Offset > 4096 {
 				return full
 			}
 			return nil
 		}},
-		"image": {limit: 1 << 30, fail: func() func(durable.Change) error {
+		"image": {limit: 1 << 30, fail: func() func(durable.FileChange) error {
 			once := false
-			return func(c durable.Change) error {
+			return func(c durable.FileChange) error {
 				if c.Kind == durable.Write && filepath.Base(c.Path) == "d" && c.Data[0] == 3 && !once {
 					once = true
 					return full
@@ -192,14 +192,14 @@ func TestHoldIsAbandoned(t *testing.T) {
 			for i := range uint64(16) {
 				fill = append(fill, writeFrame(i+1, int64(i)*4096, 1))
 			}
-			h.runSession(t, append(append([]frame{helloWithHolds()}, fill...), frame{KindConsistent, &Consistent{ID: 1}})...)
+			h.runSession(t, append(append([]frame{helloWithHolds()}, fill...), frame{KindResyncEnd, &ResyncEnd{ID: 1}})...)
 			h.fail = c.fail
-			frames := []frame{helloWithHolds(), {KindHold, &Hold{Keep: true}}}
+			frames := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Keep: true}}}
 			for i := range uint64(16) {
 				frames = append(frames, writeFrame(i+1, int64(i)*4096, 2+byte(i)%2))
 			}
 			h.runSession(t, frames...)
-			if content := h.Content(); content.Held || content.Consistent || content.Bytes != 0 {
+			if content := h.Consistency(); content.Held || content.Consistent || content.Bytes != 0 {
 				t.Errorf("content: %+v", content)
 			}
 			if len(h.events) != 1 || !strings.HasPrefix(h.events[0], "undo-folded: ") {
@@ -220,21 +220,21 @@ func TestHoldIsAbandoned(t *testing.T) {
 // Writes that wait for a sync of the resync's undo log are applied in order.
 func TestBacklogKeepsTheOrder(t *testing.T) {
 	h := newHoldFixture(t, 0)
-	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindConsistent, &Consistent{ID: 1}})
-	h.fail = func(c durable.Change) error {
+	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindResyncEnd, &ResyncEnd{ID: 1}})
+	h.fail = func(c durable.FileChange) error {
 		if c.Kind == durable.Sync {
 			time.Sleep(2 * time.Millisecond) // lets more writes queue up
 		}
 		return nil
 	}
-	frames, want := []frame{helloWithHolds(), {KindHold, &Hold{Keep: true}}}, make([]byte, 8)
+	frames, want := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Keep: true}}}, make([]byte, 8)
 	for id := uint64(1); id < 200; id++ {
 		block := id * 7 % 8
 		want[block] = byte(id)
 		f := writeFrame(id, int64(block)*4096, byte(id))
 		if id%9 == 0 {
 			want[block] = 0
-			f = frame{KindZero, &Zero{ID: id, Offset: int64(block) * 4096, Length: 4096}}
+			f = frame{KindZero, &WriteZeroes{ID: id, Offset: int64(block) * 4096, Length: 4096}}
 		}
 		frames = append(frames, f)
 	}
@@ -248,7 +248,7 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 		}
 	}
 	h.Stop()
-	_, err := h.Restore()
+	_, err := h.RestoreHeldContent()
 	must(t, err)
 	if h.firstByte(t) != 1 {
 		t.Error("not what was held")
@@ -261,7 +261,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 	g := newRig(t, 1<<20, nil)
 	held := make(chan bool, 10)
 	g.inSync = func(context.Context) error {
-		held <- g.receiver.isHolding() || !g.receiver.Content().Consistent
+		held <- g.receiver.isHolding() || !g.receiver.Consistency().Consistent
 		return nil
 	}
 	wait := func(what string) {
@@ -298,7 +298,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 	close(block)
 	wait("the resync")
 	must(t, g.checkEqual())
-	if g.replicas["d0"].HasHold() {
+	if g.replicas["d0"].HasHeldContent() {
 		t.Error("held after it")
 	}
 	c.cut()
@@ -308,8 +308,8 @@ func TestWholeBeforeInSync(t *testing.T) {
 // The peer sends keepalive acks during a slow log sync, so the owner does not consider it dead.
 func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 	h := newHoldFixture(t, 0)
-	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindConsistent, &Consistent{ID: 1}})
-	h.fail = func(c durable.Change) error {
+	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindResyncEnd, &ResyncEnd{ID: 1}})
+	h.fail = func(c durable.FileChange) error {
 		if c.Kind == durable.Sync && strings.HasPrefix(filepath.Base(c.Path), "hold.log") {
 			time.Sleep(5 * keepaliveInterval)
 		}
@@ -319,7 +319,7 @@ func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- h.Serve(context.Background(), peer) }()
 	go func() {
-		for _, f := range []frame{helloWithHolds(), {KindHold, &Hold{Keep: true}}, writeFrame(1, 0, 9)} {
+		for _, f := range []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Keep: true}}, writeFrame(1, 0, 9)} {
 			_ = owner.Send(f.kind, f.body)
 		}
 	}()
@@ -353,7 +353,7 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 	}{
 		"the replica counts":                    {func(*Replicator) {}, false},
 		"the replica is outdated":               {(*Replicator).SetOutdated, true},
-		"outdated, and writes went past a disk": {func(r *Replicator) { r.SetOutdated(); _ = r.Recheck() }, false},
+		"outdated, and writes went past a disk": {func(r *Replicator) { r.SetOutdated(); _ = r.RequestFullResync() }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newRig(t, 4*chunkSize, nil)
@@ -363,15 +363,15 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 			<-first.attachErr
 			c.before(g.owner)
 			must(t, (&device{g.owner, 0}).Discard(0, chunkSize, false)) // gives the resync some work
-			asked := make(chan Hold, 1)
+			asked := make(chan ResyncBegin, 1)
 			second := g.attachTo(func(peer *wire.Conn) {
 				for {
 					kind, body, err := peer.Receive()
 					if err != nil {
 						return
 					}
-					if kind == KindHold {
-						var m Hold
+					if kind == KindResyncBegin {
+						var m ResyncBegin
 						if err := decode(body, &m); err != nil {
 							t.Error(err)
 						}

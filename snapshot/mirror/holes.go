@@ -15,12 +15,12 @@ import (
 // and must read it to hash it.
 const maxHoleBatch = 16 << 20
 
-// extentSource is a Source that can report its holes.
+// extentSource is a LiveDiskReader that can report its holes.
 type extentSource interface {
-	Extents(off, length int64) ([]nbd.Extent, error)
+	BlockStatus(off, length int64) ([]nbd.Extent, error)
 }
 
-var zeroSum = undo.SumOf(make([]byte, chunkSize))
+var zeroSum = undo.HashOf(make([]byte, chunkSize))
 
 // extendIfHole reports whether a batch lies in a hole of the live disk. If so, it extends the batch
 // over the following chunks of the hole that are still queued.
@@ -94,7 +94,7 @@ func (s *sources) zeroPrefix(ctx context.Context, disk int, off, length int64) (
 	length = min(length, s.disks[disk].Size-off)
 	defer context.AfterFunc(ctx, func() { s.drop(disk, source) })()
 	for zero < length {
-		extents, err := extentSrc.Extents(off+zero, length-zero)
+		extents, err := extentSrc.BlockStatus(off+zero, length-zero)
 		if err != nil {
 			return zero
 		}

@@ -6,8 +6,8 @@ import (
 	"vmctl/snapshot/nbd"
 )
 
-// Extents reports the holes of the live disk at a granularity of 4 KiB, like QEMU.
-func (l *liveDisk) Extents(off, length int64) (extents []nbd.Extent, err error) {
+// BlockStatus reports the holes of the live disk at a granularity of 4 KiB, like QEMU.
+func (l *liveDisk) BlockStatus(off, length int64) (extents []nbd.Extent, err error) {
 	l.mu.Lock()
 	end := min(off+length, int64(len(l.bytes)))
 	for at := off; at < end; {

@@ -17,16 +17,16 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// Identity is a random ID for the content of a replica. While the ID is unchanged, only the
+// ReplicaIdentity is a random ID for the content of a replica. While the ID is unchanged, only the
 // replication streams that were admitted under that ID have modified the disks. The ID is stored in
-// a file next to the replica. Renew replaces the ID, and so does OpenIdentity in two cases:
+// a file next to the replica. Renew replaces the ID, and so does OpenReplicaIdentity in two cases:
 //   - The host has rebooted and the replica was not marked clean (see MarkClean), so applied writes
 //     may have been lost.
 //   - An image was replaced by another file.
 //
 // The same file records whether the disks are consistent, which they are not during a resync, and
 // whether an undo log preserves an earlier consistent content.
-type Identity struct {
+type ReplicaIdentity struct {
 	path       string
 	files      durable.Files
 	mu         sync.Mutex
@@ -52,13 +52,13 @@ type identityRecord struct {
 	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
 }
 
-// OpenIdentity opens the identity file of a replica at path. The file must not be open elsewhere.
+// OpenReplicaIdentity opens the identity file of a replica at path. The file must not be open elsewhere.
 // The other arguments are the host's current boot ID and the paths of the replica's disk images.
-func OpenIdentity(files durable.Files, path, boot string, images []string) (*Identity, error) {
-	i := &Identity{path: path, files: files}
+func OpenReplicaIdentity(files durable.Files, path, bootID string, imagePaths []string) (*ReplicaIdentity, error) {
+	i := &ReplicaIdentity{path: path, files: files}
 	var inodes []uint64
 	var written int64
-	for _, image := range images {
+	for _, image := range imagePaths {
 		info, err := os.Stat(image)
 		if err != nil {
 			return nil, fmt.Errorf("open the identity of a replica: %w", err)
@@ -74,7 +74,7 @@ func OpenIdentity(files durable.Files, path, boot string, images []string) (*Ide
 	switch {
 	case err != nil || len(i.rec.ID) == 0 || !slices.Equal(i.rec.Images, inodes):
 		i.rec = identityRecord{ID: newID()}
-	case i.rec.Boot != boot && !i.rec.Rests: // unflushed writes may be lost, but the preserved content survives
+	case i.rec.Boot != bootID && !i.rec.Rests: // unflushed writes may be lost, but the preserved content survives
 		previous := i.rec
 		i.rec = identityRecord{ID: newID(), Held: previous.Held}
 		if previous.Whole {
@@ -83,7 +83,7 @@ func OpenIdentity(files durable.Files, path, boot string, images []string) (*Ide
 	}
 	// Do not write the file until BeginWrites, so that opening the replica and a failover work on a
 	// full disk.
-	i.rec.Boot, i.rec.Images, i.stale = boot, inodes, true
+	i.rec.Boot, i.rec.Images, i.stale = bootID, inodes, true
 	return i, nil
 }
 
@@ -94,7 +94,7 @@ func newID() []byte {
 }
 
 // Value returns the identity, or nil if it has not been stored yet. BeginWrites stores it.
-func (i *Identity) Value() []byte {
+func (i *ReplicaIdentity) Value() []byte {
 	if i == nil {
 		return nil
 	}
@@ -108,7 +108,7 @@ func (i *Identity) Value() []byte {
 
 // Renew replaces the identity because the content has changed in an unknown way. An error means
 // that the next agent may still load the old identity.
-func (i *Identity) Renew() error {
+func (i *ReplicaIdentity) Renew() error {
 	if i == nil {
 		return nil
 	}
@@ -119,7 +119,7 @@ func (i *Identity) Renew() error {
 }
 
 // writeOrRemove replaces the file, or removes it if the write fails.
-func (i *Identity) writeOrRemove() error {
+func (i *ReplicaIdentity) writeOrRemove() error {
 	err := i.write()
 	if err == nil || i.closed {
 		return err
@@ -130,10 +130,10 @@ func (i *Identity) writeOrRemove() error {
 	return nil
 }
 
-// Forget replaces the identity when the disks stop being a replica. Unlike Renew, it does not wait
+// RenewWithoutSync replaces the identity when the disks stop being a replica. Unlike Renew, it does not wait
 // for a sync. That is safe: only a reboot of this host could bring the old identity back, and the
 // former owners that know the old identity are fenced.
-func (i *Identity) Forget() error {
+func (i *ReplicaIdentity) RenewWithoutSync() error {
 	if i == nil {
 		return nil
 	}
@@ -151,7 +151,7 @@ func (i *Identity) Forget() error {
 
 // BeginWrites durably records that the replica may have unflushed writes, and returns a token for
 // the next MarkClean. Call it before a replication stream writes anything.
-func (i *Identity) BeginWrites() (token uint64, err error) {
+func (i *ReplicaIdentity) BeginWrites() (token uint64, err error) {
 	if i == nil {
 		return 0, nil
 	}
@@ -160,7 +160,7 @@ func (i *Identity) BeginWrites() (token uint64, err error) {
 	i.writeToken++ // invalidates earlier tokens even if this call fails
 	i.rec.unflushed = 0
 	if i.ledger != nil && !i.closed {
-		tampered, err := i.ledger.BeginReceive()
+		tampered, err := i.ledger.BeginReplicaWrites()
 		if err != nil {
 			return i.writeToken, err
 		}
@@ -176,7 +176,7 @@ func (i *Identity) BeginWrites() (token uint64, err error) {
 }
 
 // lastToken returns the token of the latest BeginWrites.
-func (i *Identity) lastToken() uint64 {
+func (i *ReplicaIdentity) lastToken() uint64 {
 	if i == nil {
 		return 0
 	}
@@ -188,14 +188,14 @@ func (i *Identity) lastToken() uint64 {
 // MarkClean records that all writes are durable and that no stream is writing. asOf is the last
 // time at which a consistent replica matched the guest's disks. MarkClean does nothing unless token
 // comes from the latest BeginWrites, because a newer stream may be writing.
-func (i *Identity) MarkClean(token uint64, asOf time.Time) error {
+func (i *ReplicaIdentity) MarkClean(token uint64, asOf time.Time) error {
 	if i == nil {
 		return nil
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.ledger != nil && i.writeToken == token && !i.closed {
-		if err := i.ledger.EndReceive(); err != nil {
+		if err := i.ledger.EndReplicaWrites(); err != nil {
 			return err
 		}
 	}
@@ -210,7 +210,7 @@ func (i *Identity) MarkClean(token uint64, asOf time.Time) error {
 }
 
 // close stops all writes to the identity file, so that the file may be opened again.
-func (i *Identity) close() {
+func (i *ReplicaIdentity) close() {
 	if i != nil {
 		i.mu.Lock()
 		defer i.mu.Unlock()
@@ -221,7 +221,7 @@ func (i *Identity) close() {
 var errIdentityClosed = errors.New("the identity of a replica is closed")
 
 // write replaces the file durably.
-func (i *Identity) write() error {
+func (i *ReplicaIdentity) write() error {
 	if i.closed {
 		return errIdentityClosed
 	}

@@ -13,32 +13,36 @@ import (
 // The identity survives a reboot only if the replica was marked clean and no stream could have
 // written since.
 func TestIdentityAcrossReboot(t *testing.T) {
-	wake := func(t *testing.T, i *Identity) uint64 {
+	wake := func(t *testing.T, i *ReplicaIdentity) uint64 {
 		t.Helper()
 		token, err := i.BeginWrites()
 		must(t, err)
 		return token
 	}
 	for name, c := range map[string]struct {
-		live func(t *testing.T, i *Identity)
+		live func(t *testing.T, i *ReplicaIdentity)
 		same bool
 	}{
-		"nothing":               {func(*testing.T, *Identity) {}, false},
-		"rests":                 {func(t *testing.T, i *Identity) { must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
-		"writes again":          {func(t *testing.T, i *Identity) { must(t, i.MarkClean(wake(t, i), time.Now())); wake(t, i) }, false},
-		"another stream writes": {func(t *testing.T, i *Identity) { old := wake(t, i); wake(t, i); must(t, i.MarkClean(old, time.Now())) }, false},
-		"and that one rests":    {func(t *testing.T, i *Identity) { wake(t, i); must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
-		"becomes another replica": {func(t *testing.T, i *Identity) {
+		"nothing":      {func(*testing.T, *ReplicaIdentity) {}, false},
+		"rests":        {func(t *testing.T, i *ReplicaIdentity) { must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
+		"writes again": {func(t *testing.T, i *ReplicaIdentity) { must(t, i.MarkClean(wake(t, i), time.Now())); wake(t, i) }, false},
+		"another stream writes": {func(t *testing.T, i *ReplicaIdentity) {
+			old := wake(t, i)
+			wake(t, i)
+			must(t, i.MarkClean(old, time.Now()))
+		}, false},
+		"and that one rests": {func(t *testing.T, i *ReplicaIdentity) { wake(t, i); must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
+		"becomes another replica": {func(t *testing.T, i *ReplicaIdentity) {
 			token := wake(t, i)
 			must(t, i.Renew())
 			must(t, i.MarkClean(token, time.Now()))
 		}, false},
-		"is taken over": {func(t *testing.T, i *Identity) {
+		"is taken over": {func(t *testing.T, i *ReplicaIdentity) {
 			token := wake(t, i)
-			must(t, i.Forget())
+			must(t, i.RenewWithoutSync())
 			must(t, i.MarkClean(token, time.Now()))
 		}, false},
-		"its file is damaged": {func(t *testing.T, i *Identity) {
+		"its file is damaged": {func(t *testing.T, i *ReplicaIdentity) {
 			must(t, i.MarkClean(wake(t, i), time.Now()))
 			must(t, os.Truncate(i.path, 20))
 		}, false},
@@ -47,12 +51,12 @@ func TestIdentityAcrossReboot(t *testing.T) {
 			dir := t.TempDir()
 			image, path := filepath.Join(dir, "image"), filepath.Join(dir, "identity")
 			must(t, os.WriteFile(image, nil, 0o600))
-			before, err := OpenIdentity(durable.Files{}, path, "1", []string{image})
+			before, err := OpenReplicaIdentity(durable.Files{}, path, "1", []string{image})
 			must(t, err)
 			wake(t, before)
 			id := before.Value()
 			c.live(t, before)
-			after, err := OpenIdentity(durable.Files{}, path, "2", []string{image})
+			after, err := OpenReplicaIdentity(durable.Files{}, path, "2", []string{image})
 			must(t, err)
 			if after.Value() != nil {
 				t.Error("told before it is kept")
@@ -61,7 +65,7 @@ func TestIdentityAcrossReboot(t *testing.T) {
 			if same := bytes.Equal(after.Value(), id); same != c.same || len(after.Value()) == 0 {
 				t.Errorf("the same replica: %t", same)
 			}
-			again, err := OpenIdentity(durable.Files{}, path, "3", []string{image})
+			again, err := OpenReplicaIdentity(durable.Files{}, path, "3", []string{image})
 			must(t, err)
 			wake(t, again)
 			if bytes.Equal(again.Value(), after.Value()) {
@@ -75,21 +79,21 @@ func TestIdentityAcrossReboot(t *testing.T) {
 func TestIdentityOnAFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "identity")
-	i, err := OpenIdentity(durable.Files{}, path, "1", nil)
+	i, err := OpenReplicaIdentity(durable.Files{}, path, "1", nil)
 	must(t, err)
 	token, err := i.BeginWrites()
 	must(t, err)
 	must(t, i.MarkClean(token, time.Now()))
 	id := i.Value()
 	must(t, os.Mkdir(path+".tmp", 0o700)) // makes writing the file fail
-	i, err = OpenIdentity(durable.Files{}, path, "2", nil)
+	i, err = OpenReplicaIdentity(durable.Files{}, path, "2", nil)
 	must(t, err)
 	if _, err := i.BeginWrites(); err == nil || i.Value() != nil {
 		t.Errorf("awake as %x, %v", i.Value(), err)
 	}
 	must(t, i.Renew())
 	must(t, os.Remove(path+".tmp"))
-	i, err = OpenIdentity(durable.Files{}, path, "2", nil) // the agent was killed
+	i, err = OpenReplicaIdentity(durable.Files{}, path, "2", nil) // the agent was killed
 	must(t, err)
 	_, err = i.BeginWrites()
 	must(t, err)

@@ -11,18 +11,18 @@ import (
 // from the ledger, and copied back before the ledger is stored.
 
 // bindLedger registers the disks with the ledger and returns the ledger's out-of-sync map.
-func (r *Replicator) bindLedger() ledger.Maps {
+func (r *Replicator) bindLedger() ledger.ChunksByDisk {
 	sizes := map[string]int64{}
 	for _, d := range r.opts.Disks {
 		sizes[d.Name] = d.Size
 	}
-	return r.opts.Ledger.Bind(sizes)
+	return r.opts.Ledger.SetDiskSizes(sizes)
 }
 
 // addDirty marks the given chunks dirty in the resync bitmap. r.mu must be held.
-func (r *Replicator) addDirty(differs ledger.Maps) (added int64, err error) {
+func (r *Replicator) addDirty(differs ledger.ChunksByDisk) (added int64, err error) {
 	for i, d := range r.opts.Disks {
-		for s := range differs[d.Name].Spans(d.Size) {
+		for s := range differs[d.Name].ByteRanges(d.Size) {
 			more, failed := r.bitmap.add(i, s.Start, s.End-s.Start)
 			added, err = added+more, errors.Join(err, failed)
 		}
@@ -31,13 +31,13 @@ func (r *Replicator) addDirty(differs ledger.Maps) (added int64, err error) {
 }
 
 // outOfSync returns the resync bitmap as ledger maps. r.mu must be held.
-func (r *Replicator) outOfSync() ledger.Maps {
-	maps := ledger.Maps{}
+func (r *Replicator) outOfSync() ledger.ChunksByDisk {
+	maps := ledger.ChunksByDisk{}
 	for i, d := range r.bitmap.disks {
 		if r.bitmap.dirtyBytes == 0 {
 			break
 		}
-		var s ledger.Set
+		var s ledger.ChunkSet
 		var from, to int64 // the current run of chunks, not yet added
 		for n, word := range d.dirty {
 			for word != 0 {
@@ -89,9 +89,9 @@ func (r *Replicator) diskNames() (names []string) {
 	return names
 }
 
-// Unmirror must be called before QEMU's mirror jobs are stopped or started, while the peer is
-// disconnected. Until Remirror, only QEMU's dirty bitmaps track the guest's writes.
-func (r *Replicator) Unmirror() error {
+// BeforeMirrorJobsChange must be called before QEMU's mirror jobs are stopped or started, while the peer is
+// disconnected. Until AfterMirrorJobsStart, only QEMU's dirty bitmaps track the guest's writes.
+func (r *Replicator) BeforeMirrorJobsChange() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.loaded, r.mirrored = false, false
@@ -102,13 +102,13 @@ func (r *Replicator) Unmirror() error {
 	return r.bitmap.file.suspend()
 }
 
-// Remirror must be called once QEMU's new mirror jobs are running, with QEMU's dirty bitmaps as
+// AfterMirrorJobsStart must be called once QEMU's new mirror jobs are running, with QEMU's dirty bitmaps as
 // read after the jobs started. A disk without a bitmap gets a full resync.
-func (r *Replicator) Remirror(written ledger.Maps) error {
+func (r *Replicator) AfterMirrorJobsStart(dirtyBitmaps ledger.ChunksByDisk) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.opts.Ledger.SetOutOfSync(r.outOfSync())
-	r.opts.Ledger.AddDirtyBitmaps(r.diskNames(), written, false)
+	r.opts.Ledger.AddDirtyBitmaps(r.diskNames(), dirtyBitmaps, false)
 	if _, err := r.addDirty(r.bindLedger()); err != nil {
 		return err
 	}
@@ -117,12 +117,12 @@ func (r *Replicator) Remirror(written ledger.Maps) error {
 	return r.bitmap.file.resume(&r.bitmap, r.replica)
 }
 
-// AdoptMirrors is called instead of Remirror when the mirror jobs of a previous agent are intact
+// AdoptMirrorJobs is called instead of AfterMirrorJobsStart when the mirror jobs of a previous agent are intact
 // and that agent's resync bitmap was loaded.
-func (r *Replicator) AdoptMirrors(written ledger.Maps) {
+func (r *Replicator) AdoptMirrorJobs(dirtyBitmaps ledger.ChunksByDisk) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.opts.Ledger.AddDirtyBitmaps(r.diskNames(), written, true)
+	r.opts.Ledger.AddDirtyBitmaps(r.diskNames(), dirtyBitmaps, true)
 	r.bindLedger()
 	r.opts.Ledger.SetOutOfSync(r.outOfSync())
 	r.mirrored = true

@@ -17,7 +17,7 @@ const ledgerDiskSize = 8 << 20
 
 // pair is a test fixture in which both the owner and the peer have a ledger.
 type pair struct {
-	*rig
+	*replicationFixture
 	ownerDir    string
 	ownerLedger *ledger.Ledger // the owner's ledger
 }
@@ -31,7 +31,7 @@ func openLedger(dir, boot string) *ledger.Ledger {
 
 // newPair returns a pair that has completed its first resync.
 func newPair(t *testing.T) *pair {
-	p := &pair{rig: newRig(t, ledgerDiskSize, nil), ownerDir: t.TempDir()}
+	p := &pair{replicationFixture: newRig(t, ledgerDiskSize, nil), ownerDir: t.TempDir()}
 	p.stop()
 	for _, name := range names { // the ledger only stats and flushes these files
 		must(t, os.WriteFile(filepath.Join(p.ownerDir, name), nil, 0o600))
@@ -51,21 +51,21 @@ func (p *pair) startPeer(boot string) {
 // first byte of each chunk listed in early.
 func (p *pair) startGuest(early []int64) {
 	p.ownerLedger = openLedger(p.ownerDir, "boot")
-	must(p.t, p.ownerLedger.BeginRun())
+	must(p.t, p.ownerLedger.BeginGuestRun())
 	p.opts.Ledger, p.opts.Outdated = p.ownerLedger, true
 	p.serve()
-	bitmaps := ledger.Maps{"d0": {}, "d1": {}}
+	bitmaps := ledger.ChunksByDisk{"d0": {}, "d1": {}}
 	for _, chunk := range early {
 		p.live[0].set([]byte{0xee}, chunk*chunkSize)
 		bitmaps.Add("d0", chunk*chunkSize, 1)
 	}
-	must(p.t, p.owner.Unmirror())
-	must(p.t, p.owner.Remirror(bitmaps))
+	must(p.t, p.owner.BeforeMirrorJobsChange())
+	must(p.t, p.owner.AfterMirrorJobsStart(bitmaps))
 }
 
 func (p *pair) stopGuest(clean bool) {
 	p.stop()
-	must(p.t, p.ownerLedger.EndRun(clean))
+	must(p.t, p.ownerLedger.EndGuestRun(clean))
 }
 
 func (p *pair) writeChunk(chunk int64) {
@@ -75,16 +75,16 @@ func (p *pair) writeChunk(chunk int64) {
 // expectResync attaches a link, and checks how much the resync compares and why.
 func (p *pair) expectResync(want int64, reason string) {
 	p.t.Helper()
-	info, err := p.receiver.Describe()
+	info, err := p.receiver.PrepareForStream()
 	must(p.t, err)
 	owner, peer := pipe()
 	c := &connection{owner: owner, peer: &mutableStream{Conn: peer}, attachErr: make(chan error, 1), serveErr: make(chan error, 1)}
 	p.last = c
 	link, receiver := p.owner, p.receiver
-	p.peerCalls.Go(func() { c.attachErr <- link.Attach(context.Background(), owner, info) })
+	p.peerCalls.Go(func() { c.attachErr <- link.AttachStream(context.Background(), owner, info) })
 	p.peerCalls.Go(func() { c.serveErr <- receiver.Serve(context.Background(), c.peer) })
 	time.Sleep(2 * time.Second) // fake time, for the hole scan and the first generation
-	s := expectPhase(p.rig, InSync)
+	s := expectPhase(p.replicationFixture, InSync)
 	if s.Total != want || !strings.Contains(s.Reason, reason) {
 		p.t.Errorf("the resync compared %d bytes, want %d; its reason is %q, want %q", s.Total, want, s.Reason, reason)
 	}

@@ -13,7 +13,7 @@ import (
 
 // frame is a message queued for the peer.
 type frame struct {
-	kind wire.Kind
+	kind wire.FrameKind
 	body any
 }
 
@@ -36,13 +36,13 @@ func (p *pendingAck) complete(acked bool) func(bool) {
 	return p.onDone
 }
 
-// link is one replication stream to the peer, for the duration of an Attach call. The fields below
+// link is one replication stream to the peer, for the duration of an AttachStream call. The fields below
 // the blank line are guarded by Replicator.mu. Frames are queued under that lock, which defines the
 // stream order.
 type link struct {
 	r          *Replicator
 	stream     Stream
-	peer       PeerInfo
+	peer       ReplicaInfo
 	ctx        context.Context // canceled when the link ends, with the reason as its cause
 	abort      context.CancelCauseFunc
 	exited     chan struct{} // closed when all goroutines have exited
@@ -66,9 +66,9 @@ type link struct {
 	nextBatchAt   time.Time           // earliest start of the next batch
 	ready         bool                // Options.InSync returned nil after the latest resync
 	sent          int64
-	sentRanges    []Range // the first maxRanges ranges that the resync sent
-	skipped       int64   // part of resyncBytes that was a hole on both hosts
-	reason        string  // why a full resync is needed
+	sentRanges    []DiskRange // the first maxRanges ranges that the resync sent
+	skipped       int64       // part of resyncBytes that was a hole on both hosts
+	reason        string      // why a full resync is needed
 
 	renew       chan struct{} // requests a new ledger generation
 	established chan struct{} // closed after the first attempt to store a ledger generation on both hosts
@@ -83,20 +83,20 @@ type link struct {
 	mismatch bool                // Verify confirmed a difference
 }
 
-// PeerInfo is what the peer reports about its replica before a stream opens. The zero value
+// ReplicaInfo is what the peer reports about its replica before a stream opens. The zero value
 // describes a peer that reports nothing.
-type PeerInfo struct {
+type ReplicaInfo struct {
 	Replica       []byte // the replica's identity
 	SupportsHold  bool   // the peer accepts the messages that start and end a resync
 	SupportsHoles bool   // the peer answers HoleRequest
-	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindPropose.
-	Ledger *ledger.Report
+	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindGenerationProposal.
+	Ledger *ledger.ReplicaReport
 }
 
-// Attach replicates over stream until the stream fails, ctx is canceled or a newer stream is
+// AttachStream replicates over stream until the stream fails, ctx is canceled or a newer stream is
 // attached. It closes the stream and always returns a non-nil error with the reason. The resync
-// starts immediately, so call Attach only when the mirror jobs of all disks are running.
-func (r *Replicator) Attach(ctx context.Context, stream Stream, peer PeerInfo) error {
+// starts immediately, so call AttachStream only when the mirror jobs of all disks are running.
+func (r *Replicator) AttachStream(ctx context.Context, stream Stream, peer ReplicaInfo) error {
 	if r.opts.Ledger != nil { // save now, or install may flush the images while it blocks guest writes
 		if err := r.opts.Ledger.SavePromotion(); err != nil {
 			stream.Close()
@@ -145,7 +145,7 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer PeerInfo) e
 
 // install creates a link and makes it current. It first ends the previous link and waits for it,
 // because the old resync workers must requeue their batches before the new workers start.
-func (r *Replicator) install(ctx context.Context, stream Stream, peer PeerInfo) (*link, error) {
+func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInfo) (*link, error) {
 	l := &link{
 		r: r, stream: stream, peer: peer, exited: make(chan struct{}), wake: make(chan struct{}, 1),
 		workerWake: make(chan struct{}, resyncWorkers), renew: make(chan struct{}, 1), established: make(chan struct{}), accepted: make(chan string, 1),
@@ -264,7 +264,7 @@ func (l *link) expectAck(since time.Time) *pendingAck {
 func (l *link) pushWrite(disk int, off, length int64, data []byte, since time.Time) *pendingAck {
 	if data == nil {
 		p := l.expectAck(since)
-		l.push(frame{KindZero, &Zero{Disk: uint32(disk), ID: p.id, Offset: off, Length: length}})
+		l.push(frame{KindZero, &WriteZeroes{Disk: uint32(disk), ID: p.id, Offset: off, Length: length}})
 		return p
 	}
 	for len(data) > maxData {

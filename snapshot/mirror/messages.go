@@ -13,7 +13,7 @@ import (
 // Frame kinds of a replication stream. The owner sends KindHello through KindHashRequest, and the
 // peer sends KindHashReply through KindError.
 const (
-	KindHello wire.Kind = 32 + iota
+	KindHello wire.FrameKind = 32 + iota
 	KindWrite
 	KindZero
 	KindMarker
@@ -21,19 +21,19 @@ const (
 	KindHashReply
 	KindAck
 	KindError
-	KindHold       // from the owner: a resync starts
-	KindConsistent // from the owner: a resync ends; echoed by the peer
+	KindResyncBegin // from the owner: a resync starts
+	KindResyncEnd   // from the owner: a resync ends; echoed by the peer
 	KindHoleRequest
 	KindHoleReply
-	KindPropose  // from the owner: a ledger.Proposal
-	KindAccepted // the reply to KindPropose
+	KindGenerationProposal // from the owner: a ledger.GenerationProposal
+	KindGenerationAccepted // the reply to KindGenerationProposal
 )
 
 // Stream is an ordered connection between owner and peer, such as a wire.Conn. Close must unblock
 // Send and Receive.
 type Stream interface {
-	Send(kind wire.Kind, body any) error
-	Receive() (wire.Kind, []byte, error)
+	Send(kind wire.FrameKind, body any) error
+	Receive() (wire.FrameKind, []byte, error)
 	Close() error
 }
 
@@ -79,16 +79,16 @@ type Write struct {
 	Data   []byte
 }
 
-// Zero makes a range read as zeroes.
-type Zero struct {
+// WriteZeroes makes a range read as zeroes.
+type WriteZeroes struct {
 	Disk   uint32
 	ID     uint64
 	Offset int64
 	Length int64
 }
 
-// Marker names this position in the stream as a point to which all disks can be rolled back.
-type Marker struct {
+// RollbackMarker names this position in the stream as a point to which all disks can be rolled back.
+type RollbackMarker struct {
 	ID       uint64
 	Sequence uint64
 }
@@ -123,9 +123,9 @@ type HoleReply struct {
 	Holes []int64
 }
 
-// Accepted is the replica's reply to the proposal of a new ledger generation. The replica has
+// GenerationAccepted is the replica's reply to the proposal of a new ledger generation. The replica has
 // flushed all earlier writes and stored the generation.
-type Accepted struct {
+type GenerationAccepted struct {
 	Generation string
 }
 
@@ -134,22 +134,22 @@ type Ack struct {
 	ID uint64
 }
 
-// Hold starts a resync, during which the replica is inconsistent. If Keep is set and the replica's
+// ResyncBegin starts a resync, during which the replica is inconsistent. If Keep is set and the replica's
 // current content is consistent, the replica preserves that content in an undo log. If Keep is not
 // set, the current content is not trustworthy, but content that is already preserved remains valid.
-type Hold struct {
+type ResyncBegin struct {
 	Keep bool
 }
 
-// Consistent ends a resync: the replica is consistent at this position in the stream. The peer
+// ResyncEnd ends a resync: the replica is consistent at this position in the stream. The peer
 // echoes the message once the disks are durable and the content preserved from before the resync is
 // discarded.
-type Consistent struct {
+type ResyncEnd struct {
 	ID uint64
 }
 
-// Failure carries the peer's reason for ending a stream.
-type Failure struct {
+// StreamFailure carries the peer's reason for ending a stream.
+type StreamFailure struct {
 	Text string
 }
 

@@ -162,7 +162,7 @@ func (p *protected) serve() (stop func()) {
 	var err error
 	p.owner, err = New(Options{
 		Guest: "g", AckTimeout: testAckTimeout,
-		Disks: []Disk{{Name: "d0", Size: qemuDisk, Socket: p.socket, Source: func(ctx context.Context) (Source, error) {
+		Disks: []Disk{{Name: "d0", Size: qemuDisk, Socket: p.socket, Source: func(ctx context.Context) (LiveDiskReader, error) {
 			return nbd.Dial(ctx, p.export(), "d0")
 		}}},
 		InSync: func(context.Context) error { return nil },
@@ -207,7 +207,7 @@ func (p *protected) attach() *connection {
 	must(p.t, err)
 	c := &connection{owner: wire.NewConn(a, wire.Options{}), peer: &mutableStream{Conn: wire.NewConn(b, wire.Options{})},
 		attachErr: make(chan error, 1), serveErr: make(chan error, 1)}
-	go func() { c.attachErr <- p.owner.Attach(context.Background(), c.owner, PeerInfo{}) }()
+	go func() { c.attachErr <- p.owner.AttachStream(context.Background(), c.owner, ReplicaInfo{}) }()
 	go func() { c.serveErr <- p.receiver.Serve(context.Background(), c.peer) }()
 	return c
 }
@@ -290,7 +290,7 @@ func TestQemuStopsQuicklyDuringResync(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 3))
 	longest, during := time.Duration(0), 0
 	for range 40 {
-		must(t, p.owner.Recheck())
+		must(t, p.owner.RequestFullResync())
 		p.qmp("cont", "")
 		off := random.IntN(qemuDisk - 1<<20)
 		p.io(fmt.Sprintf("aio_write -q -P %d %d 64k", 1+random.IntN(255), off/512*512))

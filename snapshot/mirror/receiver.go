@@ -26,7 +26,7 @@ var (
 	errIdentityMismatch = errors.New("replica identity differs from the one the owner expects")
 	// errSilentOwner ends the stream of an owner whose host may be down.
 	errSilentOwner = errors.New("owner is silent")
-	// ErrLinkLost is returned by WaitMark when there is no stream that could deliver the marker.
+	// ErrLinkLost is returned by WaitForMarker when there is no stream that could deliver the marker.
 	ErrLinkLost = errors.New("replication link is lost")
 )
 
@@ -36,7 +36,7 @@ type ReceiverOptions struct {
 	Epoch         uint64                // lowest epoch accepted from an owner
 	Disks         map[string]*undo.Disk // all disks of the guest by name; the caller closes them
 	FlushInterval time.Duration         // longest time that a write stays unflushed (default 1 s)
-	Identity      *Identity             // if nil, every owner does a full resync
+	Identity      *ReplicaIdentity      // if nil, every owner does a full resync
 	Ledger        *ledger.Ledger        // optional; requires Identity
 	HoldLimit     int64                 // size limit of the undo logs of a resync, in bytes (default: 1/4 of the disks)
 	// OwnerSilentSince, if set, returns when the owner's node last became unreachable, or the zero
@@ -47,7 +47,7 @@ type ReceiverOptions struct {
 	OwnerLastSeen func() time.Time
 	// OnResynced, if set, is called once, when the first resync completes. It is for a former
 	// owner's disks, whose overwritten blocks must be durable in a log before each write (see
-	// undo.Retention). Until the call, writes are applied in batches that share a sync of that log.
+	// undo.RetentionLogOptions). Until the call, writes are applied in batches that share a sync of that log.
 	OnResynced func() error
 	// OnEvent, if set, receives events for the operator, with their event kind.
 	OnEvent func(kind, text string)
@@ -123,9 +123,9 @@ func (r *Receiver) Sync() error {
 	return nil
 }
 
-// WaitMark waits until the rollback marker with this sequence number is set on all disks. It
+// WaitForMarker waits until the rollback marker with this sequence number is set on all disks. It
 // returns ErrLinkLost if there is no stream that could deliver the marker.
-func (r *Receiver) WaitMark(ctx context.Context, sequence uint64) error {
+func (r *Receiver) WaitForMarker(ctx context.Context, sequence uint64) error {
 	for {
 		r.mu.Lock()
 		changed, err := r.changed, error(nil)
@@ -219,14 +219,14 @@ func (r *Receiver) Close() error {
 	return err
 }
 
-// broadcast wakes WaitMark. r.mu must be held.
+// broadcast wakes WaitForMarker. r.mu must be held.
 func (r *Receiver) broadcast() {
 	close(r.changed)
 	r.changed = make(chan struct{})
 }
 
 // admit validates an owner's Hello and makes stream the only writer. It returns the disks in the
-// owner's order, the stream ID to write with, and the token for Identity.MarkClean.
+// owner's order, the stream ID to write with, and the token for ReplicaIdentity.MarkClean.
 func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, token uint64, err error) {
 	if hello.Guest != r.opts.Guest || len(hello.Disks) != len(r.opts.Disks) {
 		return nil, 0, 0, fmt.Errorf("owner has guest %q with %d disks, replica has %q with %d: %w",
@@ -258,7 +258,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 		return nil, 0, 0, err
 	}
 	if r.opts.Ledger != nil {
-		if err := r.opts.Ledger.Admit(hello.Generation); err != nil {
+		if err := r.opts.Ledger.AdmitStream(hello.Generation); err != nil {
 			return nil, 0, 0, err
 		}
 	}
@@ -302,7 +302,7 @@ func (r *Receiver) apply(streamID uint64, change func() error) error {
 // setMark sets a marker on all disks. r.mu must be held.
 func (r *Receiver) setMark(sequence uint64) error {
 	for name, disk := range r.opts.Disks {
-		if err := disk.Mark(sequence); err != nil {
+		if err := disk.SetMarker(sequence); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}

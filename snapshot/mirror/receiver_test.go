@@ -46,7 +46,7 @@ func sendFrames(r *Receiver, messages ...frame) (failureText string, _ error) {
 				reported <- last
 				return
 			}
-			var failure Failure
+			var failure StreamFailure
 			if kind == KindError && decode(body, &failure) == nil {
 				last = failure.Text
 			}
@@ -77,14 +77,14 @@ func TestReceiverRefuses(t *testing.T) {
 		"other size":         {[]frame{change(func(h *Hello) { h.Disks[0].Size++ })}, errDiskMismatch},
 		"other disk":         {[]frame{change(func(h *Hello) { h.Disks[0].Name = "x" })}, errDiskMismatch},
 		"missing disk":       {[]frame{change(func(h *Hello) { h.Disks = nil })}, errDiskMismatch},
-		"no hello":           {[]frame{{KindMarker, &Marker{ID: 1}}}, errMessage},
+		"no hello":           {[]frame{{KindMarker, &RollbackMarker{ID: 1}}}, errMessage},
 		"second hello":       {[]frame{ok, ok}, errMessage},
 		"gap in the ids":     {[]frame{ok, {KindWrite, &Write{ID: 2, Data: []byte("x")}}}, errMessage},
 		"unknown disk":       {[]frame{ok, {KindWrite, &Write{Disk: 1, ID: 1, Data: []byte("x")}}}, errMessage},
 		"not a write":        {[]frame{ok, {KindWrite, "text"}}, errMessage},
 		"write outside":      {[]frame{ok, {KindWrite, &Write{ID: 1, Offset: replicaSize, Data: []byte("x")}}}, undo.ErrRange},
-		"zero outside":       {[]frame{ok, {KindZero, &Zero{ID: 1, Offset: -1, Length: 1}}}, undo.ErrRange},
-		"marker goes back":   {[]frame{ok, {KindMarker, &Marker{ID: 1, Sequence: 5}}, {KindMarker, &Marker{ID: 2, Sequence: 5}}}, undo.ErrMarker},
+		"zero outside":       {[]frame{ok, {KindZero, &WriteZeroes{ID: 1, Offset: -1, Length: 1}}}, undo.ErrRange},
+		"marker goes back":   {[]frame{ok, {KindMarker, &RollbackMarker{ID: 1, Sequence: 5}}, {KindMarker, &RollbackMarker{ID: 2, Sequence: 5}}}, undo.ErrMarker},
 		"hashes outside":     {[]frame{ok, {KindHashRequest, &HashRequest{Count: replicaSize/chunkSize + 1}}}, errMessage},
 		"hashes off a chunk": {[]frame{ok, {KindHashRequest, &HashRequest{Offset: 1, Count: 1}}}, errMessage},
 		"too many hashes":    {[]frame{ok, {KindHashRequest, &HashRequest{Count: 1 << 31}}}, errMessage},
@@ -172,7 +172,7 @@ func TestNewerStreamReplacesOlder(t *testing.T) {
 	if _, err := sendFrames(r, frame{KindHello, hello()}); !errors.Is(err, errStaleEpoch) {
 		t.Fatalf("the epoch before again: %v", err)
 	}
-	if err := r.WaitMark(t.Context(), 1); !errors.Is(err, ErrLinkLost) {
+	if err := r.WaitForMarker(t.Context(), 1); !errors.Is(err, ErrLinkLost) {
 		t.Fatalf("marker without a stream: %v", err)
 	}
 }
@@ -232,9 +232,9 @@ func FuzzDecodeWrite(f *testing.F) {
 // FuzzReceiver sends an arbitrary frame after a valid Hello. Serve must return, and only valid
 // frames may change the disk.
 func FuzzReceiver(f *testing.F) {
-	for kind, body := range map[wire.Kind]any{
-		KindWrite: &Write{ID: 1, Offset: 4096, Data: []byte("x")}, KindZero: &Zero{ID: 1, Length: 9},
-		KindMarker: &Marker{ID: 1, Sequence: 2}, KindHashRequest: &HashRequest{ID: 1, Count: 2}, KindHello: hello(),
+	for kind, body := range map[wire.FrameKind]any{
+		KindWrite: &Write{ID: 1, Offset: 4096, Data: []byte("x")}, KindZero: &WriteZeroes{ID: 1, Length: 9},
+		KindMarker: &RollbackMarker{ID: 1, Sequence: 2}, KindHashRequest: &HashRequest{ID: 1, Count: 2}, KindHello: hello(),
 	} {
 		raw, err := msgpack.Marshal(body)
 		must(f, err)
@@ -242,7 +242,7 @@ func FuzzReceiver(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, kind uint8, raw []byte) {
 		r, disk := newReceiver(t)
-		script := &scriptedStream{frames: []frame{{KindHello, hello()}, {wire.Kind(kind), msgpack.RawMessage(raw)}}}
+		script := &scriptedStream{frames: []frame{{KindHello, hello()}, {wire.FrameKind(kind), msgpack.RawMessage(raw)}}}
 		if err := r.Serve(t.Context(), script); err == nil {
 			t.Fatal("Serve returned nil")
 		}
@@ -254,8 +254,8 @@ func FuzzReceiver(f *testing.F) {
 
 // FuzzOwner passes an arbitrary reply to the owner.
 func FuzzOwner(f *testing.F) {
-	for kind, body := range map[wire.Kind]any{
-		KindAck: &Ack{ID: 1}, KindHashReply: &HashReply{ID: 1, Sums: make([]byte, 16)}, KindError: &Failure{Text: "no"},
+	for kind, body := range map[wire.FrameKind]any{
+		KindAck: &Ack{ID: 1}, KindHashReply: &HashReply{ID: 1, Sums: make([]byte, 16)}, KindError: &StreamFailure{Text: "no"},
 	} {
 		raw, err := msgpack.Marshal(body)
 		must(f, err)
@@ -264,22 +264,22 @@ func FuzzOwner(f *testing.F) {
 	f.Fuzz(func(t *testing.T, kind uint8, raw []byte) {
 		r, err := New(Options{
 			Guest: "g", Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
-			Disks: []Disk{{Name: "d", Size: 5, Source: func(context.Context) (Source, error) { return nil, os.ErrNotExist }}},
+			Disks: []Disk{{Name: "d", Size: 5, Source: func(context.Context) (LiveDiskReader, error) { return nil, os.ErrNotExist }}},
 		}, discardLogger())
 		must(t, err)
 		l := &link{r: r, requests: map[uint64]*peerRequest{1: {chunks: 1, done: make(chan struct{})}}}
 		l.expectAck(time.Now())
-		_ = l.handleMessage(wire.Kind(kind), raw)
+		_ = l.handleMessage(wire.FrameKind(kind), raw)
 	})
 }
 
 // scriptedStream is a Stream that returns the given frames and then fails.
 type scriptedStream struct{ frames []frame }
 
-func (s *scriptedStream) Send(wire.Kind, any) error { return nil }
-func (s *scriptedStream) Close() error              { return nil }
+func (s *scriptedStream) Send(wire.FrameKind, any) error { return nil }
+func (s *scriptedStream) Close() error                   { return nil }
 
-func (s *scriptedStream) Receive() (wire.Kind, []byte, error) {
+func (s *scriptedStream) Receive() (wire.FrameKind, []byte, error) {
 	if len(s.frames) == 0 {
 		return 0, nil, os.ErrClosed
 	}

@@ -29,9 +29,9 @@ var (
 	errOptions = errors.New("bad replicator options")
 )
 
-// Source reads the live disk, normally through an nbd.Client on QEMU's export. It must support
+// LiveDiskReader reads the live disk, normally through an nbd.Client on QEMU's export. It must support
 // concurrent reads.
-type Source interface {
+type LiveDiskReader interface {
 	io.ReaderAt
 	io.Closer
 }
@@ -43,7 +43,7 @@ type Disk struct {
 	Socket string // Unix socket that QEMU's mirror connects to; may be shared
 	// Source opens the live disk for comparison. It is called once per link, and again after a
 	// failed read.
-	Source func(ctx context.Context) (Source, error)
+	Source func(ctx context.Context) (LiveDiskReader, error)
 }
 
 // Options configure a Replicator. A zero duration selects the default in parentheses.
@@ -106,26 +106,26 @@ type State struct {
 	Since    time.Time // start of the current resync
 }
 
-// Remaining estimates the time left in the resync from its average rate. It returns 0 if there is
+// ResyncTimeLeft estimates the time left in the resync from its average rate. It returns 0 if there is
 // no estimate.
-func (s State) Remaining(now time.Time) time.Duration {
-	rate := s.Rate(now)
+func (s State) ResyncTimeLeft(now time.Time) time.Duration {
+	rate := s.ResyncRate(now)
 	if rate == 0 {
 		return 0
 	}
 	return time.Duration(float64(s.Total-s.Compared) / rate * float64(time.Second))
 }
 
-// Rate returns the average resync rate in bytes per second, excluding holes, or 0 if it is unknown.
-func (s State) Rate(now time.Time) float64 {
+// ResyncRate returns the average resync rate in bytes per second, excluding holes, or 0 if it is unknown.
+func (s State) ResyncRate(now time.Time) float64 {
 	if s.Phase != Resync || s.Compared <= s.Skipped || s.Compared >= s.Total || !now.After(s.Since) {
 		return 0
 	}
 	return float64(s.Compared-s.Skipped) / now.Sub(s.Since).Seconds()
 }
 
-// Progress returns the fraction of the data that the resync has compared, from 0 to 1.
-func (s State) Progress() float64 {
+// ResyncProgress returns the fraction of the data that the resync has compared, from 0 to 1.
+func (s State) ResyncProgress() float64 {
 	if s.Total <= s.Skipped {
 		return 1
 	}
@@ -225,14 +225,14 @@ func (r *Replicator) initBitmap() error {
 //   - If the replica has the identity that the bitmap applies to, it adds none.
 //   - If both ledgers share a generation, it adds the differences that they record.
 //   - Otherwise it adds all chunks.
-func (r *Replicator) matchReplica(peer PeerInfo) (match ledger.Match, err error) {
+func (r *Replicator) matchReplica(peer ReplicaInfo) (match ledger.ReplicaComparison, err error) {
 	same := len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica)
 	if r.opts.Ledger != nil {
 		r.opts.Ledger.SetOutOfSync(r.outOfSync())
 		if _, err := r.addDirty(r.bindLedger()); err != nil { // the ledger may have dropped a disk
 			return match, err
 		}
-		if match, err = r.opts.Ledger.Match(peer.Ledger, same); err != nil {
+		if match, err = r.opts.Ledger.CompareWithReplica(peer.Ledger, same); err != nil {
 			return match, err
 		}
 	}
@@ -278,11 +278,11 @@ func (r *Replicator) state() State {
 	return s
 }
 
-// Mark queues a rollback marker with this sequence number after every write acknowledged so far.
+// QueueMarker queues a rollback marker with this sequence number after every write acknowledged so far.
 // The peer can later roll all disks back to the marker. Call it while the guest is paused and its
 // I/O is drained. It does not wait for the peer, and returns ErrNotInSync if the replica is not in
 // sync.
-func (r *Replicator) Mark(_ context.Context, sequence uint64) error {
+func (r *Replicator) QueueMarker(_ context.Context, sequence uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	l := r.link
@@ -290,17 +290,17 @@ func (r *Replicator) Mark(_ context.Context, sequence uint64) error {
 		return fmt.Errorf("mark %d: %s: %w", sequence, r.state().Phase, ErrNotInSync)
 	}
 	p := l.expectAck(time.Now())
-	l.push(frame{KindMarker, &Marker{ID: p.id, Sequence: sequence}})
+	l.push(frame{KindMarker, &RollbackMarker{ID: p.id, Sequence: sequence}})
 	return nil
 }
 
-// Recheck starts a full resync over the current or next link, after which Options.InSync is called
+// RequestFullResync starts a full resync over the current or next link, after which Options.InSync is called
 // again. Call it before a QEMU mirror job is recreated, or when a job is not trusted. If guest
 // writes may have bypassed the job, mark the replica outdated first.
 //
 // An error means that the need for a resync was not stored, so a restarted agent could still trust
 // the replica.
-func (r *Replicator) Recheck() error {
+func (r *Replicator) RequestFullResync() error {
 	r.mu.Lock()
 	r.loaded = false
 	clear(r.expected)

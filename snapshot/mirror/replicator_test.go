@@ -12,7 +12,7 @@ import (
 )
 
 // expectPhase waits until all goroutines are blocked, then checks the phase and returns the state.
-func expectPhase(g *rig, phase Phase) State {
+func expectPhase(g *replicationFixture, phase Phase) State {
 	g.t.Helper()
 	synctest.Wait()
 	s := g.owner.State()
@@ -26,7 +26,7 @@ func TestInitialSyncThenForwarding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var states []State
 		g := newRig(t, 3<<20+700, func(o *Options) { o.OnChange = func(s State) { states = append(states, s) } })
-		if err := g.owner.Mark(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
+		if err := g.owner.QueueMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 			t.Errorf("mark without a link: %v", err)
 		}
 		c := g.attach()
@@ -170,19 +170,19 @@ func TestMarkersAreConsistentAcrossDisks(t *testing.T) {
 		for mark := range uint64(3) {
 			must(t, g.write(0, bytes.Repeat([]byte{byte(mark) + 1}, 5000), int64(mark)*100))
 			must(t, g.write(1, bytes.Repeat([]byte{byte(mark) + 9}, 5000), int64(mark)*200))
-			must(t, g.owner.Mark(t.Context(), mark))
-			must(t, g.receiver.WaitMark(t.Context(), mark))
+			must(t, g.owner.QueueMarker(t.Context(), mark))
+			must(t, g.receiver.WaitForMarker(t.Context(), mark))
 			copies = append(copies, bytes.Clone(g.live[0].bytes), bytes.Clone(g.live[1].bytes))
 		}
 		must(t, g.write(0, bytes.Repeat([]byte{99}, 9000), 0))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := g.receiver.WaitMark(ctx, 3); !errors.Is(err, context.DeadlineExceeded) {
+		if err := g.receiver.WaitForMarker(ctx, 3); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("wait for a marker that does not come: %v", err)
 		}
 		must(t, g.receiver.Sync())
 		g.receiver.Stop()
-		if err := g.receiver.WaitMark(t.Context(), 3); !errors.Is(err, errStopped) {
+		if err := g.receiver.WaitForMarker(t.Context(), 3); !errors.Is(err, errStopped) {
 			t.Errorf("wait after Stop: %v", err)
 		}
 		<-c.attachErr
@@ -211,13 +211,13 @@ func TestTrimIsComparedAfterwards(t *testing.T) {
 		g.live[0].set(make([]byte, 10000), 1<<20) // the result of the TRIM in QEMU's drivers
 		must(t, (&device{g.owner, 0}).Discard(1<<20-500, 12000, false))
 		expectPhase(g, Resync)
-		if err := g.owner.Mark(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
+		if err := g.owner.QueueMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 			t.Errorf("mark before the trimmed range was compared: %v", err)
 		}
 		close(hold)
 		expectPhase(g, InSync)
 		must(t, g.checkEqual())
-		must(t, g.owner.Mark(t.Context(), 1))
+		must(t, g.owner.QueueMarker(t.Context(), 1))
 		if _, synced := g.counts(); synced != 1 {
 			t.Errorf("InSync called %d times", synced)
 		}
@@ -234,7 +234,7 @@ func TestRecheckFindsWhatWentPastTheMirror(t *testing.T) {
 		if g.checkEqual() == nil {
 			t.Fatal("nothing to find")
 		}
-		must(t, g.owner.Recheck())
+		must(t, g.owner.RequestFullResync())
 		s := expectPhase(g, InSync)
 		must(t, g.checkEqual())
 		if _, synced := g.counts(); synced != 2 || s.Sent != chunkSize {
@@ -274,7 +274,7 @@ func TestNewerLinkReplacesTheOlder(t *testing.T) {
 		expectPhase(g, InSync)
 		must(t, g.checkEqual())
 		g.stop()
-		if _, peer := pipe(); g.owner.Attach(t.Context(), peer, PeerInfo{}) == nil {
+		if _, peer := pipe(); g.owner.AttachStream(t.Context(), peer, ReplicaInfo{}) == nil {
 			t.Error("attached after the end")
 		}
 	})

@@ -21,7 +21,7 @@ func (l *link) receiveLoop() error {
 	}
 }
 
-func (l *link) handleMessage(kind wire.Kind, body []byte) error {
+func (l *link) handleMessage(kind wire.FrameKind, body []byte) error {
 	switch kind {
 	case KindAck:
 		var ack Ack
@@ -41,20 +41,20 @@ func (l *link) handleMessage(kind wire.Kind, body []byte) error {
 			return err
 		}
 		return l.deliverHoles(reply)
-	case KindAccepted:
-		var m Accepted
+	case KindGenerationAccepted:
+		var m GenerationAccepted
 		if err := decode(body, &m); err != nil {
 			return err
 		}
 		return l.deliverAccepted(m)
-	case KindConsistent:
-		var m Consistent
+	case KindResyncEnd:
+		var m ResyncEnd
 		if err := decode(body, &m); err != nil {
 			return err
 		}
 		return l.deliverConsistent(m)
 	case KindError:
-		var failure Failure
+		var failure StreamFailure
 		if err := decode(body, &failure); err != nil {
 			return err
 		}
@@ -97,12 +97,12 @@ func (l *link) deliverHashes(reply HashReply) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	call := l.requests[reply.ID]
-	if call == nil || len(reply.Sums) != call.chunks*len(undo.Sum{}) {
+	if call == nil || len(reply.Sums) != call.chunks*len(undo.ContentHash{}) {
 		return fmt.Errorf("%w: %d bytes of hashes for request %d", errMessage, len(reply.Sums), reply.ID)
 	}
 	delete(l.requests, reply.ID)
 	l.lastHeard = time.Now()
-	call.sums = make([]undo.Sum, call.chunks)
+	call.sums = make([]undo.ContentHash, call.chunks)
 	for i := range call.sums {
 		copy(call.sums[i][:], reply.Sums[i*len(call.sums[i]):])
 	}

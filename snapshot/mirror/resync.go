@@ -29,7 +29,7 @@ type batch struct {
 type peerRequest struct {
 	since  time.Time
 	chunks int
-	sums   []undo.Sum
+	sums   []undo.ContentHash
 	holes  []int64 // the reply, if this is a HoleRequest; chunks is 0 then
 	done   chan struct{}
 }
@@ -224,7 +224,7 @@ func differingRuns(buf []byte, call *peerRequest) []diffRun {
 		from := int64(i) * chunkSize
 		to := min(from+chunkSize, int64(len(buf)))
 		chunk := buf[from:to]
-		if undo.SumOf(chunk) == call.sums[i] {
+		if undo.HashOf(chunk) == call.sums[i] {
 			continue
 		}
 		zero := undo.IsZero(chunk)
@@ -255,7 +255,7 @@ func (l *link) sendDiffering(b *batch, buf []byte, runs []diffRun) *pendingAck {
 			last = l.pushWrite(b.disk, part.from, part.to-part.from, data, now)
 			l.sent += part.to - part.from
 			if len(l.sentRanges) < maxRanges {
-				l.sentRanges = append(l.sentRanges, Range{l.r.opts.Disks[b.disk].Name, part.from, part.to - part.from})
+				l.sentRanges = append(l.sentRanges, DiskRange{l.r.opts.Disks[b.disk].Name, part.from, part.to - part.from})
 			}
 		}
 	}

@@ -64,7 +64,7 @@ func runRandomLinkCuts(t *testing.T, seed uint64) {
 
 // waitInSync waits for the InSync phase, and reattaches only after the last link has ended.
 // Attaching earlier would replace a link that is merely slow to start.
-func (g *rig) waitInSync(t *testing.T) {
+func (g *replicationFixture) waitInSync(t *testing.T) {
 	t.Helper()
 	eventually(t, "in sync", func() bool {
 		s := g.owner.State()
@@ -80,7 +80,7 @@ func (g *rig) waitInSync(t *testing.T) {
 
 // runWriters runs four concurrent writers. Each uses its own 1 KiB stripes, because a real guest
 // does not overlap its in-flight writes either.
-func (g *rig) runWriters(random *rand.Rand, size, writes int) {
+func (g *replicationFixture) runWriters(random *rand.Rand, size, writes int) {
 	var all sync.WaitGroup
 	for guest := range 4 {
 		mine := rand.New(rand.NewPCG(random.Uint64(), 5))

@@ -34,7 +34,7 @@ func newGatedStream(stream Stream) *gatedStream {
 	return &gatedStream{Stream: stream, gate: make(chan struct{}), closed: make(chan struct{})}
 }
 
-func (g *gatedStream) Send(kind wire.Kind, body any) error {
+func (g *gatedStream) Send(kind wire.FrameKind, body any) error {
 	if w, ok := body.(*Write); ok {
 		g.count(1)
 		defer g.count(-1)
@@ -57,18 +57,18 @@ func (g *gatedStream) Close() error {
 }
 
 // attachGated is attach with a gatedStream on the owner's side.
-func (g *rig) attachGated() (*gatedStream, *connection) {
+func (g *replicationFixture) attachGated() (*gatedStream, *connection) {
 	c := &connection{attachErr: make(chan error, 1), serveErr: make(chan error, 1)}
 	owner, peer := pipe()
 	c.owner, c.peer = owner, &mutableStream{Conn: peer}
 	stream, receiver := newGatedStream(owner), g.receiver
 	g.peerCalls.Go(func() { c.serveErr <- receiver.Serve(context.Background(), c.peer) })
-	go func() { c.attachErr <- g.owner.Attach(context.Background(), stream, PeerInfo{}) }()
+	go func() { c.attachErr <- g.owner.AttachStream(context.Background(), stream, ReplicaInfo{}) }()
 	return stream, c
 }
 
 // start begins an asynchronous write as QEMU does, and returns a channel for its result.
-func (g *rig) start(p []byte, off int64) chan error {
+func (g *replicationFixture) start(p []byte, off int64) chan error {
 	g.live[0].set(p, off)
 	done := make(chan error, 1)
 	go (&device{g.owner, 0}).StartWrite(p, off, func(err error) { done <- err })
@@ -78,7 +78,7 @@ func (g *rig) start(p []byte, off int64) chan error {
 
 // newSyncedRig returns an owner and a peer whose replicas equal the disks, so a link sends only
 // guest writes.
-func newSyncedRig(t *testing.T) *rig {
+func newSyncedRig(t *testing.T) *replicationFixture {
 	g := newRig(t, 1<<20, nil)
 	g.attach()
 	expectPhase(g, InSync)
@@ -98,12 +98,12 @@ func TestInlineSendKeepsStreamOrder(t *testing.T) {
 		if s := g.owner.State(); s.Waiting != 5 {
 			t.Errorf("%d writes wait, want 5", s.Waiting)
 		}
-		must(t, g.owner.Mark(t.Context(), 9))
+		must(t, g.owner.QueueMarker(t.Context(), 9))
 		close(stream.gate)
 		for _, end := range ends {
 			must(t, <-end)
 		}
-		must(t, g.receiver.WaitMark(t.Context(), 9))
+		must(t, g.receiver.WaitForMarker(t.Context(), 9))
 		must(t, g.checkEqual())
 		for i, id := range stream.ids {
 			if id != stream.ids[0]+uint64(i) {

@@ -24,7 +24,7 @@ func (r *Replicator) Listen() (Listeners, error) {
 		if listeners[d.Socket] != nil {
 			continue
 		}
-		listener, err := Listen(d.Socket)
+		listener, err := ListenUnix(d.Socket)
 		if err != nil {
 			listeners.Close()
 			return nil, fmt.Errorf("listen for the mirror of disk %s: %w", d.Name, err)
@@ -34,8 +34,8 @@ func (r *Replicator) Listen() (Listeners, error) {
 	return listeners, nil
 }
 
-// Listen binds a Unix socket for QEMU to connect to, replacing a stale one.
-func Listen(path string) (net.Listener, error) {
+// ListenUnix binds a Unix socket for QEMU to connect to, replacing a stale one.
+func ListenUnix(path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 	r.bitmap.file.close() // the file remains for the next agent
 	if r.opts.Ledger != nil {
 		r.opts.Ledger.SetOutOfSync(r.outOfSync())
-		r.opts.Ledger.SetExact(r.mirrored)
+		r.opts.Ledger.SetAllWritesRecorded(r.mirrored)
 	}
 	r.mu.Unlock()
 	close(failures)
@@ -116,7 +116,7 @@ func (r *Replicator) onConnect(disk int) func() {
 		if expected {
 			return
 		}
-		if err := r.Recheck(); err != nil {
+		if err := r.RequestFullResync(); err != nil {
 			r.log.Error("cannot record that a full resync is needed; it is skipped if this agent is killed now", "error", err)
 		}
 	}
@@ -126,15 +126,15 @@ func (r *Replicator) onConnect(disk int) func() {
 // returns the disks whose mirror jobs have not reconnected yet. The bitmap is valid only if those
 // jobs are still healthy. The caller must check the jobs, and request a full resync if one has
 // failed.
-func (r *Replicator) DirtyMapLoaded() (loaded bool, missing []string) {
+func (r *Replicator) DirtyMapLoaded() (loaded bool, unconnectedDisks []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, d := range r.opts.Disks {
 		if r.expected[i] {
-			missing = append(missing, d.Name)
+			unconnectedDisks = append(unconnectedDisks, d.Name)
 		}
 	}
-	return r.loaded, missing
+	return r.loaded, unconnectedDisks
 }
 
 // close rejects further writes and wakes the waiting ones.

@@ -21,7 +21,7 @@ type session struct {
 	stream             Stream
 	disks              []*undo.Disk
 	streamID           uint64
-	writeToken         uint64 // result of Identity.BeginWrites when the stream was admitted
+	writeToken         uint64 // result of ReplicaIdentity.BeginWrites when the stream was admitted
 	lastID             uint64
 	applied            atomic.Uint64 // ID of the last frame applied to the disks
 	wake               chan struct{} // wakes ackLoop
@@ -30,7 +30,7 @@ type session struct {
 	hashes             chan HashRequest
 	holes              chan HoleRequest
 	consistentRequests chan consistentRequest
-	proposals          chan *ledger.Proposal
+	proposals          chan *ledger.GenerationProposal
 	backlog            backlog     // writes that wait until the data they overwrite is durable in an undo log
 	syncing            atomic.Bool // frames are waiting for a sync
 }
@@ -42,7 +42,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), consistentRequests: make(chan consistentRequest, 4),
-		holes: make(chan HoleRequest, 4), proposals: make(chan *ledger.Proposal, 1)}
+		holes: make(chan HoleRequest, 4), proposals: make(chan *ledger.GenerationProposal, 1)}
 	s.backlog.init()
 	hello, err := receiveHello(stream)
 	if err == nil {
@@ -92,7 +92,7 @@ func (s *session) sendFailure(reason error) {
 	timer := time.AfterFunc(failureSendTimeout, func() { s.stream.Close() })
 	defer timer.Stop()
 	// Ignore the error: the stream itself may be what failed.
-	_ = s.stream.Send(KindError, &Failure{Text: reason.Error()})
+	_ = s.stream.Send(KindError, &StreamFailure{Text: reason.Error()})
 }
 
 // run applies frames until an error occurs. Background goroutines acknowledge, hash and flush.
@@ -142,11 +142,11 @@ func (s *session) receiveFrame(ctx context.Context) error {
 		return s.queueHash(ctx, body)
 	case KindHoleRequest:
 		return s.queueHoles(ctx, body)
-	case KindPropose:
+	case KindGenerationProposal:
 		return s.queueProposal(ctx, body)
-	case KindHold:
+	case KindResyncBegin:
 		return s.handleHold(ctx, body)
-	case KindConsistent:
+	case KindResyncEnd:
 		return s.queueConsistent(ctx, body)
 	default:
 		return fmt.Errorf("%w: kind %d from the owner", errMessage, kind)
@@ -178,7 +178,7 @@ func (s *session) handleWrite(ctx context.Context, body []byte) error {
 }
 
 func (s *session) handleZero(ctx context.Context, body []byte) error {
-	var m Zero
+	var m WriteZeroes
 	if err := decode(body, &m); err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ func (s *session) handleZero(ctx context.Context, body []byte) error {
 }
 
 func (s *session) handleMarker(ctx context.Context, body []byte) error {
-	var m Marker
+	var m RollbackMarker
 	if err := decode(body, &m); err != nil {
 		return err
 	}
@@ -241,7 +241,7 @@ func (s *session) hashLoop(ctx context.Context) error {
 			return nil
 		}
 		disk := s.disks[m.Disk]
-		reply := HashReply{ID: m.ID, Sums: make([]byte, 0, int(m.Count)*len(undo.Sum{}))}
+		reply := HashReply{ID: m.ID, Sums: make([]byte, 0, int(m.Count)*len(undo.ContentHash{}))}
 		for i := range int64(m.Count) {
 			off := m.Offset + i*chunkSize
 			sum, err := disk.Hash(off, min(chunkSize, disk.Size()-off))
@@ -250,7 +250,7 @@ func (s *session) hashLoop(ctx context.Context) error {
 			}
 			reply.Sums = append(reply.Sums, sum[:]...)
 		}
-		if err := s.stream.Send(wire.Kind(KindHashReply), &reply); err != nil {
+		if err := s.stream.Send(wire.FrameKind(KindHashReply), &reply); err != nil {
 			return fmt.Errorf("send hashes to the owner: %w", err)
 		}
 	}

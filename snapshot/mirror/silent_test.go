@@ -25,7 +25,7 @@ func TestCurrentUntil(t *testing.T) {
 		"nothing was ever received": {silent: 7 * time.Second, frame: 1e6 * time.Second, want: 7 * time.Second},
 	} {
 		ended := time.Now()
-		identity, err := OpenIdentity(durable.Files{}, filepath.Join(t.TempDir(), "identity"), "boot", nil)
+		identity, err := OpenReplicaIdentity(durable.Files{}, filepath.Join(t.TempDir(), "identity"), "boot", nil)
 		must(t, err)
 		must(t, identity.SetConsistent(ended.Add(-time.Hour)))
 		r := NewReceiver(ReceiverOptions{Guest: "g", Identity: identity, OwnerSilentSince: func() time.Time {
@@ -38,7 +38,7 @@ func TestCurrentUntil(t *testing.T) {
 		token, err := identity.BeginWrites()
 		must(t, err)
 		must(t, r.markClean(token))
-		if got := ended.Sub(r.Content().Time); (got - c.want).Abs() > time.Second {
+		if got := ended.Sub(r.Consistency().Time); (got - c.want).Abs() > time.Second {
 			t.Errorf("%s: whole %v before the end, want %v", name, got, c.want)
 		}
 	}
@@ -49,17 +49,17 @@ func TestCurrentUntil(t *testing.T) {
 func TestSilentOwnerIsLeft(t *testing.T) {
 	for name, c := range map[string]struct {
 		gone time.Duration // from the owner's last message until this host loses power
-		want Content
+		want ReplicaConsistency
 	}{
-		"together":            {gone: 0, want: Content{Unflushed: true}},
-		"one after the other": {gone: ownerSilenceTimeout + 2*time.Second, want: Content{Consistent: true}},
+		"together":            {gone: 0, want: ReplicaConsistency{Unflushed: true}},
+		"one after the other": {gone: ownerSilenceTimeout + 2*time.Second, want: ReplicaConsistency{Consistent: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			image, path := filepath.Join(dir, "d"), filepath.Join(dir, "identity")
 			disk, err := undo.Open(image, replicaSize)
 			must(t, err)
-			identity, err := OpenIdentity(durable.Files{}, path, "1", []string{image})
+			identity, err := OpenReplicaIdentity(durable.Files{}, path, "1", []string{image})
 			must(t, err)
 			must(t, identity.SetConsistent(time.Now()))
 			synctest.Test(t, func(t *testing.T) {
@@ -83,9 +83,9 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 				must(t, owner.Send(KindWrite, &Write{ID: 1, Data: []byte("written")}))
 				time.Sleep(c.gone)
 				synctest.Wait()
-				after, err := OpenIdentity(durable.Files{}, path, "2", []string{image})
+				after, err := OpenReplicaIdentity(durable.Files{}, path, "2", []string{image})
 				must(t, err)
-				got := after.Content()
+				got := after.Consistency()
 				if got.Consistent != c.want.Consistent || got.Unflushed != c.want.Unflushed || got.Time.IsZero() {
 					t.Errorf("after the next boot it is known as %+v, want %+v", got, c.want)
 				}

@@ -11,12 +11,12 @@ import (
 type sources struct {
 	disks []Disk
 	mu    sync.Mutex
-	open  []Source
+	open  []LiveDiskReader
 	data  []span // last data extent seen on each disk
 }
 
 func newSources(disks []Disk) *sources {
-	return &sources{disks: disks, open: make([]Source, len(disks)), data: make([]span, len(disks))}
+	return &sources{disks: disks, open: make([]LiveDiskReader, len(disks)), data: make([]span, len(disks))}
 }
 
 // read fills buf from a disk, and opens the disk's reader if necessary. After a failed read, the
@@ -35,7 +35,7 @@ func (s *sources) read(ctx context.Context, disk int, buf []byte, off int64) err
 	return nil
 }
 
-func (s *sources) get(ctx context.Context, disk int) (Source, error) {
+func (s *sources) get(ctx context.Context, disk int) (LiveDiskReader, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.open[disk] == nil {
@@ -52,7 +52,7 @@ func (s *sources) get(ctx context.Context, disk int) (Source, error) {
 }
 
 // drop closes a disk's reader, unless another worker has already done so.
-func (s *sources) drop(disk int, source Source) {
+func (s *sources) drop(disk int, source LiveDiskReader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.open[disk] == source {

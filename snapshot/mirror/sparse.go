@@ -83,7 +83,7 @@ func (s *sources) holes(ctx context.Context, disk int, window span) (holes []spa
 	}
 	defer context.AfterFunc(ctx, func() { s.drop(disk, source) })()
 	for at := window.from; at < window.to; {
-		extents, err := extentSrc.Extents(at, window.to-at)
+		extents, err := extentSrc.BlockStatus(at, window.to-at)
 		if err != nil {
 			break
 		}

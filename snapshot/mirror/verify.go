@@ -17,18 +17,18 @@ var (
 // maxRanges limits the differing ranges that are kept for reports.
 const maxRanges = 256
 
-// Range is a byte range of a disk.
-type Range struct {
+// DiskRange is a byte range of a disk.
+type DiskRange struct {
 	Disk           string
 	Offset, Length int64
 }
 
 // VerifyResult is the progress or final result of a Verify.
 type VerifyResult struct {
-	Compared, Total int64   // in bytes
-	Skipped         int64   // part of Compared that is a hole on both hosts
-	Differs         []Range // confirmed differences; Verify stops at the first ones
-	Unsettled       int64   // bytes in chunks that were written too often to be verified
+	Compared, Total int64       // in bytes
+	Skipped         int64       // part of Compared that is a hole on both hosts
+	Differs         []DiskRange // confirmed differences; Verify stops at the first ones
+	Unsettled       int64       // bytes in chunks that were written too often to be verified
 }
 
 // DifferingBytes returns the total length of Differs.
@@ -184,12 +184,12 @@ func (r *Replicator) degradeAfterMismatch(ctx context.Context, l *link) error {
 	return nil
 }
 
-// Differences returns the first 256 ranges that the current link's resync has sent.
-func (r *Replicator) Differences() []Range {
+// ResyncedRanges returns the first 256 ranges that the current link's resync has sent.
+func (r *Replicator) ResyncedRanges() []DiskRange {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.link == nil {
 		return nil
 	}
-	return append([]Range(nil), r.link.sentRanges...)
+	return append([]DiskRange(nil), r.link.sentRanges...)
 }

@@ -107,7 +107,7 @@ func (p *verification) tallyRound(left []*suspect, v *VerifyResult) {
 		if !quiet {
 			s.mismatches = 0
 		} else if s.mismatches++; s.mismatches == roundsToConfirm {
-			v.Differs = append(v.Differs, Range{p.l.r.opts.Disks[s.chunk.disk].Name, s.chunk.off, s.chunk.length})
+			v.Differs = append(v.Differs, DiskRange{p.l.r.opts.Disks[s.chunk.disk].Name, s.chunk.off, s.chunk.length})
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 const verifySize = 3<<20 + 5000
 
 // newVerifyRig returns an owner with an in-sync replica and a forwardDelay of 50 ms.
-func newVerifyRig(t *testing.T) (*rig, *connection) {
+func newVerifyRig(t *testing.T) (*replicationFixture, *connection) {
 	t.Helper()
 	// Long timeouts keep the link up on a busy machine.
 	g := newRig(t, verifySize, func(o *Options) { o.AckTimeout, o.MaxStall = 20*time.Second, time.Minute })
@@ -23,7 +23,7 @@ func newVerifyRig(t *testing.T) (*rig, *connection) {
 }
 
 // attachAndSync attaches a link and waits until the resync is complete.
-func (g *rig) attachAndSync(t *testing.T) *connection {
+func (g *replicationFixture) attachAndSync(t *testing.T) *connection {
 	t.Helper()
 	c := g.attach()
 	eventually(t, "in sync", func() bool { return g.owner.State().Phase == InSync })
@@ -31,7 +31,7 @@ func (g *rig) attachAndSync(t *testing.T) *connection {
 }
 
 // corrupt flips a bit directly in the replica, bypassing replication.
-func (g *rig) corrupt(disk string, at int64) {
+func (g *replicationFixture) corrupt(disk string, at int64) {
 	g.t.Helper()
 	p := make([]byte, 1)
 	_, err := g.replicas[disk].ReadAt(p, at)
@@ -51,7 +51,7 @@ func TestVerifyEqual(t *testing.T) {
 	v, err := g.owner.Verify(t.Context(), func(v VerifyResult) {
 		progress = append(progress, v.Compared)
 		sequence++
-		must(t, g.owner.Mark(t.Context(), sequence))
+		must(t, g.owner.QueueMarker(t.Context(), sequence))
 	})
 	must(t, err)
 	if len(v.Differs) != 0 || v.Unsettled != 0 || v.Compared != 2*verifySize || v.Total != v.Compared {
@@ -80,19 +80,19 @@ func TestVerifyDiffers(t *testing.T) {
 			t.Errorf("an agent killed now leaves %d bytes to compare", s.Dirty)
 		}
 		repairedEarly.Store(g.checkEqual() == nil)
-		marked.Store(g.owner.Mark(ctx, 1) == nil)
+		marked.Store(g.owner.QueueMarker(ctx, 1) == nil)
 		return nil
 	}
 	g.mu.Unlock()
 	v, err := g.owner.Verify(t.Context(), ignoreProgress)
 	must(t, err)
-	if want := []Range{{"d1", 2 * chunkSize, chunkSize}}; !slices.Equal(v.Differs, want) || v.DifferingBytes() != chunkSize {
+	if want := []DiskRange{{"d1", 2 * chunkSize, chunkSize}}; !slices.Equal(v.Differs, want) || v.DifferingBytes() != chunkSize {
 		t.Errorf("differs: %v, want %v", v.Differs, want)
 	}
 	if err := <-c.attachErr; !errors.Is(err, errDiffers) {
 		t.Errorf("the link ended with %v", err)
 	}
-	if content := g.receiver.Content(); content.Consistent || content.Held {
+	if content := g.receiver.Consistency(); content.Consistent || content.Held {
 		t.Errorf("the replica that differs would be gone back to: %+v", content)
 	}
 	degraded, synced := g.counts()
@@ -104,10 +104,10 @@ func TestVerifyDiffers(t *testing.T) {
 	}
 	g.attachAndSync(t)
 	must(t, g.checkEqual())
-	if content := g.receiver.Content(); !content.Consistent {
+	if content := g.receiver.Consistency(); !content.Consistent {
 		t.Error("not whole after the repair")
 	}
-	if got := g.owner.Differences(); !slices.Equal(got, v.Differs) {
+	if got := g.owner.ResyncedRanges(); !slices.Equal(got, v.Differs) {
 		t.Errorf("the repair sent %v", got)
 	}
 	v, err = g.owner.Verify(t.Context(), ignoreProgress)
@@ -139,7 +139,7 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 	}()
 	<-refused
 	<-refused
-	if err := g.owner.Mark(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
+	if err := g.owner.QueueMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 		t.Errorf("a marker on a replica that differs: %v", err)
 	}
 	if g.checkEqual() == nil {
@@ -296,7 +296,7 @@ func TestRemaining(t *testing.T) {
 		{State{Phase: Resync, Compared: 100, Total: 100, Since: began}, 0},
 		{State{Phase: InSync, Compared: 25, Total: 100, Since: began}, 0},
 	} {
-		if got := test.state.Remaining(began.Add(10 * time.Second)); got != test.want {
+		if got := test.state.ResyncTimeLeft(began.Add(10 * time.Second)); got != test.want {
 			t.Errorf("%+v: %v, want %v", test.state, got, test.want)
 		}
 	}

@@ -19,7 +19,7 @@ type Client struct {
 	size        int64
 	flags       uint16
 	structured  bool
-	metaContext string // metadata context that Extents queries
+	metaContext string // metadata context that BlockStatus queries
 	metaID      uint32 // the server's ID for metaContext
 	hasMeta     bool
 
@@ -50,16 +50,16 @@ type Extent struct {
 
 // Dial connects to the named export on a Unix socket. ctx applies only to the handshake. The
 // export's size is read once, during the handshake.
-func Dial(ctx context.Context, socket, export string) (*Client, error) {
-	return dial(ctx, socket, export, baseAllocation)
+func Dial(ctx context.Context, socketPath, exportName string) (*Client, error) {
+	return dial(ctx, socketPath, exportName, baseAllocation)
 }
 
-// DialBitmap is like Dial for a QEMU export with the named dirty bitmap. Extents then reports clean
+// DialBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then reports clean
 // ranges as Zero.
-func DialBitmap(ctx context.Context, socket, export, bitmap string) (*Client, error) {
-	c, err := dial(ctx, socket, export, "qemu:dirty-bitmap:"+bitmap)
+func DialBitmap(ctx context.Context, socketPath, exportName, bitmapName string) (*Client, error) {
+	c, err := dial(ctx, socketPath, exportName, "qemu:dirty-bitmap:"+bitmapName)
 	if err == nil && !c.hasMeta {
-		err = errors.Join(fmt.Errorf("nbd export %q has no bitmap %q: %w", export, bitmap, ErrNotSupported), c.Close())
+		err = errors.Join(fmt.Errorf("nbd export %q has no bitmap %q: %w", exportName, bitmapName, ErrNotSupported), c.Close())
 	}
 	return c, err
 }
@@ -67,20 +67,20 @@ func DialBitmap(ctx context.Context, socket, export, bitmap string) (*Client, er
 // baseAllocation is the metadata context that reports which ranges read as zeroes.
 const baseAllocation = "base:allocation"
 
-func dial(ctx context.Context, socket, export, metaContext string) (*Client, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
+func dial(ctx context.Context, socketPath, exportName, metaContext string) (*Client, error) {
+	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socketPath)
 	if err != nil {
-		return nil, fmt.Errorf("connect to nbd export %q: %w", export, err)
+		return nil, fmt.Errorf("connect to nbd export %q: %w", exportName, err)
 	}
-	c, err := newClient(ctx, conn, export, metaContext)
+	c, err := newClient(ctx, conn, exportName, metaContext)
 	if err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("connect to nbd export %q on %s: %w", export, socket, err)
+		return nil, fmt.Errorf("connect to nbd export %q on %s: %w", exportName, socketPath, err)
 	}
 	return c, nil
 }
 
-func newClient(ctx context.Context, conn net.Conn, export, metaContext string) (*Client, error) {
+func newClient(ctx context.Context, conn net.Conn, exportName, metaContext string) (*Client, error) {
 	deadline := time.Now().Add(handshakeTimeout)
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
 		deadline = d
@@ -91,7 +91,7 @@ func newClient(ctx context.Context, conn net.Conn, export, metaContext string) (
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	c := &Client{conn: conn, metaContext: metaContext, pending: map[uint64]*call{}, done: make(chan struct{})}
-	if err := c.negotiate(export); err != nil {
+	if err := c.negotiate(exportName); err != nil {
 		return nil, err
 	}
 	if err := conn.SetDeadline(time.Time{}); err != nil {
@@ -131,10 +131,10 @@ func (c *Client) ReadAt(p []byte, off int64) (int, error) {
 	return read, nil
 }
 
-// Extents returns the block status of [off, off+length). length must be below 4 GiB. The result may
-// cover less than the requested range, but is never empty. Extents fails with ErrNotSupported if
+// BlockStatus returns the block status of [off, off+length). length must be below 4 GiB. The result may
+// cover less than the requested range, but is never empty. BlockStatus fails with ErrNotSupported if
 // the server lacks the metadata context.
-func (c *Client) Extents(off, length int64) ([]Extent, error) {
+func (c *Client) BlockStatus(off, length int64) ([]Extent, error) {
 	if !c.hasMeta {
 		return nil, fmt.Errorf("nbd block status: %w", ErrNotSupported)
 	}

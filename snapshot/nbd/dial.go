@@ -36,7 +36,7 @@ func (c *Client) negotiate(export string) error {
 	return c.open(export)
 }
 
-// setMetaContext selects the metadata context for Extents, if the server supports it.
+// setMetaContext selects the metadata context for BlockStatus, if the server supports it.
 func (c *Client) setMetaContext(export string) error {
 	query := c.metaContext
 	body := binary.BigEndian.AppendUint32(nil, uint32(len(export)))

@@ -145,7 +145,7 @@ func checkExtents(t *testing.T, client *Client, want []byte) {
 	t.Helper()
 	var at, zero int64
 	for at < client.Size() {
-		extents, err := client.Extents(at, client.Size()-at)
+		extents, err := client.BlockStatus(at, client.Size()-at)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -42,7 +42,7 @@ type Export struct {
 type Server struct {
 	log     *slog.Logger
 	exports map[string]*exportState
-	sparse  bool // every Device implements Sparse
+	sparse  bool // every Device implements SparseDevice
 }
 
 type exportState struct {
@@ -58,7 +58,7 @@ func NewServer(exports map[string]Export, log *slog.Logger) *Server {
 	s := &Server{log: log, exports: make(map[string]*exportState, len(exports)), sparse: true}
 	for name, export := range exports {
 		s.exports[name] = &exportState{Export: export}
-		if _, ok := export.Device.(Sparse); !ok {
+		if _, ok := export.Device.(SparseDevice); !ok {
 			s.sparse = false
 		}
 	}

@@ -212,7 +212,7 @@ func TestClientReadsBackFromOurServer(t *testing.T) {
 	if _, err := client.ReadAt(got[:2], disk.Size()-1); !errors.Is(err, syscall.EINVAL) {
 		t.Fatalf("read across the end: %v", err)
 	}
-	if _, err := client.Extents(0, 10); !errors.Is(err, ErrNotSupported) {
+	if _, err := client.BlockStatus(0, 10); !errors.Is(err, ErrNotSupported) {
 		t.Fatalf("extents of a server without them: %v", err)
 	}
 	if _, err := Dial(context.Background(), path, "other"); !errors.Is(err, errNoExport) {

@@ -9,15 +9,15 @@ import (
 	"syscall"
 )
 
-// Sparse is a Device that knows its holes. The server reports them as base:allocation block status,
+// SparseDevice is a Device that knows its holes. The server reports them as base:allocation block status,
 // so a client such as qemu-img does not read them.
 //
 // A client negotiates structured replies before it names an export. A server therefore offers block
 // status only if all its Devices implement this interface.
-type Sparse interface {
-	// Data returns the first range at or after from that may contain non-zero bytes, or io.EOF if
+type SparseDevice interface {
+	// NextDataRange returns the first range at or after from that may contain non-zero bytes, or io.EOF if
 	// there is none.
-	Data(from int64) (start, end int64, err error)
+	NextDataRange(from int64) (start, end int64, err error)
 }
 
 const (
@@ -96,7 +96,7 @@ func cutString(raw []byte) (text string, rest []byte, ok bool) {
 
 // blockStatus returns the payload of the reply to a block status request.
 func (t *transmission) blockStatus(r request) ([]byte, error) {
-	device, ok := t.export.Device.(Sparse)
+	device, ok := t.export.Device.(SparseDevice)
 	if !ok || t.agreed.allocation != t.export {
 		return nil, syscall.EINVAL
 	}
@@ -114,7 +114,7 @@ func (t *transmission) blockStatus(r request) ([]byte, error) {
 		}
 	}
 	for at < end && limit > 0 {
-		start, stop, err := device.Data(at)
+		start, stop, err := device.NextDataRange(at)
 		switch {
 		case errors.Is(err, io.EOF):
 			start, stop = end, end

@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-// sparseDevice is a Sparse Device whose data ranges are filled with 0x5a.
+// sparseDevice is a SparseDevice whose data ranges are filled with 0x5a.
 type sparseDevice struct {
 	memDevice
 	size int64
@@ -36,7 +36,7 @@ func (d *sparseDevice) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), d.fail
 }
 
-func (d *sparseDevice) Data(from int64) (start, end int64, err error) {
+func (d *sparseDevice) NextDataRange(from int64) (start, end int64, err error) {
 	if d.fail != nil {
 		return 0, 0, d.fail
 	}
@@ -72,12 +72,12 @@ func TestBlockStatus(t *testing.T) {
 		{150, 200, []Extent{{50, false}, {100, true}, {50, false}}},
 		{10, 20, []Extent{{20, true}}},
 	} {
-		if have, err := client.Extents(c.off, c.length); err != nil || !slices.Equal(have, c.want) {
+		if have, err := client.BlockStatus(c.off, c.length); err != nil || !slices.Equal(have, c.want) {
 			t.Errorf("%d bytes at %d: %v, %v; want %v", c.length, c.off, have, err, c.want)
 		}
 	}
 	for _, r := range [][2]int64{{0, 0}, {999, 2}} {
-		if _, err := client.Extents(r[0], r[1]); !errors.Is(err, syscall.EINVAL) {
+		if _, err := client.BlockStatus(r[0], r[1]); !errors.Is(err, syscall.EINVAL) {
 			t.Errorf("%d bytes at %d: %v, want EINVAL", r[1], r[0], err)
 		}
 	}
@@ -90,7 +90,7 @@ func TestBlockStatus(t *testing.T) {
 // TestStructuredErrors checks that a failing Device does not appear to be empty.
 func TestStructuredErrors(t *testing.T) {
 	client := connect(t, map[string]Export{"d": {Device: &sparseDevice{size: 1000, memDevice: memDevice{fail: syscall.EIO}}}})
-	if extents, err := client.Extents(0, 1000); !errors.Is(err, syscall.EIO) {
+	if extents, err := client.BlockStatus(0, 1000); !errors.Is(err, syscall.EIO) {
 		t.Errorf("block status returns %v, %v", extents, err)
 	}
 	if _, err := client.ReadAt(make([]byte, 10), 0); !errors.Is(err, syscall.EIO) {

@@ -29,12 +29,12 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 	if err := file.Truncate(size); err != nil {
 		b.Fatal(err)
 	}
-	live, err := memory.Open(fmt.Sprintf("/proc/self/fd/%d", fd), size)
+	live, err := memory.OpenImage(fmt.Sprintf("/proc/self/fd/%d", fd), size)
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer live.Close()
-	pages, err := memory.NewCopier(live, memory.NewUntrackedLog(live.Pages()))
+	pages, err := memory.NewCopier(live, memory.NewAlwaysDirtyLog(live.PageCount()))
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -45,7 +45,7 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 		b.Fatal(err)
 	}
 	defer r.Close()
-	numbers, err := OpenCounter(root + "/counter")
+	numbers, err := OpenSequenceCounter(root + "/counter")
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 	round := func() {
 		n, err := s.NextSequence()
 		if err == nil {
-			_, err = s.Send(b.Context(), Outgoing{Sequence: n, DeviceState: make([]byte, 127<<10)})
+			_, err = s.SendCheckpoint(b.Context(), OutgoingCheckpoint{Sequence: n, DeviceState: make([]byte, 127<<10)})
 		}
 		if err != nil {
 			b.Fatal(err)
@@ -78,8 +78,8 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 				b.Fatal(err)
 			}
 		}
-		pages.RefreshStopped()
-		if _, err := pages.Fill(b.Context(), size, 1); err != nil {
+		pages.CollectDirtyWhilePaused()
+		if _, err := pages.FillBuffer(b.Context(), size, 1); err != nil {
 			b.Fatal(err)
 		}
 		b.StartTimer()

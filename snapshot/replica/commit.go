@@ -12,13 +12,13 @@ import (
 
 // isBefore reports whether b precedes (epoch, sequence). Checkpoints are ordered by epoch, then by
 // sequence.
-func (b Begin) isBefore(epoch, sequence uint64) bool {
+func (b beginMessage) isBefore(epoch, sequence uint64) bool {
 	return b.Epoch < epoch || (b.Epoch == epoch && b.Sequence < sequence)
 }
 
 // admit returns an error if the checkpoint cannot be started or committed now. The caller holds the
 // commit lock.
-func (r *Replica) admit(b Begin) error {
+func (r *Replica) admit(b beginMessage) error {
 	c, v := r.rec.Commit, r.rec.Void
 	switch {
 	case r.promoted:
@@ -29,7 +29,7 @@ func (r *Replica) admit(b Begin) error {
 		return fmt.Errorf("checkpoint %d/%d with base %d and root %d: %w", b.Epoch, b.Sequence, b.Base, b.Root, errProtocol)
 	case b.Epoch < r.floor.Load():
 		return fmt.Errorf("epoch %d, the replica is at %d: %w", b.Epoch, r.floor.Load(), errStaleEpoch)
-	case v != nil && !(Begin{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(b.Epoch, b.Sequence):
+	case v != nil && !(beginMessage{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(b.Epoch, b.Sequence):
 		return fmt.Errorf("all up to %d/%d: %w", v.Epoch, v.Sequence, ErrInvalidated)
 	case c != nil && !c.Begin.isBefore(b.Epoch, b.Sequence):
 		return fmt.Errorf("checkpoint %d/%d after %d/%d: %w", b.Epoch, b.Sequence, c.Begin.Epoch, c.Begin.Sequence, errSequenceUsed)
@@ -53,7 +53,7 @@ func (r *Replica) admit(b Begin) error {
 
 // admitNew admits a checkpoint and records that it has started, so that its sequence number cannot
 // be used again. The caller holds the commit lock.
-func (r *Replica) admitNew(b Begin) error {
+func (r *Replica) admitNew(b beginMessage) error {
 	if err := r.admit(b); err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (r *Replica) admitNew(b Begin) error {
 }
 
 // stage admits a checkpoint and creates its staging files.
-func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
+func (r *Replica) stage(ctx context.Context, b beginMessage) (*staged, error) {
 	if err := r.acquire(ctx); err != nil {
 		return nil, err
 	}
@@ -107,7 +107,7 @@ func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
 // mergeAbandonedMarkers limits the growth of the undo logs when checkpoints keep being started but
 // not committed. Only b can be committed now, so the markers between the committed checkpoint and b
 // are useless. The caller holds the commit lock.
-func (r *Replica) mergeAbandonedMarkers(b Begin) {
+func (r *Replica) mergeAbandonedMarkers(b beginMessage) {
 	c := r.rec.Commit
 	if c == nil || c.Begin.Epoch != b.Epoch {
 		return
@@ -145,7 +145,7 @@ func (r *Replica) precheckCommit(ctx context.Context, s *staged) error {
 // commit makes a staged checkpoint the current checkpoint. If buffered output is waiting for the
 // checkpoint and its record goes to tmpfs (see volatile.go), commit calls committed right after the
 // commit point. The remaining steps take time, and a crash during them is harmless.
-func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed func()) error {
+func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, committed func()) error {
 	if err := s.verify(end); err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 	src.attach(r)
 	first, _ := src.mustCheckpoint()
 	begin := func(n uint64) *staged {
-		s, err := r.stage(t.Context(), Begin{Epoch: 3, Sequence: n, Root: n, RAMSize: ramPages * memory.PageSize})
+		s, err := r.stage(t.Context(), beginMessage{Epoch: 3, Sequence: n, Root: n, RAMSize: ramPages * memory.PageSize})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -40,7 +40,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 		}
 	}
 	src.disks.writeMarker(t, first+10) // recreate the merged marker
-	end := &End{Epoch: 3, Sequence: first + 10, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
+	end := &endMessage{Epoch: 3, Sequence: first + 10, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
 	if err := r.commit(t.Context(), early, end, nil); !errors.Is(err, errSequenceUsed) {
 		t.Errorf("a checkpoint that was passed over: %v", err)
 	}
@@ -63,11 +63,11 @@ func TestFenceBeforeTheEnd(t *testing.T) {
 	r := mustOpen(t, cfg)
 	l, _ := src.attach(r)
 	n, _ := src.mustCheckpoint()
-	l.alter = func(kind wire.Kind, _ any) {
+	l.alter = func(kind wire.FrameKind, _ any) {
 		if kind != KindEnd {
 			return
 		}
-		if err := r.Fence(t.Context(), 9); err != nil {
+		if err := r.FenceOlderEpochs(t.Context(), 9); err != nil {
 			t.Error(err)
 		}
 	}

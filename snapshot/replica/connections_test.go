@@ -14,7 +14,7 @@ func TestConnections(t *testing.T) {
 			t.Fatal("the replica does not say that it listens")
 		}
 		src.sender.peerAcceptsConnections = accepts
-		if err := src.sender.SendConnections(t.Context(), []byte(text)); err != nil {
+		if err := src.sender.SendGuestConnections(t.Context(), []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 		src.sender.peerAcceptsConnections = true
@@ -23,7 +23,7 @@ func TestConnections(t *testing.T) {
 	send(false, "nothing")
 	out := src.pause() // the Ack proves that the earlier messages were read
 	out.Connections, out.OutputBuffered = []byte("then "), true
-	if _, err := src.sender.Send(t.Context(), out); err != nil {
+	if _, err := src.sender.SendCheckpoint(t.Context(), out); err != nil {
 		t.Fatal(err)
 	}
 	if c, err := r.Promote(t.Context(), 4); err != nil || string(c.Connections) != "then since" || !c.OutputBuffered {

@@ -13,10 +13,10 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Counter issues the sequence numbers of a guest's checkpoints on the owner. The numbers increase
+// SequenceCounter issues the sequence numbers of a guest's checkpoints on the owner. The numbers increase
 // across crashes and epochs. The counter durably reserves a block of numbers before it issues the
 // first, so a crash skips numbers but never repeats them.
-type Counter struct {
+type SequenceCounter struct {
 	dir, path string
 	files     files
 
@@ -30,9 +30,9 @@ const counterBlock = 4096
 
 const counterMagic = "vmctl sequence 1"
 
-// OpenCounter opens the counter stored at path. A missing file starts a new counter.
-func OpenCounter(path string) (*Counter, error) {
-	c := &Counter{dir: filepath.Dir(path), path: path}
+// OpenSequenceCounter opens the counter stored at path. A missing file starts a new counter.
+func OpenSequenceCounter(path string) (*SequenceCounter, error) {
+	c := &SequenceCounter{dir: filepath.Dir(path), path: path}
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return c, nil
@@ -52,10 +52,10 @@ func OpenCounter(path string) (*Counter, error) {
 
 // Next returns a number that is greater than its argument and than all earlier numbers. One call in
 // 4096 writes to disk, so call Next before pausing the guest.
-func (c *Counter) Next(above uint64) (sequence uint64, _ error) {
+func (c *SequenceCounter) Next(greaterThan uint64) (sequence uint64, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	next := max(c.last, above) + 1
+	next := max(c.last, greaterThan) + 1
 	if next > c.reserved {
 		if err := c.reserve(next + counterBlock); err != nil {
 			return 0, fmt.Errorf("number the next checkpoint: %w", err)
@@ -65,7 +65,7 @@ func (c *Counter) Next(above uint64) (sequence uint64, _ error) {
 	return next, nil
 }
 
-func (c *Counter) reserve(limit uint64) error {
+func (c *SequenceCounter) reserve(limit uint64) error {
 	data := binary.BigEndian.AppendUint64([]byte(counterMagic), limit)
 	data = binary.BigEndian.AppendUint64(data, xxhash.Sum64(data))
 	if err := c.files.replace(c.path, data); err != nil {

@@ -7,7 +7,7 @@
 // reaches the disks through [Disks] and the network through [Stream].
 //
 // A checkpoint is either a full image of RAM or a delta. The senders of a node share the link
-// through a [LinkShare], which gives deltas priority over full images. Each sender measures its
+// through a [BandwidthArbiter], which gives deltas priority over full images. Each sender measures its
 // stream to decide whether to compress pages.
 //
 // # Commit
@@ -33,7 +33,7 @@
 //     the same epoch and holds a checkpoint >= B. The delta contains every page changed since B, so
 //     a lost acknowledgement is harmless.
 //   - RAM does not survive a host reboot, so the record stores the boot ID.
-//   - The reverse delta from checkpoint N to N-1 (see RevertToPrevious) consists of the pages that
+//   - The reverse delta from checkpoint N to N-1 (see RevertToPreviousCheckpoint) consists of the pages that
 //     N overwrites, and is complete before N's commit point. The disks keep both markers. A revert
 //     works like a commit: first the record, then the pages.
 //   - The memory of an outdated checkpoint may be discarded to make space for the next full image.

@@ -106,7 +106,7 @@ func (f files) createRAM(path string, size int64) (*ramFile, error) {
 	if err := f.runHook("create", path); err != nil {
 		return nil, err
 	}
-	file, err := memory.Create(path, size)
+	file, err := memory.CreateImage(path, size)
 	if err != nil {
 		return nil, err
 	}
@@ -114,16 +114,16 @@ func (f files) createRAM(path string, size int64) (*ramFile, error) {
 }
 
 func (f files) openRAM(path string, size int64) (*ramFile, error) {
-	file, err := memory.OpenFile(path, size)
+	file, err := memory.OpenWritableImage(path, size)
 	if err != nil {
 		return nil, err
 	}
 	return &ramFile{file, f, path}, nil
 }
 
-// ramFile is a replica's RAM file. It implements memory.Target.
+// ramFile is a replica's RAM file. It implements memory.DecodeTarget.
 type ramFile struct {
-	file  *memory.File
+	file  *memory.WritableImage
 	files files
 	path  string
 }
@@ -150,7 +150,7 @@ func (r *ramFile) reserve(off, length int64) error {
 	if err := r.files.runHook("reserve", r.path); err != nil {
 		return err
 	}
-	return r.file.Reserve(off, length)
+	return r.file.Preallocate(off, length)
 }
 
 func (r *ramFile) Close() error { return r.file.Close() }

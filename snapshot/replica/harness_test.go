@@ -148,7 +148,7 @@ type source struct {
 	live       *memory.Image
 	copy       *memory.Copier
 	sender     *Sender
-	numbers    *Counter
+	numbers    *SequenceCounter
 	ramAtPause map[uint64][]byte // RAM at each checkpoint
 	disks      testDisks
 	epoch      uint64
@@ -173,10 +173,10 @@ func newSource(t testing.TB, seed, epoch uint64, disks testDisks) *source {
 		t.Fatal(err)
 	}
 	s := &source{t: t, rng: rand.New(rand.NewPCG(seed, 0)), ram: ram, ramAtPause: map[uint64][]byte{}, disks: disks, epoch: epoch, churn: 30}
-	if s.live, err = memory.Open(fmt.Sprintf("/proc/self/fd/%d", fd), int64(len(ram))); err != nil {
+	if s.live, err = memory.OpenImage(fmt.Sprintf("/proc/self/fd/%d", fd), int64(len(ram))); err != nil {
 		t.Fatal(err)
 	}
-	if s.numbers, err = OpenCounter(filepath.Join(disks.dir, "counter")); err != nil {
+	if s.numbers, err = OpenSequenceCounter(filepath.Join(disks.dir, "counter")); err != nil {
 		t.Fatal(err)
 	}
 	s.restart()
@@ -198,7 +198,7 @@ func (s *source) restart() {
 		}
 	}
 	var err error
-	if s.copy, err = memory.NewCopier(s.live, memory.NewUntrackedLog(ramPages)); err != nil {
+	if s.copy, err = memory.NewCopier(s.live, memory.NewAlwaysDirtyLog(ramPages)); err != nil {
 		s.t.Fatal(err)
 	}
 	if s.sender, err = NewSender(SenderConfig{Epoch: s.epoch, SpecHash: []byte("spec"), Copy: s.copy, Sequencer: s.numbers,
@@ -235,14 +235,14 @@ func (s *source) dirtyPages(n int) {
 // fill copies dirty pages until the buffer holds limit bytes.
 func (s *source) fill(limit int64) {
 	s.t.Helper()
-	s.copy.RefreshStopped()
-	if _, err := s.copy.Fill(context.Background(), limit, 1); err != nil {
+	s.copy.CollectDirtyWhilePaused()
+	if _, err := s.copy.FillBuffer(context.Background(), limit, 1); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
 // pause captures a checkpoint's sequence number and pages, and then lets the guest write again.
-func (s *source) pause() Outgoing {
+func (s *source) pause() OutgoingCheckpoint {
 	s.t.Helper()
 	n, err := s.sender.NextSequence()
 	if err != nil {
@@ -252,7 +252,7 @@ func (s *source) pause() Outgoing {
 	s.ramAtPause[n] = slices.Clone(s.ram)
 	s.disks.writeMarker(s.t, n)
 	s.dirtyPages(s.churn)
-	return Outgoing{Sequence: n, DeviceState: deviceStateOf(n), RunState: "running", Time: int64(n) * 1000, Awaited: s.awaited}
+	return OutgoingCheckpoint{Sequence: n, DeviceState: deviceStateOf(n), RunState: "running", Time: int64(n) * 1000, Awaited: s.awaited}
 }
 
 // deviceStateOf returns the device state of checkpoint n. Every third state needs two frames.
@@ -268,7 +268,7 @@ func (s *source) checkpoint() (uint64, SendStats, error) {
 	s.t.Helper()
 	s.dirtyPages(s.churn)
 	out := s.pause()
-	sent, err := s.sender.Send(context.Background(), out)
+	sent, err := s.sender.SendCheckpoint(context.Background(), out)
 	return out.Sequence, sent, err
 }
 
@@ -287,15 +287,15 @@ type link struct {
 	Stream
 	mu    sync.Mutex
 	frame int
-	cut   int       // -1 for never
-	lose  wire.Kind // break the link instead of receiving this kind
-	kinds []wire.Kind
-	alter func(wire.Kind, any) // can inspect and modify outgoing frames
+	cut   int            // -1 for never
+	lose  wire.FrameKind // break the link instead of receiving this kind
+	kinds []wire.FrameKind
+	alter func(wire.FrameKind, any) // can inspect and modify outgoing frames
 }
 
 var errCut = errors.New("link was cut")
 
-func (l *link) step(kind wire.Kind) error {
+func (l *link) step(kind wire.FrameKind) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.cut >= 0 && l.frame >= l.cut {
@@ -307,7 +307,7 @@ func (l *link) step(kind wire.Kind) error {
 	return nil
 }
 
-func (l *link) Send(kind wire.Kind, body any) error {
+func (l *link) Send(kind wire.FrameKind, body any) error {
 	if err := l.step(kind); err != nil {
 		return err
 	}
@@ -317,7 +317,7 @@ func (l *link) Send(kind wire.Kind, body any) error {
 	return l.Stream.Send(kind, body)
 }
 
-func (l *link) Receive() (wire.Kind, []byte, error) {
+func (l *link) Receive() (wire.FrameKind, []byte, error) {
 	kind, body, err := l.Stream.Receive()
 	if err != nil {
 		return 0, nil, err
@@ -334,7 +334,7 @@ func (l *link) Receive() (wire.Kind, []byte, error) {
 func dial(r *Replica) (*link, <-chan error) {
 	near, far := net.Pipe()
 	done := make(chan error, 1)
-	go func() { done <- r.Receive(context.Background(), wire.NewConn(far, wire.Options{})) }()
+	go func() { done <- r.ReceiveCheckpoints(context.Background(), wire.NewConn(far, wire.Options{})) }()
 	return &link{Stream: wire.NewConn(near, wire.Options{}), cut: -1}, done
 }
 

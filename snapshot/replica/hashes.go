@@ -15,7 +15,7 @@ var ErrCompareUnavailable = errors.New("the replica's memory is being replaced")
 
 // adopt reuses the RAM that the replica received from a previous agent. The next checkpoint is then
 // a delta of the differing pages instead of a full image.
-func (s *Sender) adopt(ctx context.Context, ready Ready) error {
+func (s *Sender) adopt(ctx context.Context, ready ReadyMessage) error {
 	for first, last := uint64(0), false; !last; {
 		answer, err := s.listHashes(ctx, first)
 		if err == nil && (answer.Sequence != ready.Sequence || answer.Root != ready.Root) {
@@ -23,7 +23,7 @@ func (s *Sender) adopt(ctx context.Context, ready Ready) error {
 			return nil
 		}
 		if err == nil {
-			last, err = s.cfg.Copy.AdoptHashes(answer.List)
+			last, err = s.cfg.Copy.ImportDestinationHashes(answer.List)
 		}
 		if err != nil {
 			s.resetToFull()
@@ -35,37 +35,37 @@ func (s *Sender) adopt(ctx context.Context, ready Ready) error {
 	return nil
 }
 
-// CompareResult is the result of comparing one batch of the replica's RAM. Pages and Differed are
+// RAMCompareResult is the result of comparing one batch of the replica's RAM. Pages and Differed are
 // page counts.
-type CompareResult struct {
+type RAMCompareResult struct {
 	Pages, Differed uint64
 	Next            uint64 // block at which the next batch starts
 	Last            bool
 }
 
-// Compare checks one batch of the replica's RAM against what was sent to it, starting at the given
+// CompareRAM checks one batch of the replica's RAM against what was sent to it, starting at the given
 // block (0 for the first batch). Differing pages are sent with the next checkpoint. Nothing is
 // compared if the peer runs release 74ae0454.
-func (s *Sender) Compare(ctx context.Context, first uint64) (c CompareResult, err error) {
+func (s *Sender) CompareRAM(ctx context.Context, firstBlock uint64) (result RAMCompareResult, err error) {
 	if !s.peerAcceptsPrecopy {
-		return CompareResult{Last: true}, nil
+		return RAMCompareResult{Last: true}, nil
 	}
 	if s.stream == nil || s.root == 0 || s.precopyTransfer != nil {
-		return c, ErrCompareUnavailable
+		return result, ErrCompareUnavailable
 	}
-	answer, err := s.listHashes(ctx, first)
+	answer, err := s.listHashes(ctx, firstBlock)
 	if err != nil {
-		return c, err
+		return result, err
 	}
 	if answer.Sequence != s.base || answer.Root != s.root {
-		return c, ErrCompareUnavailable
+		return result, ErrCompareUnavailable
 	}
-	c.Next = answer.List.Next
-	c.Pages, c.Differed, c.Last, err = s.cfg.Copy.Verify(answer.List)
-	return c, err
+	result.Next = answer.List.Next
+	result.Pages, result.Differed, result.Last, err = s.cfg.Copy.VerifyDestinationHashes(answer.List)
+	return result, err
 }
 
-func (s *Sender) listHashes(ctx context.Context, first uint64) (answer Hashes, err error) {
+func (s *Sender) listHashes(ctx context.Context, first uint64) (answer hashesMessage, err error) {
 	if first == 0 {
 		if _, err := s.NextSequence(); err != nil {
 			return answer, err
@@ -74,7 +74,7 @@ func (s *Sender) listHashes(ctx context.Context, first uint64) (answer Hashes, e
 	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
 	err = s.withStream(ctx, func() error {
-		req := ListHashes{Epoch: s.cfg.Epoch, Sequence: s.lastSequence.Load(), Key: memory.HashKey(), First: first}
+		req := listHashesMessage{Epoch: s.cfg.Epoch, Sequence: s.lastSequence.Load(), Key: memory.PageHashSeed(), First: first}
 		if err := s.stream.Send(KindListHashes, req); err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ func (s *Sender) listHashes(ctx context.Context, first uint64) (answer Hashes, e
 }
 
 func (in *receiver) handleListHashes(ctx context.Context, body []byte) error {
-	var req ListHashes
+	var req listHashesMessage
 	if err := wire.Decode(body, &req); err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (in *receiver) handleListHashes(ctx context.Context, body []byte) error {
 	return in.stream.Send(KindHashes, answer)
 }
 
-func (r *Replica) listHashes(ctx context.Context, req ListHashes) (answer Hashes, err error) {
+func (r *Replica) listHashes(ctx context.Context, req listHashesMessage) (answer hashesMessage, err error) {
 	if err := r.acquire(ctx); err != nil {
 		return answer, err
 	}
@@ -123,9 +123,9 @@ func (r *Replica) listHashes(ctx context.Context, req ListHashes) (answer Hashes
 	// A previous agent's stream may still have a checkpoint staged or in transit. Prevent that
 	// checkpoint from being committed.
 	if r.highestStarted.isBefore(req.Epoch, req.Sequence) {
-		r.highestStarted = Begin{Epoch: req.Epoch, Sequence: req.Sequence}
+		r.highestStarted = beginMessage{Epoch: req.Epoch, Sequence: req.Sequence}
 	}
-	image, err := memory.Open(r.ramPath(c.RAM), c.Begin.RAMSize)
+	image, err := memory.OpenImage(r.ramPath(c.RAM), c.Begin.RAMSize)
 	if err != nil {
 		return answer, err
 	}

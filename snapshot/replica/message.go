@@ -12,30 +12,30 @@ import (
 // These are the frame kinds of a checkpoint stream. The receiver sends KindReady first. It answers
 // each KindEnd and each KindInvalidate exactly once, with KindAck, KindInvalidated or KindRefused.
 const (
-	KindReady       wire.Kind = 16 + iota // from the receiver: its state and capabilities
-	KindBegin                             // from the sender: starts a checkpoint; chunks, blobs and KindEnd follow
-	KindChunk                             // from the sender: pages of RAM
-	KindBlob                              // from the sender: part of the device state
-	KindEnd                               // from the sender: completes a checkpoint
-	KindInvalidate                        // from the sender: invalidates the checkpoints so far
-	KindAck                               // from the receiver: the checkpoint is committed
-	KindInvalidated                       // from the receiver: the invalidation is durable
-	KindRefused                           // from the receiver: the request was refused
-	KindConnections                       // from the sender, between checkpoints: the guest's open connections
-	KindListHashes                        // from the sender, between checkpoints: requests page hashes
-	KindHashes                            // from the receiver: the requested page hashes
+	KindReady       wire.FrameKind = 16 + iota // from the receiver: its state and capabilities
+	KindBegin                                  // from the sender: starts a checkpoint; chunks, blobs and KindEnd follow
+	KindChunk                                  // from the sender: pages of RAM
+	KindBlob                                   // from the sender: part of the device state
+	KindEnd                                    // from the sender: completes a checkpoint
+	KindInvalidate                             // from the sender: invalidates the checkpoints so far
+	KindAck                                    // from the receiver: the checkpoint is committed
+	KindInvalidated                            // from the receiver: the invalidation is durable
+	KindRefused                                // from the receiver: the request was refused
+	KindConnections                            // from the sender, between checkpoints: the guest's open connections
+	KindListHashes                             // from the sender, between checkpoints: requests page hashes
+	KindHashes                                 // from the receiver: the requested page hashes
 )
 
 // Stream is the connection between a Sender and a Replica. wire.Conn implements it.
 type Stream interface {
-	Send(kind wire.Kind, body any) error
-	Receive() (wire.Kind, []byte, error)
+	Send(kind wire.FrameKind, body any) error
+	Receive() (wire.FrameKind, []byte, error)
 	Close() error
 }
 
-// Ready is the receiver's first message. It describes the replica's state and capabilities. Older
+// ReadyMessage is the receiver's first message. It describes the replica's state and capabilities. Older
 // releases omit the omitempty fields.
-type Ready struct {
+type ReadyMessage struct {
 	Floor    uint64 `msgpack:"floor"`    // lower epochs are refused
 	Epoch    uint64 `msgpack:"epoch"`    // epoch of the committed checkpoint; 0 if there is none
 	Sequence uint64 `msgpack:"sequence"` // sequence of the committed checkpoint
@@ -63,8 +63,8 @@ type Ready struct {
 	Spec    []byte `msgpack:"spec,omitempty"`
 }
 
-// Begin starts a checkpoint.
-type Begin struct {
+// beginMessage starts a checkpoint.
+type beginMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Base     uint64 `msgpack:"base"`      // last acknowledged sequence; 0 for a full image
@@ -95,50 +95,50 @@ type Begin struct {
 	Draft bool `msgpack:"draft,omitempty"`
 }
 
-// Connections lists the guest's open network connections. Each checkpoint carries the same list,
+// connectionsMessage lists the guest's open network connections. Each checkpoint carries the same list,
 // but this message is sent as soon as the list changes, because a client may be waiting on a
 // connection that the guest accepted after its last checkpoint.
-type Connections struct {
+type connectionsMessage struct {
 	Epoch uint64 `msgpack:"epoch"`
 	Open  []byte `msgpack:"open"`
 }
 
-// ListHashes requests page hashes of the committed checkpoint's RAM. Afterwards no checkpoint up to
+// listHashesMessage requests page hashes of the committed checkpoint's RAM. Afterwards no checkpoint up to
 // Sequence can be committed, so the answer stays valid until the sender's next checkpoint.
-type ListHashes struct {
+type listHashesMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Key      uint64 `msgpack:"key"`
 	First    uint64 `msgpack:"first"` // index of the first block
 }
 
-// Hashes is the reply to a request for page hashes. Sequence is 0 if the replica has no RAM from
+// hashesMessage is the reply to a request for page hashes. Sequence is 0 if the replica has no RAM from
 // the requested epoch.
-type Hashes struct {
-	Sequence uint64          `msgpack:"sequence"`
-	Root     uint64          `msgpack:"root"`
-	List     memory.HashList `msgpack:"list"`
+type hashesMessage struct {
+	Sequence uint64              `msgpack:"sequence"`
+	Root     uint64              `msgpack:"root"`
+	List     memory.PageHashList `msgpack:"list"`
 }
 
-// Chunk carries the next chunk of RAM. Index starts at 0.
-type Chunk struct {
+// chunkMessage carries the next chunk of RAM. Index starts at 0.
+type chunkMessage struct {
 	Epoch    uint64 `msgpack:"e"`
 	Sequence uint64 `msgpack:"s"`
 	Index    uint64 `msgpack:"i"`
 	Data     []byte `msgpack:"d"`
 }
 
-// Blob carries the next part of the device state.
-type Blob struct {
+// blobMessage carries the next part of the device state.
+type blobMessage struct {
 	Epoch    uint64 `msgpack:"e"`
 	Sequence uint64 `msgpack:"s"`
 	Offset   int64  `msgpack:"o"`
 	Data     []byte `msgpack:"d"`
 }
 
-// End completes a checkpoint. The receiver verifies the received data against its totals and
+// endMessage completes a checkpoint. The receiver verifies the received data against its totals and
 // checksums.
-type End struct {
+type endMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Chunks   uint64 `msgpack:"chunks"`
@@ -151,22 +151,22 @@ type End struct {
 	Packed bool `msgpack:"packed,omitempty"`
 }
 
-// Invalidation reports that the guest was stopped deliberately. No checkpoint up to and including
+// invalidationMessage reports that the guest was stopped deliberately. No checkpoint up to and including
 // (Epoch, Sequence) may ever be resumed.
-type Invalidation struct {
+type invalidationMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Reason   string `msgpack:"reason"`
 }
 
-// Ack confirms that a checkpoint is committed or that an invalidation is durable.
-type Ack struct {
+// ackMessage confirms that a checkpoint is committed or that an invalidation is durable.
+type ackMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 }
 
-// Refused reports that a checkpoint was not committed, and why.
-type Refused struct {
+// refusedMessage reports that a checkpoint was not committed, and why.
+type refusedMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Code     string `msgpack:"code"`
@@ -223,7 +223,7 @@ func codeOf(err error) string {
 }
 
 // asError converts a refusal back into an error. It is the inverse of codeOf.
-func (m Refused) asError() error {
+func (m refusedMessage) asError() error {
 	sentinel, ok := codes[m.Code]
 	if !ok {
 		sentinel = errCommitFailed

@@ -13,15 +13,15 @@ import (
 // committed alone. The next checkpoint on the same stream continues in the same staging file, and
 // its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
-// Reserve checks that the peer has enough memory for a full image, before the first page is copied.
+// CheckPeerMemory checks that the peer has enough memory for a full image, before the first page is copied.
 // The flag tells whether the replica is durably outdated, in which case the peer may discard its
 // current image to make space.
-func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
+func (s *Sender) CheckPeerMemory(ctx context.Context, replicaOutdated bool) (err error) {
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
 	}
 	image := s.cfg.Copy.Image()
-	size, err := image.Allocated()
+	size, err := image.AllocatedBytes()
 	// The exact size costs a pass over guest memory, so it is computed only if the peer has little
 	// memory.
 	if err == nil && s.peerSpace > 0 && (size > s.peerSpace || s.peerHasImage && 2*size > s.peerSpace) {
@@ -44,23 +44,23 @@ func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
 	}
 	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
-	b := s.header(sequence, outdated)
+	b := s.header(sequence, replicaOutdated)
 	b.Needs = size
 	return s.withStream(ctx, func() error { return s.offerEmptyImage(b) })
 }
 
-// IsNextFull reports whether the next checkpoint is a full image.
-func (s *Sender) IsNextFull() bool { return s.root == 0 }
+// IsNextFullImage reports whether the next checkpoint is a full image.
+func (s *Sender) IsNextFullImage() bool { return s.root == 0 }
 
-// CanFlush reports whether the peer accepts the buffered pages as pre-copy data. Release 74ae0454
+// CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. Release 74ae0454
 // accepts pre-copy data only for a full image, and only slightly more than one pass of it.
-func (s *Sender) CanFlush() bool {
+func (s *Sender) CanSendPreCopy() bool {
 	return s.stream != nil && (s.peerAcceptsPrecopy || s.peerAcceptsFullPrecopy && s.root == 0 && !s.precopyExceedsRAM())
 }
 
-// FallBackToFull abandons a delta in favour of a full image if the peer accepts pre-copy data for
+// FallBackToFullImage abandons a delta in favour of a full image if the peer accepts pre-copy data for
 // full images. It reports whether it did so.
-func (s *Sender) FallBackToFull() (fellBack bool) {
+func (s *Sender) FallBackToFullImage() (fellBack bool) {
 	if !s.peerAcceptsFullPrecopy || s.root == 0 {
 		return false
 	}
@@ -71,14 +71,14 @@ func (s *Sender) FallBackToFull() (fellBack bool) {
 // precopyExceedsRAM reports whether flushing the buffer would make the pre-copy data larger than
 // guest memory.
 func (s *Sender) precopyExceedsRAM() bool {
-	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.Copy.Buffer().Used() > s.cfg.Copy.Image().Size()
+	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.Copy.Buffer().UsedBytes() > s.cfg.Copy.Image().Size()
 }
 
-// Flush sends the buffered pages as pre-copy data for the next checkpoint. The given Sequence must
+// SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint. The given Sequence must
 // be 0 while the guest runs, and the checkpoint's sequence number during a pause. After an error
 // the stream is closed.
-func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
-	if !s.CanFlush() {
+func (s *Sender) SendPreCopy(ctx context.Context, checkpoint OutgoingCheckpoint) (err error) {
+	if !s.CanSendPreCopy() {
 		return fmt.Errorf("send pre-copy pages: no stream accepts them: %w", ErrLink)
 	}
 	if s.root != 0 && s.precopyExceedsRAM() { // the delta has outgrown the guest's RAM, so a full image needs less of the peer's memory
@@ -86,8 +86,8 @@ func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 		s.resetToFull()
 		return nil
 	}
-	if s.precopyTransfer == nil && out.Sequence == 0 {
-		if out.Sequence, err = s.NextSequence(); err != nil {
+	if s.precopyTransfer == nil && checkpoint.Sequence == 0 {
+		if checkpoint.Sequence, err = s.NextSequence(); err != nil {
 			return err
 		}
 	}
@@ -98,16 +98,16 @@ func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 	began := time.Now()
 	err = s.withStream(ctx, func() error {
 		if s.precopyTransfer == nil {
-			s.precopyTransfer = newTransfer(s.header(out.Sequence, out.Outdated))
+			s.precopyTransfer = newTransfer(s.header(checkpoint.Sequence, checkpoint.Outdated))
 			s.precopyTransfer.begin.Draft, s.peerHasStalePrecopy = true, false
-			s.progress.begin(max(uint64(s.fullImageSize)/memory.PageSize, s.cfg.Copy.Buffer().Pages().Len()+s.cfg.Copy.Pending()))
+			s.progress.begin(max(uint64(s.fullImageSize)/memory.PageSize, s.cfg.Copy.Buffer().Pages().Len()+s.cfg.Copy.PendingPages()))
 			if err := s.sendBegin(s.precopyTransfer.begin); err != nil {
 				return err
 			}
 		}
 		flow := s.precopyTransfer
 		s.excludeIdleTime(flow)
-		flow.bulk, flow.urgent = true, out.Urgent
+		flow.bulk, flow.urgent = true, checkpoint.Urgent
 		defer func() {
 			flow.took, flow.waited, flow.idleSince = flow.took+time.Since(began), flow.waited+s.limiter.waited, time.Now()
 		}()
@@ -136,7 +136,7 @@ func (in *receiver) abandonPrecopy() error {
 }
 
 // continueFromPrecopy makes the received pre-copy data the start of checkpoint b.
-func (in *receiver) continueFromPrecopy(ctx context.Context, b Begin) error {
+func (in *receiver) continueFromPrecopy(ctx context.Context, b beginMessage) error {
 	if b.Base != in.begin.Base || b.Base != 0 && b.Root != in.begin.Root || b.Epoch != in.begin.Epoch || b.RAMSize != in.begin.RAMSize {
 		return fmt.Errorf("checkpoint %d/%d does not match the pre-copy data of %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
 	}
@@ -150,7 +150,7 @@ func (in *receiver) continueFromPrecopy(ctx context.Context, b Begin) error {
 }
 
 // convertToCheckpoint admits checkpoint b and assigns the staged pre-copy data to it.
-func (s *staged) convertToCheckpoint(ctx context.Context, r *Replica, b Begin) error {
+func (s *staged) convertToCheckpoint(ctx context.Context, r *Replica, b beginMessage) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}

@@ -10,14 +10,14 @@ import (
 // precopy sends the memory block by block while the guest keeps writing to it.
 func (s *source) precopy() error {
 	s.dirtyPages(4 * ramPages)
-	if err := s.sender.Reserve(s.t.Context(), true); err != nil {
+	if err := s.sender.CheckPeerMemory(s.t.Context(), true); err != nil {
 		return err
 	}
-	for s.copy.Refresh(); s.copy.Pending() > 0; s.dirtyPages(s.churn) {
-		if _, err := s.copy.Fill(s.t.Context(), 1, 1); err != nil {
+	for s.copy.CollectDirty(); s.copy.PendingPages() > 0; s.dirtyPages(s.churn) {
+		if _, err := s.copy.FillBuffer(s.t.Context(), 1, 1); err != nil {
 			return err
 		}
-		if err := s.sender.Flush(s.t.Context(), Outgoing{Outdated: true}); err != nil {
+		if err := s.sender.SendPreCopy(s.t.Context(), OutgoingCheckpoint{Outdated: true}); err != nil {
 			return err
 		}
 	}
@@ -59,7 +59,7 @@ func TestPrecopy(t *testing.T) {
 		if seed%2 == 1 {
 			src.churn = 5
 			src.pause()
-			if err := src.sender.SendConnections(t.Context(), []byte("open")); err != nil {
+			if err := src.sender.SendGuestConnections(t.Context(), []byte("open")); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -107,7 +107,7 @@ func TestPrecopyLinkCut(t *testing.T) {
 func TestPrecopyIsNeverCommitted(t *testing.T) {
 	t.Run("ended", func(t *testing.T) {
 		cfg, src, r, l := startPrecopy(t, 1)
-		if err := l.Send(KindEnd, End{Epoch: 3, Sequence: src.sender.lastSequence.Load()}); err != nil {
+		if err := l.Send(KindEnd, endMessage{Epoch: 3, Sequence: src.sender.lastSequence.Load()}); err != nil {
 			t.Fatal(err)
 		}
 		if kind, _, err := l.Receive(); err == nil {
@@ -117,7 +117,7 @@ func TestPrecopyIsNeverCommitted(t *testing.T) {
 	})
 	t.Run("fenced", func(t *testing.T) {
 		cfg, src, r, _ := startPrecopy(t, 2)
-		if err := r.Fence(t.Context(), 4); err != nil {
+		if err := r.FenceOlderEpochs(t.Context(), 4); err != nil {
 			t.Fatal(err)
 		}
 		if _, _, err := src.checkpoint(); !errors.Is(err, errStaleEpoch) {
@@ -127,7 +127,7 @@ func TestPrecopyIsNeverCommitted(t *testing.T) {
 	})
 	t.Run("void", func(t *testing.T) {
 		cfg, src, r, _ := startPrecopy(t, 3)
-		if err := src.sender.Invalidate(t.Context(), "stopped"); err != nil {
+		if err := src.sender.InvalidateCheckpoints(t.Context(), "stopped"); err != nil {
 			t.Fatal(err)
 		}
 		n, _ := src.mustCheckpoint() // a full image
@@ -150,7 +150,7 @@ func TestPrecopyOfADelta(t *testing.T) {
 			src.ram[0]++
 			src.dirtyPages(2)
 			src.fill(ramBytes)
-			err = src.sender.Flush(t.Context(), Outgoing{})
+			err = src.sender.SendPreCopy(t.Context(), OutgoingCheckpoint{})
 		}
 		if got := mustStatus(t, r); got.Sequence != before {
 			t.Fatalf("a draft counts: %+v", got)
@@ -167,7 +167,7 @@ func TestPrecopyOfADelta(t *testing.T) {
 			requireCheckpoint(t, cfg, src, r, n)
 		} else if _, err := r.Promote(t.Context(), 4); err != nil {
 			t.Fatal(err)
-		} else if err := r.RevertToPrevious(t.Context()); err != nil {
+		} else if err := r.RevertToPreviousCheckpoint(t.Context()); err != nil {
 			t.Fatal(err)
 		} else {
 			requireCheckpoint(t, cfg, src, r, before)
@@ -185,10 +185,10 @@ func TestEndlessPrecopy(t *testing.T) {
 	src, r := newSource(t, 1, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)
 	src.attach(r)
 	src.mustCheckpoint()
-	for !src.sender.IsNextFull() {
+	for !src.sender.IsNextFullImage() {
 		src.dirtyPages(ramPages)
 		src.fill(ramBytes)
-		if err := src.sender.Flush(t.Context(), Outgoing{}); err != nil {
+		if err := src.sender.SendPreCopy(t.Context(), OutgoingCheckpoint{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -204,14 +204,14 @@ func TestPrecopyWithOlderPeer(t *testing.T) {
 	cfg, src, r, _ := startPrecopy(t, 1)
 	src.sender.peerAcceptsPrecopy = false
 	src.dirtyPages(4 * ramPages)
-	if src.fill(ramBytes); src.sender.CanFlush() {
+	if src.fill(ramBytes); src.sender.CanSendPreCopy() {
 		t.Error("a draft may grow beyond the guest's memory")
 	}
 	src.mustCheckpoint()
-	if src.sender.CanFlush() {
+	if src.sender.CanSendPreCopy() {
 		t.Error("a delta may have a draft")
 	}
-	if !src.sender.FallBackToFull() || src.sender.FallBackToFull() {
+	if !src.sender.FallBackToFullImage() || src.sender.FallBackToFullImage() {
 		t.Error("a delta that outgrows the buffer does not become a full image, once")
 	}
 	if err := src.precopy(); err != nil {
@@ -231,7 +231,7 @@ func TestNewAgentBuildsOnTheReplica(t *testing.T) {
 	src.copy, src.churn = nil, 5
 	src.restart()
 	src.attach(r)
-	if _, err := old.sender.Send(t.Context(), late); !errors.Is(err, errSequenceUsed) {
+	if _, err := old.sender.SendCheckpoint(t.Context(), late); !errors.Is(err, errSequenceUsed) {
 		t.Errorf("the old agent's checkpoint: %v", err)
 	}
 	n, sent := src.mustCheckpoint()
@@ -274,7 +274,7 @@ func TestNextSequenceDuringInvalidate(t *testing.T) {
 		_, err := src.sender.NextSequence()
 		result <- err
 	}()
-	if err := errors.Join(src.sender.Invalidate(t.Context(), "stopped"), <-result); err != nil {
+	if err := errors.Join(src.sender.InvalidateCheckpoints(t.Context(), "stopped"), <-result); err != nil {
 		t.Fatal(err)
 	}
 	n, _ := src.mustCheckpoint()

@@ -24,7 +24,7 @@ func (r *Replica) PrepareRAMFile(ctx context.Context) error {
 	}
 	// Name the file after a sequence number that no checkpoint can have. The timestamp makes the
 	// name unique.
-	name := r.fileName(Begin{Epoch: r.floor.Load(), Sequence: 1<<63 | uint64(time.Now().UnixNano())}, "ram")
+	name := r.fileName(beginMessage{Epoch: r.floor.Load(), Sequence: 1<<63 | uint64(time.Now().UnixNano())}, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), r.cfg.MaxRAM())
 	if err != nil {
 		return fmt.Errorf("create the RAM file of %s: %w", r.cfg.Name, err)
@@ -48,7 +48,7 @@ func (r *Replica) incomingPath() string {
 
 // imageFile opens the prepared file for a full image, or creates a new file. The caller holds the
 // commit lock.
-func (r *Replica) imageFile(b Begin) (*ramFile, error) {
+func (r *Replica) imageFile(b beginMessage) (*ramFile, error) {
 	if path := r.incomingPath(); path != "" && r.incomingUnused {
 		if ram, err := r.files.openRAM(path, b.RAMSize); err == nil {
 			r.incomingUnused = false

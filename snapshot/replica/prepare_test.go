@@ -84,7 +84,7 @@ func TestUnusedPreparedFileIsRemoved(t *testing.T) {
 	src, r := newSource(t, 7, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)
 	l, _ := src.attach(r)
 	prepared := ""
-	l.alter = func(kind wire.Kind, _ any) {
+	l.alter = func(kind wire.FrameKind, _ any) {
 		if kind != KindEnd {
 			return
 		}
@@ -110,7 +110,7 @@ func TestIncomingPathWhileOutdated(t *testing.T) {
 	before := mustStatus(t, r)
 	for i, outdated := range []bool{false, true} {
 		n := before.Sequence + 10 + uint64(i)
-		incoming, err := r.stage(t.Context(), Begin{Epoch: 3, Sequence: n, Root: n, RAMSize: ramBytes, Outdated: outdated})
+		incoming, err := r.stage(t.Context(), beginMessage{Epoch: 3, Sequence: n, Root: n, RAMSize: ramBytes, Outdated: outdated})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -55,7 +55,7 @@ func (r *Replica) writeReverseDelta(s *staged, previous *commit) (err error) {
 	if err != nil {
 		return err
 	}
-	sum, err := memory.EncodeRuns(s.ram.file, s.runs, func(chunk memory.Chunk) error {
+	sum, err := memory.EncodePageRuns(s.ram.file, s.runs, func(chunk memory.Chunk) error {
 		s.buf = appendFramed(s.buf[:0], chunk)
 		return r.files.write(file, s.buf)
 	})
@@ -73,10 +73,10 @@ func (r *Replica) removeReverseDelta(old *record) {
 	}
 }
 
-// RevertToPrevious makes the previous checkpoint current, so that the next Promote returns it. Use
+// RevertToPreviousCheckpoint makes the previous checkpoint current, so that the next Promote returns it. Use
 // it when the checkpoint that Promote returned cannot be loaded. The revert cannot be undone. If
-// there is no previous checkpoint, RevertToPrevious returns ErrNoCheckpoint and changes nothing.
-func (r *Replica) RevertToPrevious(ctx context.Context) error {
+// there is no previous checkpoint, RevertToPreviousCheckpoint returns ErrNoCheckpoint and changes nothing.
+func (r *Replica) RevertToPreviousCheckpoint(ctx context.Context) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("revert %s to the previous checkpoint: %w", r.cfg.Name, err)
 	}
@@ -131,7 +131,7 @@ func (r *Replica) checkReverseDelta(previous *commit) error {
 }
 
 // addRun records a run of pages that the delta overwrites.
-func (s *staged) addRun(run memory.Run) {
+func (s *staged) addRun(run memory.PageRun) {
 	if n := len(s.runs); n > 0 && s.runs[n-1].First+s.runs[n-1].Count == run.First {
 		s.runs[n-1].Count += run.Count
 		return
@@ -142,7 +142,7 @@ func (s *staged) addRun(run memory.Run) {
 // sortRuns sorts the runs and merges overlaps, which occur because each pre-copy pass starts again
 // at the first page.
 func (s *staged) sortRuns() {
-	slices.SortFunc(s.runs, func(a, b memory.Run) int { return cmp.Compare(a.First, b.First) })
+	slices.SortFunc(s.runs, func(a, b memory.PageRun) int { return cmp.Compare(a.First, b.First) })
 	merged := s.runs[:0]
 	for _, run := range s.runs {
 		if n := len(merged); n > 0 && run.First <= merged[n-1].First+merged[n-1].Count {

@@ -28,7 +28,7 @@ func TestRevertToPrevious(t *testing.T) {
 	if disk, err := os.ReadFile(cfg.DiskPaths[0]); err != nil || string(disk) != "after 5" {
 		t.Errorf("the newest disk is gone before anything was loaded: %q, %v", disk, err)
 	}
-	if err := r.RevertToPrevious(t.Context()); err != nil {
+	if err := r.RevertToPreviousCheckpoint(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	c, err := r.Promote(t.Context(), 7)
@@ -38,7 +38,7 @@ func TestRevertToPrevious(t *testing.T) {
 	if ram, err := os.ReadFile(c.RAMPath); err != nil || !bytes.Equal(ram, src.ramAtPause[4]) {
 		t.Errorf("RAM is not that of checkpoint 4: %v", err)
 	}
-	if err := r.RevertToPrevious(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
+	if err := r.RevertToPreviousCheckpoint(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
 		t.Errorf("another step back: %v", err)
 	}
 	activate(t, r, c)
@@ -81,7 +81,7 @@ func TestFailedRevertChangesNothing(t *testing.T) {
 			cfg := configIn(t, t.TempDir())
 			r, src := promotedReplica(t, cfg)
 			r = spoil(t, cfg, r)
-			if err := r.RevertToPrevious(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
+			if err := r.RevertToPreviousCheckpoint(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
 				t.Errorf("step back: %v", err)
 			}
 			if err := r.Close(); err != nil {
@@ -135,7 +135,7 @@ func TestRevertCrashesAtEveryChange(t *testing.T) {
 		crash.mu.Lock()
 		crash.n, crash.at = 0, at
 		crash.mu.Unlock()
-		err := r.RevertToPrevious(context.Background())
+		err := r.RevertToPreviousCheckpoint(context.Background())
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}

@@ -30,9 +30,9 @@ type Checkpoint struct {
 	ClockLag       time.Duration // time that the guest's clock had lost in earlier pauses
 }
 
-// Fence durably refuses all epochs below epoch. A commit that has started to write its record
+// FenceOlderEpochs durably refuses all epochs below epoch. A commit that has started to write its record
 // completes first. A checkpoint that is still being received is lost.
-func (r *Replica) Fence(ctx context.Context, epoch uint64) error {
+func (r *Replica) FenceOlderEpochs(ctx context.Context, epoch uint64) error {
 	if err := r.fence(ctx, epoch); err != nil {
 		return fmt.Errorf("fence the replica of %s at epoch %d: %w", r.cfg.Name, epoch, err)
 	}
@@ -123,7 +123,7 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	case !r.hasMemory:
 		return nil, ErrMemoryAbsent
 	}
-	ram, err := memory.OpenFile(r.ramPath(c.RAM), c.Begin.RAMSize)
+	ram, err := memory.OpenWritableImage(r.ramPath(c.RAM), c.Begin.RAMSize)
 	if err != nil {
 		r.hasMemory = false
 		return nil, fmt.Errorf("%w: %w", ErrMemoryAbsent, err)
@@ -199,10 +199,10 @@ func (r *Replica) resumeRollback() error {
 	return nil
 }
 
-// Invalidate durably makes every checkpoint up to (epoch, sequence) unusable, because the guest was
+// InvalidateCheckpoints durably makes every checkpoint up to (epoch, sequence) unusable, because the guest was
 // stopped deliberately and must not be resumed. A newer checkpoint, from a later start of the
 // guest, remains valid.
-func (r *Replica) Invalidate(ctx context.Context, epoch, sequence uint64, reason string) error {
+func (r *Replica) InvalidateCheckpoints(ctx context.Context, epoch, sequence uint64, reason string) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("invalidate the checkpoints of %s: %w", r.cfg.Name, err)
 	}
@@ -224,10 +224,10 @@ func (r *Replica) invalidate(epoch, sequence uint64, reason string) error {
 		return err
 	}
 	next := *r.rec
-	if v := next.Void; v == nil || (Begin{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(epoch, sequence) {
-		next.Void = &Invalidation{Epoch: epoch, Sequence: sequence, Reason: reason[:min(len(reason), maxText)]}
+	if v := next.Void; v == nil || (beginMessage{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(epoch, sequence) {
+		next.Void = &invalidationMessage{Epoch: epoch, Sequence: sequence, Reason: reason[:min(len(reason), maxText)]}
 	}
-	if c := next.Commit; c != nil && !(Begin{Epoch: epoch, Sequence: sequence}).isBefore(c.Begin.Epoch, c.Begin.Sequence) {
+	if c := next.Commit; c != nil && !(beginMessage{Epoch: epoch, Sequence: sequence}).isBefore(c.Begin.Epoch, c.Begin.Sequence) {
 		next.Commit, next.Before = nil, nil
 	}
 	if err := r.writeRecord(&next); err != nil {

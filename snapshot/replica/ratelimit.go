@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Progress is the progress of the current checkpoint, or of the last checkpoint if none is being
+// SendProgress is the progress of the current checkpoint, or of the last checkpoint if none is being
 // sent.
-type Progress struct {
+type SendProgress struct {
 	Bytes      uint64 // total sent by all checkpoints
 	Pages      uint64 // pages of this checkpoint sent so far
 	TotalPages uint64
@@ -24,9 +24,9 @@ func (p *progress) begin(pages uint64) {
 }
 
 // Progress returns the progress of the checkpoint that is being sent.
-func (s *Sender) Progress() Progress {
+func (s *Sender) Progress() SendProgress {
 	total := s.progress.total.Load()
-	return Progress{Bytes: s.progress.bytes.Load(), Pages: min(s.progress.pages.Load(), total), TotalPages: total}
+	return SendProgress{Bytes: s.progress.bytes.Load(), Pages: min(s.progress.pages.Load(), total), TotalPages: total}
 }
 
 // rateLimiter delays chunks to keep the transfer below rate bytes per second.

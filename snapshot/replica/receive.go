@@ -10,10 +10,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Receive serves one checkpoint stream until it ends, and then closes it. A stream that ends
+// ReceiveCheckpoints serves one checkpoint stream until it ends, and then closes it. A stream that ends
 // between checkpoints is not an error. Several streams may be served at once, because a sender can
 // reconnect before its old connection is detected as dead.
-func (r *Replica) Receive(ctx context.Context, stream Stream) error {
+func (r *Replica) ReceiveCheckpoints(ctx context.Context, stream Stream) error {
 	r.closing.Lock()
 	if r.ctx.Err() != nil {
 		r.closing.Unlock()
@@ -44,11 +44,11 @@ func (r *Replica) Receive(ctx context.Context, stream Stream) error {
 type receiver struct {
 	replica *Replica
 	stream  Stream
-	open    bool    // a checkpoint has begun and has not ended yet
-	begin   Begin   // header of the open checkpoint
-	staged  *staged // nil if the checkpoint was refused
-	refusal error   // reported at the end of the checkpoint, when the sender reads the reply
-	chunk   Chunk   // reused to avoid allocating a buffer per chunk
+	open    bool         // a checkpoint has begun and has not ended yet
+	begin   beginMessage // header of the open checkpoint
+	staged  *staged      // nil if the checkpoint was refused
+	refusal error        // reported at the end of the checkpoint, when the sender reads the reply
+	chunk   chunkMessage // reused to avoid allocating a buffer per chunk
 }
 
 // inPrecopy reports whether the open transfer is pre-copy data.
@@ -76,17 +76,17 @@ func (in *receiver) run(ctx context.Context) error {
 	}
 }
 
-func (r *Replica) ready(ctx context.Context) (Ready, error) {
+func (r *Replica) ready(ctx context.Context) (ReadyMessage, error) {
 	if err := r.acquire(ctx); err != nil {
-		return Ready{}, err
+		return ReadyMessage{}, err
 	}
 	defer r.release()
 	if err := r.recoverIfBroken(); err != nil {
-		return Ready{}, err
+		return ReadyMessage{}, err
 	}
-	ready := Ready{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true}
+	ready := ReadyMessage{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true}
 	observe := func(epoch, sequence uint64) {
-		if (Begin{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
+		if (beginMessage{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence
 		}
 	}
@@ -103,7 +103,7 @@ func (r *Replica) ready(ctx context.Context) (Ready, error) {
 
 // handle processes one frame. An error ends the stream. A failure that affects only one checkpoint
 // is reported to the sender instead.
-func (in *receiver) handle(ctx context.Context, kind wire.Kind, body []byte) error {
+func (in *receiver) handle(ctx context.Context, kind wire.FrameKind, body []byte) error {
 	switch kind {
 	case KindBegin:
 		return in.handleBegin(ctx, body)
@@ -114,7 +114,7 @@ func (in *receiver) handle(ctx context.Context, kind wire.Kind, body []byte) err
 		}
 		return in.handlePart(in.chunk.Epoch, in.chunk.Sequence, func() error { return in.staged.addChunk(&in.chunk) })
 	case KindBlob:
-		var m Blob
+		var m blobMessage
 		if err := wire.Decode(body, &m); err != nil {
 			return err
 		}
@@ -132,7 +132,7 @@ func (in *receiver) handle(ctx context.Context, kind wire.Kind, body []byte) err
 }
 
 func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
-	var b Begin
+	var b beginMessage
 	if err := wire.Decode(body, &b); err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func (in *receiver) handlePart(epoch, sequence uint64, add func() error) error {
 }
 
 func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
-	var end End
+	var end endMessage
 	if err := wire.Decode(body, &end); err != nil {
 		return err
 	}
@@ -179,7 +179,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 		return fmt.Errorf("end of checkpoint %d/%d is out of order: %w", end.Epoch, end.Sequence, errProtocol)
 	}
 	acknowledge := sync.OnceValue(func() error {
-		return in.stream.Send(KindAck, Ack{Epoch: end.Epoch, Sequence: end.Sequence})
+		return in.stream.Send(KindAck, ackMessage{Epoch: end.Epoch, Sequence: end.Sequence})
 	})
 	err, committed := in.refusal, false
 	if err == nil {
@@ -201,7 +201,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 }
 
 func (in *receiver) handleInvalidate(ctx context.Context, body []byte) error {
-	var v Invalidation
+	var v invalidationMessage
 	if err := wire.Decode(body, &v); err != nil {
 		return err
 	}
@@ -211,16 +211,16 @@ func (in *receiver) handleInvalidate(ctx context.Context, body []byte) error {
 	if in.open {
 		return fmt.Errorf("invalidation during a checkpoint: %w", errProtocol)
 	}
-	if err := in.replica.Invalidate(ctx, v.Epoch, v.Sequence, v.Reason); err != nil {
+	if err := in.replica.InvalidateCheckpoints(ctx, v.Epoch, v.Sequence, v.Reason); err != nil {
 		return in.refuse(v.Epoch, v.Sequence, err)
 	}
-	return in.stream.Send(KindInvalidated, Ack{Epoch: v.Epoch, Sequence: v.Sequence})
+	return in.stream.Send(KindInvalidated, ackMessage{Epoch: v.Epoch, Sequence: v.Sequence})
 }
 
 // handleConnections stores the guest's open network connections for a failover. The list is not
 // persisted, because the clients would time out before a restarted agent could use it.
 func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
-	var m Connections
+	var m connectionsMessage
 	if err := wire.Decode(body, &m); err != nil {
 		return err
 	}
@@ -241,7 +241,7 @@ func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 func (in *receiver) refuse(epoch, sequence uint64, err error) error {
 	in.replica.cfg.Log.Warn("checkpoint refused", "guest", in.replica.cfg.Name, "epoch", epoch, "sequence", sequence, "error", err)
 	reason := err.Error()
-	return in.stream.Send(KindRefused, Refused{Epoch: epoch, Sequence: sequence, Code: codeOf(err), Reason: reason[:min(len(reason), maxText)]})
+	return in.stream.Send(KindRefused, refusedMessage{Epoch: epoch, Sequence: sequence, Code: codeOf(err), Reason: reason[:min(len(reason), maxText)]})
 }
 
 // discardStaged discards the staged checkpoint, if there is one.

@@ -20,10 +20,10 @@ import (
 // record is the complete durable state of a replica. It is stored in one file that is replaced by
 // rename, so its fields are always consistent with each other.
 type record struct {
-	Floor  uint64        `msgpack:"floor"` // lower epochs are refused
-	Void   *Invalidation `msgpack:"void"`
-	Commit *commit       `msgpack:"commit"`
-	Before *commit       `msgpack:"before,omitempty"` // previous checkpoint; its Delta is the reverse delta
+	Floor  uint64               `msgpack:"floor"` // lower epochs are refused
+	Void   *invalidationMessage `msgpack:"void"`
+	Commit *commit              `msgpack:"commit"`
+	Before *commit              `msgpack:"before,omitempty"` // previous checkpoint; its Delta is the reverse delta
 	// Rolling is the checkpoint that a promotion is rolling all disks back to, or 0. While it is
 	// set, no disk may be used until the rollback is complete.
 	Rolling uint64 `msgpack:"rolling,omitempty"`
@@ -34,17 +34,17 @@ type record struct {
 
 // commit describes a committed checkpoint.
 type commit struct {
-	Begin    Begin  `msgpack:"begin"`
-	End      End    `msgpack:"end"`
-	BootID   string `msgpack:"boot_id"`
-	RAM      string `msgpack:"ram"`   // file name in the RAM directory
-	Delta    string `msgpack:"delta"` // staged file to apply to RAM; empty for a full image
-	BlobData []byte `msgpack:"blob"`
+	Begin    beginMessage `msgpack:"begin"`
+	End      endMessage   `msgpack:"end"`
+	BootID   string       `msgpack:"boot_id"`
+	RAM      string       `msgpack:"ram"`   // file name in the RAM directory
+	Delta    string       `msgpack:"delta"` // staged file to apply to RAM; empty for a full image
+	BlobData []byte       `msgpack:"blob"`
 }
 
 func (c *commit) pages() uint64 { return c.Begin.pages() }
 
-func (b Begin) pages() uint64 { return uint64(b.RAMSize) / memory.PageSize }
+func (b beginMessage) pages() uint64 { return uint64(b.RAMSize) / memory.PageSize }
 
 const (
 	recordName    = "checkpoint"

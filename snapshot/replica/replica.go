@@ -74,13 +74,13 @@ type Replica struct {
 
 	lock           chan struct{} // the commit lock; holds one token
 	rec            *record
-	highestStarted Begin  // highest (epoch, sequence) started
-	hasMemory      bool   // the RAM file holds rec.Commit
-	promoted       bool   // this process has called Promote
-	rolledBack     bool   // the disks have been rolled back and released
-	broken         error  // a commit failed after its rename, so load must run again
-	loads          uint64 // how often load has cleaned the RAM directory
-	volatile       bool   // rec is stored on tmpfs rather than durably; see volatile.go
+	highestStarted beginMessage // highest (epoch, sequence) started
+	hasMemory      bool         // the RAM file holds rec.Commit
+	promoted       bool         // this process has called Promote
+	rolledBack     bool         // the disks have been rolled back and released
+	broken         error        // a commit failed after its rename, so load must run again
+	loads          uint64       // how often load has cleaned the RAM directory
+	volatile       bool         // rec is stored on tmpfs rather than durably; see volatile.go
 	views          viewState
 
 	incomingFile   string // file for an incoming full image; see PrepareRAMFile
@@ -253,7 +253,7 @@ func (r *Replica) removeFiles(keep ...string) error {
 
 // fileName returns the name of a file in the RAM directory. suffix is "ram", "delta", "undo" or
 // "record".
-func (r *Replica) fileName(b Begin, suffix string) string {
+func (r *Replica) fileName(b beginMessage, suffix string) string {
 	return fmt.Sprintf("%s-%016x-%016x.%s", r.cfg.Name, b.Epoch, b.Sequence, suffix)
 }
 

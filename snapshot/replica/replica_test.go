@@ -121,7 +121,7 @@ func TestLostAcknowledgement(t *testing.T) {
 	l.lose = KindAck
 	src.dirtyPages(40)
 	out := src.pause()
-	if _, err := src.sender.Send(t.Context(), out); !errors.Is(err, ErrLink) {
+	if _, err := src.sender.SendCheckpoint(t.Context(), out); !errors.Is(err, ErrLink) {
 		t.Fatal(err)
 	}
 	<-done
@@ -129,7 +129,7 @@ func TestLostAcknowledgement(t *testing.T) {
 		t.Fatalf("status %+v", got)
 	}
 	src.attach(r)
-	if src.copy.Pending() != 0 || src.sender.root == 0 {
+	if src.copy.PendingPages() != 0 || src.sender.root == 0 {
 		t.Error("pages that arrived are to be sent again")
 	}
 	// Lose another Ack, and pause the guest again before reconnecting. The pages of that pause must
@@ -142,7 +142,7 @@ func TestLostAcknowledgement(t *testing.T) {
 	src.dirtyPages(40)
 	out = src.pause()
 	src.attach(r)
-	if _, err := src.sender.Send(t.Context(), out); err != nil {
+	if _, err := src.sender.SendCheckpoint(t.Context(), out); err != nil {
 		t.Fatal(err)
 	}
 	_ = r.Close()
@@ -172,7 +172,7 @@ func TestPromoteRefusesCheckpointInFlight(t *testing.T) {
 	src.dirtyPages(10)
 	out := src.pause()
 	go func() {
-		_, err := src.sender.Send(context.Background(), out)
+		_, err := src.sender.SendCheckpoint(context.Background(), out)
 		result <- err
 	}()
 	<-waiting // all frames have arrived, and the commit is waiting for the disks
@@ -210,7 +210,7 @@ func TestPromoteWaitsForACommit(t *testing.T) {
 	src.attach(r)
 	out := src.pause()
 	sent := make(chan error, 1)
-	go func() { _, err := src.sender.Send(context.Background(), out); sent <- err }()
+	go func() { _, err := src.sender.SendCheckpoint(context.Background(), out); sent <- err }()
 	<-syncing
 	short, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
@@ -306,7 +306,7 @@ func TestInvalidate(t *testing.T) {
 	r := mustOpen(t, cfg)
 	src.attach(r)
 	first, _ := src.mustCheckpoint()
-	if err := src.sender.Invalidate(t.Context(), "guest was shut down"); err != nil {
+	if err := src.sender.InvalidateCheckpoints(t.Context(), "guest was shut down"); err != nil {
 		t.Fatal(err)
 	}
 	_ = r.Close()
@@ -324,13 +324,13 @@ func TestInvalidate(t *testing.T) {
 	r = mustOpen(t, cfg)
 	src.attach(r)
 	second, _ := src.mustCheckpoint()
-	if err := r.Invalidate(t.Context(), 5, first, "late"); err != nil {
+	if err := r.InvalidateCheckpoints(t.Context(), 5, first, "late"); err != nil {
 		t.Fatal(err)
 	}
 	if s := mustStatus(t, r); !s.Complete || s.Sequence != second {
 		t.Errorf("a late void took a newer checkpoint: %+v", s)
 	}
-	if err := r.Invalidate(t.Context(), 3, 99, "older"); !errors.Is(err, errStaleEpoch) {
+	if err := r.InvalidateCheckpoints(t.Context(), 3, 99, "older"); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("void of a fenced epoch: %v", err)
 	}
 	_ = r.Close()
@@ -405,26 +405,26 @@ func TestRefusals(t *testing.T) {
 	src.attach(r)
 	src.mustCheckpoint()
 	n, _ := src.mustCheckpoint()
-	good := Begin{Epoch: 3, Sequence: n + 1, Base: n, Root: 1, RAMSize: ramPages * memory.PageSize, Spec: []byte("spec")}
+	good := beginMessage{Epoch: 3, Sequence: n + 1, Base: n, Root: 1, RAMSize: ramPages * memory.PageSize, Spec: []byte("spec")}
 	for name, tc := range map[string]struct {
-		change func(*Begin)
+		change func(*beginMessage)
 		want   error
 	}{
-		"older epoch":     {func(b *Begin) { b.Epoch = 2 }, errStaleEpoch},
-		"same sequence":   {func(b *Begin) { b.Sequence, b.Base = n, n-1 }, errSequenceUsed},
-		"base to come":    {func(b *Begin) { b.Sequence, b.Base = n+5, n+4 }, errNeedFull},
-		"other root":      {func(b *Begin) { b.Root = 2 }, errNeedFull},
-		"new epoch":       {func(b *Begin) { b.Epoch = 4 }, errNeedFull},
-		"other size":      {func(b *Begin) { b.RAMSize *= 2 }, errNeedFull},
-		"other spec":      {func(b *Begin) { b.Spec = nil }, errNeedFull},
-		"too large":       {func(b *Begin) { b.RAMSize *= 4 }, memory.ErrSize},
-		"odd size":        {func(b *Begin) { b.RAMSize++ }, memory.ErrSize},
-		"full with root":  {func(b *Begin) { b.Base = 0 }, errProtocol},
-		"delta and root":  {func(b *Begin) { b.Root = b.Sequence }, errProtocol},
-		"base after it":   {func(b *Begin) { b.Base = b.Sequence }, errProtocol},
-		"zero epoch":      {func(b *Begin) { b.Epoch = 0 }, errProtocol},
-		"long run state":  {func(b *Begin) { b.RunState = strings.Repeat("x", maxText+1) }, errProtocol},
-		"base below root": {func(b *Begin) { b.Base, b.Root = 1, 2 }, errNeedFull},
+		"older epoch":     {func(b *beginMessage) { b.Epoch = 2 }, errStaleEpoch},
+		"same sequence":   {func(b *beginMessage) { b.Sequence, b.Base = n, n-1 }, errSequenceUsed},
+		"base to come":    {func(b *beginMessage) { b.Sequence, b.Base = n+5, n+4 }, errNeedFull},
+		"other root":      {func(b *beginMessage) { b.Root = 2 }, errNeedFull},
+		"new epoch":       {func(b *beginMessage) { b.Epoch = 4 }, errNeedFull},
+		"other size":      {func(b *beginMessage) { b.RAMSize *= 2 }, errNeedFull},
+		"other spec":      {func(b *beginMessage) { b.Spec = nil }, errNeedFull},
+		"too large":       {func(b *beginMessage) { b.RAMSize *= 4 }, memory.ErrSize},
+		"odd size":        {func(b *beginMessage) { b.RAMSize++ }, memory.ErrSize},
+		"full with root":  {func(b *beginMessage) { b.Base = 0 }, errProtocol},
+		"delta and root":  {func(b *beginMessage) { b.Root = b.Sequence }, errProtocol},
+		"base after it":   {func(b *beginMessage) { b.Base = b.Sequence }, errProtocol},
+		"zero epoch":      {func(b *beginMessage) { b.Epoch = 0 }, errProtocol},
+		"long run state":  {func(b *beginMessage) { b.RunState = strings.Repeat("x", maxText+1) }, errProtocol},
+		"base below root": {func(b *beginMessage) { b.Base, b.Root = 1, 2 }, errNeedFull},
 	} {
 		b := good
 		tc.change(&b)
@@ -447,20 +447,20 @@ func TestRefusals(t *testing.T) {
 // TestCorruptionInTransit checks that corrupted data is refused and costs only one checkpoint.
 func TestCorruptionInTransit(t *testing.T) {
 	var earlier []byte // a valid chunk of the previous checkpoint
-	for name, damage := range map[string]func(kind wire.Kind, m any){
-		"a bit of a chunk": func(kind wire.Kind, m any) {
+	for name, damage := range map[string]func(kind wire.FrameKind, m any){
+		"a bit of a chunk": func(kind wire.FrameKind, m any) {
 			if kind == KindChunk {
-				m.(*Chunk).Data[100] ^= 1
+				m.(*chunkMessage).Data[100] ^= 1
 			}
 		},
-		"another chunk": func(kind wire.Kind, m any) {
+		"another chunk": func(kind wire.FrameKind, m any) {
 			if kind == KindChunk {
-				m.(*Chunk).Data = earlier
+				m.(*chunkMessage).Data = earlier
 			}
 		},
-		"device state and its sum": func(kind wire.Kind, m any) {
+		"device state and its sum": func(kind wire.FrameKind, m any) {
 			if kind == KindEnd {
-				m.(End).BlobSum[3] ^= 1
+				m.(endMessage).BlobSum[3] ^= 1
 			}
 		},
 	} {
@@ -468,9 +468,9 @@ func TestCorruptionInTransit(t *testing.T) {
 		src := newSource(t, 14, 3, cfg.Disks.(testDisks))
 		r := mustOpen(t, cfg)
 		l, _ := src.attach(r)
-		l.alter = func(kind wire.Kind, m any) {
+		l.alter = func(kind wire.FrameKind, m any) {
 			if kind == KindChunk {
-				earlier = bytes.Clone(m.(*Chunk).Data)
+				earlier = bytes.Clone(m.(*chunkMessage).Data)
 			}
 		}
 		src.mustCheckpoint()

@@ -11,13 +11,13 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Send sends a checkpoint whose pages have all been copied, and waits for the acknowledgement.
+// SendCheckpoint sends a checkpoint whose pages have all been copied, and waits for the acknowledgement.
 // After ErrLink the stream is closed and it is unknown whether the checkpoint was committed. After
 // a refusal the stream remains usable. errNeedFull makes the next checkpoint a full image.
 // errStaleEpoch and ErrPromoted mean that the replica accepts no more checkpoints.
-func (s *Sender) Send(ctx context.Context, out Outgoing) (sent SendStats, err error) {
-	if sent, err = s.send(ctx, out); err != nil {
-		return sent, fmt.Errorf("send checkpoint %d/%d: %w", s.cfg.Epoch, out.Sequence, err)
+func (s *Sender) SendCheckpoint(ctx context.Context, checkpoint OutgoingCheckpoint) (sent SendStats, err error) {
+	if sent, err = s.send(ctx, checkpoint); err != nil {
+		return sent, fmt.Errorf("send checkpoint %d/%d: %w", s.cfg.Epoch, checkpoint.Sequence, err)
 	}
 	return sent, nil
 }
@@ -33,8 +33,8 @@ func (s *Sender) withIdleTimeout(ctx context.Context) (_ context.Context, end fu
 
 // transfer accumulates what has been sent for one checkpoint, including its pre-copy data.
 type transfer struct {
-	memory.Summary
-	begin        Begin
+	memory.EncodeSummary
+	begin        beginMessage
 	digest       *memory.Digest
 	bulk         bool          // the transfer yields to other guests' deltas
 	urgent       bool          // the guest is paused for the transfer, so the rate limit does not apply
@@ -42,12 +42,12 @@ type transfer struct {
 	idleSince    time.Time     // when the last batch of pre-copy data was sent
 }
 
-func newTransfer(b Begin) *transfer { return &transfer{begin: b, digest: memory.NewDigest()} }
+func newTransfer(b beginMessage) *transfer { return &transfer{begin: b, digest: memory.NewDigest()} }
 
 // header returns a checkpoint header with the fields that a checkpoint shares with its pre-copy
 // data.
-func (s *Sender) header(sequence uint64, outdated bool) Begin {
-	b := Begin{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.Copy.Image().Size(), Spec: s.cfg.SpecHash}
+func (s *Sender) header(sequence uint64, outdated bool) beginMessage {
+	b := beginMessage{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.Copy.Image().Size(), Spec: s.cfg.SpecHash}
 	if s.root == 0 {
 		b.Base, b.Root, b.Needs = 0, sequence, s.fullImageSize
 	}
@@ -57,16 +57,16 @@ func (s *Sender) header(sequence uint64, outdated bool) Begin {
 // errIncomplete means that dirty pages remain uncopied, so the buffer is not a consistent state.
 var errIncomplete = errors.New("pages of the guest were not copied")
 
-func (s *Sender) send(ctx context.Context, out Outgoing) (SendStats, error) {
+func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, error) {
 	switch {
 	case s.stream == nil:
 		return SendStats{}, fmt.Errorf("no stream: %w", ErrLink)
 	case out.Sequence == 0 || out.Sequence > s.lastSequence.Load() || out.Sequence <= s.base || out.Sequence <= s.pending.Sequence:
 		return SendStats{}, fmt.Errorf("the sequence is not the last one issued, %d: %w", s.lastSequence.Load(), errSequenceUsed)
-	case s.cfg.Copy.Pending() > 0:
+	case s.cfg.Copy.PendingPages() > 0:
 		return SendStats{}, errIncomplete
 	case s.peerHasStalePrecopy: // the peer drops abandoned pre-copy data only when new pre-copy data arrives
-		if err := s.Flush(ctx, out); err != nil {
+		if err := s.SendPreCopy(ctx, out); err != nil {
 			return SendStats{}, err
 		}
 	}
@@ -90,7 +90,7 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (SendStats, error) {
 		if sent.DeviceStateBytes, err = s.transmit(ctx, out, flow); err != nil {
 			return err
 		}
-		sent.Summary, sent.WriteTime = flow.Summary, flow.took+time.Since(started)
+		sent.EncodeSummary, sent.WriteTime = flow.EncodeSummary, flow.took+time.Since(started)
 		err = s.readReply(KindAck, b)
 		s.compression.end(time.Now())
 		return err
@@ -108,15 +108,15 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (SendStats, error) {
 	return sent, err
 }
 
-// SendConnections sends the guest's open connections to the peer. Call it between checkpoints.
-func (s *Sender) SendConnections(ctx context.Context, connections []byte) error {
+// SendGuestConnections sends the guest's open connections to the peer. Call it between checkpoints.
+func (s *Sender) SendGuestConnections(ctx context.Context, connections []byte) error {
 	if s.stream == nil || !s.peerAcceptsConnections {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
 	err := s.withStream(ctx, func() error {
-		return s.stream.Send(KindConnections, Connections{Epoch: s.cfg.Epoch, Open: connections})
+		return s.stream.Send(KindConnections, connectionsMessage{Epoch: s.cfg.Epoch, Open: connections})
 	})
 	if err != nil {
 		return fmt.Errorf("send the guest's connections: %w", err)
@@ -126,11 +126,11 @@ func (s *Sender) SendConnections(ctx context.Context, connections []byte) error 
 
 // offerEmptyImage begins and immediately ends a full image that does not fit on the peer. The peer
 // replies with a refusal and may discard its outdated image.
-func (s *Sender) offerEmptyImage(b Begin) error {
+func (s *Sender) offerEmptyImage(b beginMessage) error {
 	if err := s.stream.Send(KindBegin, b); err != nil {
 		return err
 	}
-	if err := s.stream.Send(KindEnd, End{Epoch: b.Epoch, Sequence: b.Sequence}); err != nil {
+	if err := s.stream.Send(KindEnd, endMessage{Epoch: b.Epoch, Sequence: b.Sequence}); err != nil {
 		return err
 	}
 	if err := s.readReply(KindAck, b); err != nil {
@@ -140,7 +140,7 @@ func (s *Sender) offerEmptyImage(b Begin) error {
 }
 
 // transmit writes the frames of a checkpoint and returns the size of the device state as sent.
-func (s *Sender) transmit(ctx context.Context, out Outgoing, flow *transfer) (stateBytes int, err error) {
+func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *transfer) (stateBytes int, err error) {
 	b := flow.begin
 	if err := s.sendBegin(b); err != nil {
 		return 0, err
@@ -155,7 +155,7 @@ func (s *Sender) transmit(ctx context.Context, out Outgoing, flow *transfer) (st
 	}
 	for off := 0; off < len(blob); off += blobPartSize {
 		part := blob[off:min(off+blobPartSize, len(blob))]
-		if err := s.stream.Send(KindBlob, Blob{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
+		if err := s.stream.Send(KindBlob, blobMessage{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
 			return 0, err
 		}
 	}
@@ -165,12 +165,12 @@ func (s *Sender) transmit(ctx context.Context, out Outgoing, flow *transfer) (st
 			return 0, err
 		}
 	}
-	return len(blob), s.stream.Send(KindEnd, End{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: flow.Chunks,
+	return len(blob), s.stream.Send(KindEnd, endMessage{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: flow.Chunks,
 		Pages: flow.Pages, Zeros: flow.Zeros, Checksum: flow.Checksum, BlobSum: blobSum[:], Packed: compressed})
 }
 
 // sendBegin writes the first frame of a checkpoint or of its pre-copy data.
-func (s *Sender) sendBegin(b Begin) error {
+func (s *Sender) sendBegin(b beginMessage) error {
 	if b.Base == 0 && s.peerAcceptsS2 {
 		s.compression.startCompressed()
 	}
@@ -185,7 +185,7 @@ func (s *Sender) sendPages(ctx context.Context, flow *transfer) error {
 	defer buffer.Reset()
 	sum, err := s.encoder.Encode(ctx, buffer, memory.EncodeOptions{ShouldCompress: s.shouldCompress, UseS2: s.useFastCodec},
 		func(chunk memory.Chunk) error {
-			m := Chunk{Epoch: b.Epoch, Sequence: b.Sequence, Index: flow.Chunks, Data: chunk}
+			m := chunkMessage{Epoch: b.Epoch, Sequence: b.Sequence, Index: flow.Chunks, Data: chunk}
 			flow.Chunks++
 			flow.digest.Add(chunk)
 			waiting := time.Now()
@@ -200,9 +200,9 @@ func (s *Sender) sendPages(ctx context.Context, flow *transfer) error {
 			s.compression.excludeIdle(time.Since(waiting))
 			s.idleTimer.Reset(s.cfg.AckTimeout)
 			err := s.stream.Send(KindChunk, &m)
-			s.compression.addChunk(chunk.PageBytes(), len(chunk), time.Now())
+			s.compression.addChunk(chunk.UncompressedBytes(), len(chunk), time.Now())
 			s.progress.bytes.Add(uint64(len(chunk)))
-			s.progress.pages.Add(uint64(chunk.PageBytes() / memory.PageSize))
+			s.progress.pages.Add(uint64(chunk.UncompressedBytes() / memory.PageSize))
 			return err
 		})
 	flow.Pages, flow.Zeros, flow.Bytes, flow.Checksum = flow.Pages+sum.Pages, flow.Zeros+sum.Zeros, flow.Bytes+sum.Bytes, flow.digest.Sum()
@@ -223,14 +223,14 @@ type refusedError struct{ error }
 func (e refusedError) Unwrap() error { return e.error }
 
 // readReply reads the reply to a KindEnd or KindInvalidate frame.
-func (s *Sender) readReply(want wire.Kind, b Begin) error {
+func (s *Sender) readReply(want wire.FrameKind, b beginMessage) error {
 	kind, body, err := s.stream.Receive()
 	if err != nil {
 		return err
 	}
 	switch kind {
 	case want:
-		var ack Ack
+		var ack ackMessage
 		if err := wire.Decode(body, &ack); err != nil {
 			return err
 		}
@@ -239,7 +239,7 @@ func (s *Sender) readReply(want wire.Kind, b Begin) error {
 		}
 		return nil
 	case KindRefused:
-		var refused Refused
+		var refused refusedMessage
 		if err := wire.Decode(body, &refused); err != nil {
 			return err
 		}
@@ -251,18 +251,18 @@ func (s *Sender) readReply(want wire.Kind, b Begin) error {
 	return fmt.Errorf("kind %d instead of an answer: %w", kind, errProtocol)
 }
 
-// Invalidate tells the replica that no checkpoint sent so far may be resumed.
-func (s *Sender) Invalidate(ctx context.Context, reason string) error {
+// InvalidateCheckpoints tells the replica that no checkpoint sent so far may be resumed.
+func (s *Sender) InvalidateCheckpoints(ctx context.Context, reason string) error {
 	if s.stream == nil {
 		return fmt.Errorf("invalidate the replica's checkpoints: no stream: %w", ErrLink)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
-	b := Begin{Epoch: s.cfg.Epoch, Sequence: max(s.lastSequence.Load(), s.peerHighest)}
+	b := beginMessage{Epoch: s.cfg.Epoch, Sequence: max(s.lastSequence.Load(), s.peerHighest)}
 	s.resetToFull()
 	s.peerHasStalePrecopy = false // the peer discards pre-copy data whatever it replies
 	err := s.withStream(ctx, func() error {
-		if err := s.stream.Send(KindInvalidate, Invalidation{Epoch: b.Epoch, Sequence: b.Sequence, Reason: reason}); err != nil {
+		if err := s.stream.Send(KindInvalidate, invalidationMessage{Epoch: b.Epoch, Sequence: b.Sequence, Reason: reason}); err != nil {
 			return err
 		}
 		return s.readReply(KindInvalidated, b)

@@ -16,8 +16,8 @@ import (
 // acknowledgement.
 const defaultAckTimeout = 30 * time.Second
 
-// Sequencer issues the sequence numbers of checkpoints.
-type Sequencer interface {
+// SequenceSource issues the sequence numbers of checkpoints.
+type SequenceSource interface {
 	// Next returns a number greater than above. It never returns the same number twice.
 	Next(above uint64) (uint64, error)
 }
@@ -27,11 +27,11 @@ type SenderConfig struct {
 	Epoch      uint64
 	SpecHash   []byte         // hash of the spec that the guest runs with
 	Copy       *memory.Copier // the caller fills its buffer, and the Sender drains it
-	Sequencer  Sequencer
-	Share      *LinkShare    // shared by this node's senders; may be nil
-	Rate       func() int64  // current rate limit in bytes per second; nil or 0 for no limit
-	AckTimeout time.Duration // 0 means defaultAckTimeout
-	Log        *slog.Logger  // nil disables logging
+	Sequencer  SequenceSource
+	Share      *BandwidthArbiter // shared by this node's senders; may be nil
+	Rate       func() int64      // current rate limit in bytes per second; nil or 0 for no limit
+	AckTimeout time.Duration     // 0 means defaultAckTimeout
+	Log        *slog.Logger      // nil disables logging
 
 	compressAlways bool // for tests; compress even if it is slower
 }
@@ -48,7 +48,7 @@ type Sender struct {
 	stream                     Stream
 	encoder                    *memory.Encoder
 	unconfirmed                *memory.PageSet // pages sent but not confirmed
-	pending                    Begin           // header of the checkpoint that has the unconfirmed pages; Sequence is 0 if there is none
+	pending                    beginMessage    // header of the checkpoint that has the unconfirmed pages; Sequence is 0 if there is none
 	base                       uint64          // last sequence known to be committed
 	root                       uint64          // full image that deltas build on; 0 if a full image is next
 	lastSequence               atomic.Uint64   // last number issued; atomic because a snapshot may take one while checkpoints are being invalidated
@@ -70,9 +70,9 @@ type Sender struct {
 	progress                   progress
 }
 
-// Outgoing describes a checkpoint to send. Its RAM pages are in the Copier's buffer or have already
+// OutgoingCheckpoint describes a checkpoint to send. Its RAM pages are in the Copier's buffer or have already
 // been sent as pre-copy data.
-type Outgoing struct {
+type OutgoingCheckpoint struct {
 	Sequence    uint64 // from NextSequence
 	DeviceState []byte
 	RunState    string // QEMU's run state before the pause
@@ -97,7 +97,7 @@ type Outgoing struct {
 
 // SendStats describes the cost of sending a checkpoint.
 type SendStats struct {
-	memory.Summary
+	memory.EncodeSummary
 	Full             bool
 	DeviceStateBytes int           // size of the device state as sent
 	Duration         time.Duration // from the first frame to the acknowledgement
@@ -119,16 +119,16 @@ func NewSender(cfg SenderConfig) (*Sender, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Sender{cfg: cfg, encoder: encoder, unconfirmed: memory.NewPageSet(cfg.Copy.Image().Pages()), limiter: rateLimiter{rate: cfg.Rate}}, nil
+	return &Sender{cfg: cfg, encoder: encoder, unconfirmed: memory.NewPageSet(cfg.Copy.Image().PageCount()), limiter: rateLimiter{rate: cfg.Rate}}, nil
 }
 
 // Attach switches the Sender to a new stream and reads the replica's state.
-func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
+func (s *Sender) Attach(ctx context.Context, stream Stream) (ReadyMessage, error) {
 	s.detach()
 	s.stream = stream
 	greeting, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
-	var ready Ready
+	var ready ReadyMessage
 	if err := s.withStream(greeting, func() error {
 		kind, body, err := stream.Receive()
 		if err != nil {
@@ -139,7 +139,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 		}
 		return wire.Decode(body, &ready)
 	}); err != nil {
-		return Ready{}, fmt.Errorf("attach to the replica: %w", err)
+		return ReadyMessage{}, fmt.Errorf("attach to the replica: %w", err)
 	}
 	if ready.Floor > s.cfg.Epoch || ready.Epoch > s.cfg.Epoch {
 		s.detach()
@@ -158,7 +158,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 
 // reconcile determines whether the last checkpoint was committed and whether the replica still
 // holds the base for the next delta.
-func (s *Sender) reconcile(ready Ready) {
+func (s *Sender) reconcile(ready ReadyMessage) {
 	same := ready.Epoch == s.cfg.Epoch && ready.Memory
 	if ready.Newest == s.cfg.Epoch {
 		s.peerHighest = max(s.peerHighest, ready.Highest)
@@ -179,21 +179,21 @@ func (s *Sender) resolvePending(committed bool) {
 	case committed:
 		s.base, s.root, s.fullImageSize, s.wantFull, s.peerHasImage = s.pending.Sequence, s.pending.Root, 0, false, true
 	case s.root != 0:
-		s.cfg.Copy.Invalidate(s.unconfirmed)
+		s.cfg.Copy.MarkForRecopy(s.unconfirmed)
 	case s.unconfirmed.Len() > 0:
 		s.resetToFull()
 	}
 	s.unconfirmed.Reset()
-	s.pending = Begin{}
+	s.pending = beginMessage{}
 }
 
 // resetToFull makes the next checkpoint a full image. The next pre-copy transfer replaces any open
 // transfer.
 func (s *Sender) resetToFull() {
-	s.cfg.Copy.Restart()
+	s.cfg.Copy.ResetToEmptyDestination()
 	s.unconfirmed.Reset()
 	s.peerHasStalePrecopy = s.peerHasStalePrecopy || s.precopyTransfer != nil
-	s.pending, s.precopyTransfer, s.root, s.fullImageSize = Begin{}, nil, 0, 0
+	s.pending, s.precopyTransfer, s.root, s.fullImageSize = beginMessage{}, nil, 0, 0
 }
 
 // NextSequence issues the sequence number of the next checkpoint. A number is never issued twice.
@@ -220,8 +220,8 @@ func (s *Sender) detach() {
 func (s *Sender) Close() error {
 	s.detach()
 	buffer := s.cfg.Copy.Buffer()
-	s.cfg.Copy.Invalidate(buffer.Pages())
+	s.cfg.Copy.MarkForRecopy(buffer.Pages())
 	buffer.Reset()
-	buffer.Trim(0)
+	buffer.FreeUnused(0)
 	return nil
 }

@@ -19,28 +19,28 @@ const (
 	bulkPages = 16 << 10
 )
 
-// LinkShare divides the link to the peer among all senders of a node. Full images yield to deltas,
+// BandwidthArbiter divides the link to the peer among all senders of a node. Full images yield to deltas,
 // because a late delta increases the work that a protected guest would lose in a failover. Full
 // images still get at least an eighth of the deltas' rate. Deltas do not wait for each other; their
 // connections share the link evenly.
 //
-// LinkShare is safe for concurrent use. A nil *LinkShare imposes no limit.
-type LinkShare struct {
+// BandwidthArbiter is safe for concurrent use. A nil *BandwidthArbiter imposes no limit.
+type BandwidthArbiter struct {
 	mu      sync.Mutex
 	deltas  int           // number of deltas in progress
 	credit  int64         // bytes that full images may send despite the deltas
 	changed chan struct{} // closed when deltas or credit changes
 }
 
-// NewLinkShare returns a LinkShare with no transfers in progress.
-func NewLinkShare() *LinkShare { return &LinkShare{changed: make(chan struct{})} }
+// NewBandwidthArbiter returns a BandwidthArbiter with no transfers in progress.
+func NewBandwidthArbiter() *BandwidthArbiter { return &BandwidthArbiter{changed: make(chan struct{})} }
 
 // begin registers a transfer. The caller must call end afterwards.
-func (s *LinkShare) begin(bulk bool) { s.count(bulk, 1) }
+func (s *BandwidthArbiter) begin(bulk bool) { s.count(bulk, 1) }
 
-func (s *LinkShare) end(bulk bool) { s.count(bulk, -1) }
+func (s *BandwidthArbiter) end(bulk bool) { s.count(bulk, -1) }
 
-func (s *LinkShare) count(bulk bool, by int) {
+func (s *BandwidthArbiter) count(bulk bool, by int) {
 	if s == nil || bulk {
 		return
 	}
@@ -51,13 +51,13 @@ func (s *LinkShare) count(bulk bool, by int) {
 }
 
 // notify wakes the waiting full images. The caller holds mu.
-func (s *LinkShare) notify() {
+func (s *BandwidthArbiter) notify() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
 
 // waitForChunk waits until a chunk of the given size may be sent.
-func (s *LinkShare) waitForChunk(ctx context.Context, bulk bool, bytes int) error {
+func (s *BandwidthArbiter) waitForChunk(ctx context.Context, bulk bool, bytes int) error {
 	if s == nil {
 		return nil
 	}
@@ -87,7 +87,7 @@ func (s *LinkShare) waitForChunk(ctx context.Context, bulk bool, bytes int) erro
 
 // tryBulk reports whether a chunk of a full image may be sent now. If not, it returns a channel to
 // wait on.
-func (s *LinkShare) tryBulk(bytes int64) (ok bool, changed <-chan struct{}) {
+func (s *BandwidthArbiter) tryBulk(bytes int64) (ok bool, changed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {

@@ -28,8 +28,8 @@ func (p *pipe) write(bytes int, full bool) {
 	}
 }
 
-// send simulates one transfer through a LinkShare and the link.
-func (p *pipe) send(ctx context.Context, s *LinkShare, bulk bool, bytes int) error {
+// send simulates one transfer through a BandwidthArbiter and the link.
+func (p *pipe) send(ctx context.Context, s *BandwidthArbiter, bulk bool, bytes int) error {
 	const chunk = 256 << 10
 	s.begin(bulk)
 	defer s.end(bulk)
@@ -49,9 +49,9 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 	for _, share := range []bool{false, true} {
 		t.Run(fmt.Sprintf("share=%v", share), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var s *LinkShare
+				var s *BandwidthArbiter
 				if share {
-					s = NewLinkShare()
+					s = NewBandwidthArbiter()
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 				defer cancel()
@@ -101,7 +101,7 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 // image.
 func TestFullImageGetsAnEighth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewLinkShare()
+		s := NewBandwidthArbiter()
 		ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 		defer cancel()
 		p := &pipe{turn: make(chan struct{}, 1), rate: 8 << 20}

@@ -26,7 +26,7 @@ func (r *Replica) spaceForImage() int64 {
 	}
 	available := r.cfg.SpareMemory()
 	if r.hasMemory {
-		if allocated, err := memory.Allocated(r.ramPath(r.rec.Commit.RAM)); err == nil {
+		if allocated, err := memory.AllocatedBytes(r.ramPath(r.rec.Commit.RAM)); err == nil {
 			available += allocated
 		}
 	}
@@ -37,7 +37,7 @@ func (r *Replica) spaceForImage() int64 {
 // image if necessary. Negative spare memory means that this host needs the current image's memory
 // back. The checkpoint is then refused, and the image is discarded once the owner has marked the
 // replica outdated. The caller holds the commit lock.
-func (r *Replica) ensureMemory(b Begin) error {
+func (r *Replica) ensureMemory(b beginMessage) error {
 	if r.cfg.SpareMemory == nil || b.Base == 0 && b.Needs <= 0 {
 		return nil
 	}
@@ -61,7 +61,7 @@ func (r *Replica) ensureMemory(b Begin) error {
 
 // freeMemoryAfterFailure discards the outdated image if a full image failed because memory ran out,
 // so that the next attempt has more memory.
-func (r *Replica) freeMemoryAfterFailure(ctx context.Context, b Begin, cause error) {
+func (r *Replica) freeMemoryAfterFailure(ctx context.Context, b beginMessage, cause error) {
 	if b.Base != 0 || !b.Outdated || !errors.Is(cause, unix.ENOSPC) {
 		return
 	}

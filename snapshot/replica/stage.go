@@ -17,7 +17,7 @@ import (
 // receiver's goroutine owns it.
 type staged struct {
 	files       files
-	begin       Begin
+	begin       beginMessage
 	loads       uint64        // Replica.loads when staging started
 	ram         *ramFile      // the RAM image; a new file for a full image
 	delta       *durable.File // chunks of a delta; nil for a full image
@@ -26,7 +26,7 @@ type staged struct {
 	decoder     *memory.Decoder
 	digest      *memory.Digest
 	buf         []byte
-	runs        []memory.Run // pages that a delta overwrites
+	runs        []memory.PageRun // pages that a delta overwrites
 
 	chunks, pages, zeros uint64
 	bytes                int64
@@ -36,18 +36,18 @@ type staged struct {
 
 // addChunk fully verifies a chunk and stages it. For a delta it also reserves memory for the pages,
 // because an allocation must not fail after the commit point.
-func (s *staged) addChunk(m *Chunk) error {
+func (s *staged) addChunk(m *chunkMessage) error {
 	if m.Index != s.chunks {
 		return fmt.Errorf("got chunk %d of checkpoint %d/%d, expected chunk %d: %w", m.Index, m.Epoch, m.Sequence, s.chunks, errProtocol)
 	}
 	chunk := memory.Chunk(m.Data)
-	var image memory.Target // a full image is written directly, since its file is unused before the commit
+	var image memory.DecodeTarget // a full image is written directly, since its file is unused before the commit
 	if s.delta == nil {
 		image = s.ram
 	}
-	err := s.decoder.CheckAndApply(chunk, func(e memory.Extent) error {
+	err := s.decoder.CheckAndApply(chunk, func(e memory.DecodedRun) error {
 		if s.delta != nil {
-			s.addRun(e.Run)
+			s.addRun(e.PageRun)
 		}
 		if e.Zero {
 			s.zeros += e.Count
@@ -94,7 +94,7 @@ func (s *staged) checkSize(added int64) error {
 	return nil
 }
 
-func (s *staged) addBlob(m *Blob) error {
+func (s *staged) addBlob(m *blobMessage) error {
 	if m.Offset != int64(len(s.blob)) {
 		return fmt.Errorf("got device state at offset %d, expected offset %d: %w", m.Offset, len(s.blob), errProtocol)
 	}
@@ -106,7 +106,7 @@ func (s *staged) addBlob(m *Blob) error {
 }
 
 // verify checks the received data against the totals and checksums in end.
-func (s *staged) verify(end *End) error {
+func (s *staged) verify(end *endMessage) error {
 	if s.delta == nil && end.Chunks == 0 && len(end.BlobSum) == 0 { // the sender only announced a full image that does not fit; see offerEmptyImage
 		return fmt.Errorf("%w when the sender asked; there is enough now", errNoMemory)
 	}
@@ -199,7 +199,7 @@ func checkDelta(delta io.ReadSeeker, c *commit) error {
 }
 
 // applyDelta writes a verified delta to the image, starting from the delta's first chunk.
-func applyDelta(delta io.ReadSeeker, decoder *memory.Decoder, target memory.Target) error {
+func applyDelta(delta io.ReadSeeker, decoder *memory.Decoder, target memory.DecodeTarget) error {
 	if _, err := delta.Seek(0, io.SeekStart); err != nil {
 		return fmt.Errorf("read staged delta: %w", err)
 	}

@@ -48,7 +48,7 @@ func (r *Replica) Status(ctx context.Context) (Status, error) {
 	s.Complete = s.HasMemory && r.broken == nil
 	if s.HasMemory {
 		s.RAMPath = r.ramPath(c.RAM)
-		bytes, err := memory.Allocated(s.RAMPath)
+		bytes, err := memory.AllocatedBytes(s.RAMPath)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return s, err
 		}

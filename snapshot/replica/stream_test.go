@@ -67,14 +67,14 @@ func TestNewStreamSupersedesOld(t *testing.T) {
 	src.mustCheckpoint()
 	old, _ := dialReady(t, r)
 	n, _ := src.sender.NextSequence()
-	stale := Begin{Epoch: 3, Sequence: n, Base: 0, Root: n, RAMSize: ramPages * memory.PageSize, Spec: []byte("spec")}
+	stale := beginMessage{Epoch: 3, Sequence: n, Base: 0, Root: n, RAMSize: ramPages * memory.PageSize, Spec: []byte("spec")}
 	if err := old.Send(KindBegin, stale); err != nil {
 		t.Fatal(err)
 	}
 	src.restart()
 	src.attach(r)
 	last, _ := src.mustCheckpoint()
-	if err := old.Send(KindEnd, End{Epoch: 3, Sequence: n, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
+	if err := old.Send(KindEnd, endMessage{Epoch: 3, Sequence: n, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
 		t.Fatal(err)
 	}
 	if kind, _, err := old.Receive(); err != nil || kind != KindRefused {
@@ -129,19 +129,19 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 	src := newSource(t, 5, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	l, _ := dialReady(t, r)
-	if err := l.Send(KindBegin, Begin{Epoch: 3, Sequence: 5, Root: 5, RAMSize: ramPages * memory.PageSize}); err != nil {
+	if err := l.Send(KindBegin, beginMessage{Epoch: 3, Sequence: 5, Root: 5, RAMSize: ramPages * memory.PageSize}); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.Send(KindBlob, Blob{Epoch: 3, Sequence: 5}); err != nil { // proves that the Begin was handled
+	if err := l.Send(KindBlob, blobMessage{Epoch: 3, Sequence: 5}); err != nil { // proves that the Begin was handled
 		t.Fatal(err)
 	}
 	armed = true
-	if err := r.Invalidate(t.Context(), 3, 2, "off"); err == nil || armed {
+	if err := r.InvalidateCheckpoints(t.Context(), 3, 2, "off"); err == nil || armed {
 		t.Fatal("the void did not fail")
 	}
 	_, _ = dialReady(t, r) // reloads the record
 	src.disks.writeMarker(t, 5)
-	if err := l.Send(KindEnd, End{Epoch: 3, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
+	if err := l.Send(KindEnd, endMessage{Epoch: 3, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
 		t.Fatal(err)
 	}
 	if kind, _, err := l.Receive(); err != nil || kind != KindRefused {
@@ -159,7 +159,7 @@ var emptySum = []byte("\xe3\xb0\xc4\x42\x98\xfc\x1c\x14\x9a\xfb\xf4\xc8\x99\x6f\
 func TestSilentPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newSource(t, 1, 1, testDisks{dir: t.TempDir()})
-		numbers, err := OpenCounter(filepath.Join(t.TempDir(), "counter"))
+		numbers, err := OpenSequenceCounter(filepath.Join(t.TempDir(), "counter"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -176,7 +176,7 @@ func TestSilentPeer(t *testing.T) {
 		near, far = net.Pipe()
 		peer := wire.NewConn(far, wire.Options{})
 		defer peer.Close()
-		go func() { _ = peer.Send(KindReady, Ready{}) }()
+		go func() { _ = peer.Send(KindReady, ReadyMessage{}) }()
 		if _, err := s.Attach(t.Context(), wire.NewConn(near, wire.Options{})); err != nil {
 			t.Fatal(err)
 		}
@@ -185,13 +185,13 @@ func TestSilentPeer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.Send(t.Context(), Outgoing{Sequence: n}); !errors.Is(err, ErrLink) || !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := s.SendCheckpoint(t.Context(), OutgoingCheckpoint{Sequence: n}); !errors.Is(err, ErrLink) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("send: %v", err)
 		}
 		if took := time.Since(started); took != 2*time.Second {
 			t.Errorf("took %v", took)
 		}
-		if _, err := s.Send(t.Context(), Outgoing{Sequence: n}); !errors.Is(err, ErrLink) {
+		if _, err := s.SendCheckpoint(t.Context(), OutgoingCheckpoint{Sequence: n}); !errors.Is(err, ErrLink) {
 			t.Errorf("send without a stream: %v", err)
 		}
 	})
@@ -202,7 +202,7 @@ func TestCounterNeverRepeats(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "counter")
 		last := uint64(0)
 		for round := range 4 {
-			c, err := OpenCounter(path)
+			c, err := OpenSequenceCounter(path)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -224,7 +224,7 @@ func TestCounterNeverRepeats(t *testing.T) {
 	if err := os.WriteFile(path, []byte("something else"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OpenCounter(path); !errors.Is(err, ErrRecord) {
+	if _, err := OpenSequenceCounter(path); !errors.Is(err, ErrRecord) {
 		t.Errorf("damaged counter: %v", err)
 	}
 }
@@ -257,7 +257,7 @@ func TestDamagedRecordIsNotTrusted(t *testing.T) {
 	if _, err := Open(t.Context(), cfg); !errors.Is(err, ErrRecord) {
 		t.Errorf("open: %v", err)
 	}
-	outside, err := (&record{Commit: &commit{RAM: "../x.ram", Begin: Begin{RAMSize: 4096}, End: End{BlobSum: emptySum}}}).encode()
+	outside, err := (&record{Commit: &commit{RAM: "../x.ram", Begin: beginMessage{RAMSize: 4096}, End: endMessage{BlobSum: emptySum}}}).encode()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -274,8 +274,8 @@ func TestDamagedRecordIsNotTrusted(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	for _, r := range []*record{{}, {Floor: 3, Void: &Invalidation{Epoch: 2, Reason: "off"}},
-		{Commit: &commit{RAM: "a.ram", Begin: Begin{RAMSize: 4096}, End: End{BlobSum: emptySum}}}} {
+	for _, r := range []*record{{}, {Floor: 3, Void: &invalidationMessage{Epoch: 2, Reason: "off"}},
+		{Commit: &commit{RAM: "a.ram", Begin: beginMessage{RAMSize: 4096}, End: endMessage{BlobSum: emptySum}}}} {
 		data, err := r.encode()
 		if err != nil {
 			f.Fatal(err)
@@ -293,15 +293,15 @@ func FuzzRecord(f *testing.F) {
 // body.
 type script struct{ data []byte }
 
-func (s *script) Send(wire.Kind, any) error { return nil }
-func (s *script) Close() error              { return nil }
+func (s *script) Send(wire.FrameKind, any) error { return nil }
+func (s *script) Close() error                   { return nil }
 
-func (s *script) Receive() (wire.Kind, []byte, error) {
+func (s *script) Receive() (wire.FrameKind, []byte, error) {
 	if len(s.data) < 3 {
 		return 0, nil, io.EOF
 	}
 	n := min(int(binary.BigEndian.Uint16(s.data[1:])), len(s.data)-3)
-	kind, body := wire.Kind(s.data[0]), s.data[3:3+n]
+	kind, body := wire.FrameKind(s.data[0]), s.data[3:3+n]
 	s.data = s.data[3+n:]
 	return kind, body, nil
 }
@@ -316,16 +316,16 @@ func FuzzReceiver(f *testing.F) {
 			if err != nil {
 				f.Fatal(err)
 			}
-			out = append(binary.BigEndian.AppendUint16(append(out, byte(frames[i].(wire.Kind))), uint16(len(body))), body...)
+			out = append(binary.BigEndian.AppendUint16(append(out, byte(frames[i].(wire.FrameKind))), uint16(len(body))), body...)
 		}
 		return out
 	}
-	begin := Begin{Epoch: 1, Sequence: 5, Root: 5, RAMSize: 4 * memory.PageSize}
-	end := End{Epoch: 1, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
+	begin := beginMessage{Epoch: 1, Sequence: 5, Root: 5, RAMSize: 4 * memory.PageSize}
+	end := endMessage{Epoch: 1, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
 	f.Add(play(KindBegin, begin, KindEnd, end))
-	f.Add(play(KindBegin, begin, KindChunk, Chunk{Epoch: 1, Sequence: 5, Data: make([]byte, 40)}, KindEnd, end))
-	f.Add(play(KindBegin, begin, KindBlob, Blob{Epoch: 1, Sequence: 5, Data: []byte("x")}, KindEnd, end))
-	f.Add(play(KindInvalidate, Invalidation{Epoch: 1, Sequence: 5, Reason: "off"}, KindBegin, begin))
+	f.Add(play(KindBegin, begin, KindChunk, chunkMessage{Epoch: 1, Sequence: 5, Data: make([]byte, 40)}, KindEnd, end))
+	f.Add(play(KindBegin, begin, KindBlob, blobMessage{Epoch: 1, Sequence: 5, Data: []byte("x")}, KindEnd, end))
+	f.Add(play(KindInvalidate, invalidationMessage{Epoch: 1, Sequence: 5, Reason: "off"}, KindBegin, begin))
 	f.Add([]byte{byte(KindEnd), 0, 1, 0xc0})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		root := t.TempDir()
@@ -335,7 +335,7 @@ func FuzzReceiver(f *testing.F) {
 			t.Fatal(err)
 		}
 		defer r.Close()
-		_ = r.Receive(t.Context(), &script{data})
+		_ = r.ReceiveCheckpoints(t.Context(), &script{data})
 		got := mustStatus(t, r)
 		left, err := filepath.Glob(filepath.Join(root, "r", "*"))
 		if err != nil || len(left) > 1 || (len(left) == 1) != got.Complete {

@@ -18,7 +18,7 @@ type View struct {
 	RunState    string // QEMU's run state before the pause
 	SpecHash    []byte // hash of the spec that the device state belongs to
 	DeviceState []byte
-	Memory      *memory.Content
+	Memory      *memory.CapturedRAM
 	Since       string // ID of the snapshot that Memory builds on; empty if Memory is complete
 }
 
@@ -27,25 +27,25 @@ var errReplaced = errors.New("a full image has replaced the replica's memory")
 
 // viewState is the state that OpenView keeps between calls. The commit lock guards it.
 type viewState struct {
-	log                *memory.DirtyLog // pages overwritten by deltas; nil before the first view
-	busy               bool             // OpenView is in progress
-	replaced           bool             // the memory was replaced since OpenView started
-	stored             *memory.Baseline // the last view that was stored as a snapshot
-	pending            *memory.Baseline // a later view that may still be stored
-	testMaxLockedPages uint64           // for tests; overrides maxLockedPages
+	log                *memory.DirtyLog         // pages overwritten by deltas; nil before the first view
+	busy               bool                     // OpenView is in progress
+	replaced           bool                     // the memory was replaced since OpenView started
+	stored             *memory.SnapshotBaseline // the last view that was stored as a snapshot
+	pending            *memory.SnapshotBaseline // a later view that may still be stored
+	testMaxLockedPages uint64                   // for tests; overrides maxLockedPages
 }
 
 // markDirty records the pages that a delta is about to overwrite.
-func (l *viewState) markDirty(runs []memory.Run) {
+func (l *viewState) markDirty(runs []memory.PageRun) {
 	if l.log != nil {
-		l.log.Mark(runs...)
+		l.log.MarkDirty(runs...)
 	}
 }
 
 // markReplaced records that the whole RAM image has been replaced.
 func (l *viewState) markReplaced() {
 	if l.replaced = true; l.log != nil {
-		l.log.MarkAll()
+		l.log.MarkAllDirty()
 	}
 }
 
@@ -69,13 +69,13 @@ var errBusy = errors.New("the guest changes too much of its memory")
 // If the first callback accepts the last stored snapshot as a base, the copy holds only the pages
 // that may have changed since, and the result's Since field names that snapshot. OpenView returns
 // ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
-func (r *Replica) OpenView(ctx context.Context, id string, usable func(string) bool, disks func(sequence uint64) error) (view View, err error) {
+func (r *Replica) OpenView(ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error) (view View, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("read the last checkpoint of %s: %w", r.cfg.Name, err)
 		}
 	}()
-	spool, err := r.beginView(ctx, usable)
+	spool, err := r.beginView(ctx, isUsableBase)
 	if err != nil {
 		return view, err
 	}
@@ -95,16 +95,16 @@ func (r *Replica) OpenView(ctx context.Context, id string, usable func(string) b
 	if r.promoted || r.views.replaced || r.broken != nil || c == nil || !r.hasMemory {
 		return view, errReplaced
 	}
-	if _, err := spool.Drain(ctx, 4*maxLockedPages*memory.PageSize, 2); err != nil {
+	if _, err := spool.CopyPendingPages(ctx, 4*maxLockedPages*memory.PageSize, 2); err != nil {
 		return view, err
 	}
-	if err := disks(c.Begin.Sequence); err != nil {
+	if err := openDisks(c.Begin.Sequence); err != nil {
 		return view, err
 	}
 	view = c.view()
-	view.Since = spool.BaseID()
+	view.Since = spool.BaseSnapshotID()
 	r.views.pending.Close()
-	view.Memory, r.views.pending, err = spool.Finish(id)
+	view.Memory, r.views.pending, err = spool.Finish(snapshotID)
 	return view, err
 }
 
@@ -113,7 +113,7 @@ func (c *commit) view() View {
 }
 
 // OpenDiskView is like OpenView but does not copy memory.
-func (r *Replica) OpenDiskView(ctx context.Context, disks func(sequence uint64) error) (view View, err error) {
+func (r *Replica) OpenDiskView(ctx context.Context, openDisks func(sequence uint64) error) (view View, err error) {
 	if err = r.acquire(ctx); err != nil {
 		return view, err
 	}
@@ -122,14 +122,14 @@ func (r *Replica) OpenDiskView(ctx context.Context, disks func(sequence uint64) 
 	if r.promoted || r.broken != nil || c == nil {
 		return view, fmt.Errorf("read the replica disks of %s: %w", r.cfg.Name, ErrNoCheckpoint)
 	}
-	return c.view(), disks(c.Begin.Sequence)
+	return c.view(), openDisks(c.Begin.Sequence)
 }
 
 // copyUntilConverged copies memory while checkpoints continue, until few dirty pages remain. On
 // success it returns with the commit lock held.
 func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Spool) error {
 	for pass := 1; ; pass++ {
-		if _, err := spool.Pass(ctx); err != nil {
+		if _, err := spool.PreCopyPass(ctx); err != nil {
 			return err
 		}
 		if err := r.acquire(ctx); err != nil {
@@ -137,7 +137,7 @@ func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Spool) e
 		}
 		// While the lock is held, no delta has marked pages that it has not yet written.
 		limit := cmp.Or(r.views.testMaxLockedPages, maxLockedPages)
-		if remaining := spool.Refresh(); r.views.replaced || remaining <= limit || pass >= maxViewPasses && remaining <= 4*limit {
+		if remaining := spool.CollectDirty(); r.views.replaced || remaining <= limit || pass >= maxViewPasses && remaining <= 4*limit {
 			return nil
 		}
 		r.release()
@@ -149,12 +149,12 @@ func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Spool) e
 
 // MarkStored records that the view with the given ID has been stored as a snapshot, so that the
 // next view can be incremental.
-func (r *Replica) MarkStored(ctx context.Context, id string) error {
+func (r *Replica) MarkStored(ctx context.Context, snapshotID string) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
 	defer r.release()
-	if l := &r.views; l.pending != nil && l.pending.ID == id {
+	if l := &r.views; l.pending != nil && l.pending.ID == snapshotID {
 		l.stored.Close()
 		l.stored, l.pending = l.pending, nil
 	}
@@ -177,8 +177,8 @@ func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*mem
 	case l.busy:
 		return nil, errors.New("another snapshot is already reading it")
 	}
-	if l.log == nil || l.log.Pages() != c.pages() {
-		l.log = memory.NewManualLog(c.pages())
+	if l.log == nil || l.log.PageCount() != c.pages() {
+		l.log = memory.NewManualDirtyLog(c.pages())
 	}
 	options := memory.SpoolOptions{Dir: r.cfg.Dir, SpareMemory: c.Begin.RAMSize}
 	if r.cfg.SpareMemory != nil {
@@ -187,7 +187,7 @@ func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*mem
 	if l.stored != nil && usable != nil && usable(l.stored.ID) {
 		options.Baseline = l.stored
 	}
-	image, err := memory.Open(r.ramPath(c.RAM), c.Begin.RAMSize)
+	image, err := memory.OpenImage(r.ramPath(c.RAM), c.Begin.RAMSize)
 	if err != nil {
 		return nil, err
 	}
@@ -195,7 +195,7 @@ func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*mem
 	if err != nil {
 		return nil, errors.Join(err, image.Close())
 	}
-	spool.Refresh()
+	spool.CollectDirty()
 	l.busy, l.replaced = true, false
 	return spool, nil
 }

@@ -61,12 +61,12 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 			t.Fatalf("checkpoint %d was never made so, disks were asked for at %d", got.Sequence, got.at)
 		}
 		now := make([]byte, len(want))
-		runs, incremental := got.Memory.Runs()
+		runs, incremental := got.Memory.CopiedRuns()
 		if incremental {
 			copy(now, stored[got.Since])
 			incrementals++
 		} else {
-			runs = []memory.Run{{First: 0, Count: ramPages}}
+			runs = []memory.PageRun{{First: 0, Count: ramPages}}
 		}
 		if incremental != (got.Since != "") {
 			t.Errorf("a part (%v) since %q", incremental, got.Since)

@@ -12,7 +12,7 @@ import "errors"
 // must survive a reboot (an epoch, an invalidation, a rollback, a full image) is written to the
 // durable record, which is then authoritative again.
 
-func (r *Replica) volatilePath() string { return r.ramPath(r.fileName(Begin{}, "record")) }
+func (r *Replica) volatilePath() string { return r.ramPath(r.fileName(beginMessage{}, "record")) }
 
 // canCommitVolatile reports whether a staged checkpoint can be committed with a record on tmpfs,
 // without any disk sync. The caller holds the commit lock.

@@ -54,7 +54,7 @@ func TestFenceAfterVolatileCommit(t *testing.T) {
 	for range 3 {
 		src.mustCheckpoint()
 	}
-	if err := r.Fence(t.Context(), 5); err != nil {
+	if err := r.FenceOlderEpochs(t.Context(), 5); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.Close(); err != nil {
@@ -90,7 +90,7 @@ func TestAwaitedCheckpointCannotBeReverted(t *testing.T) {
 		if _, err := r.Promote(t.Context(), 4); err != nil {
 			t.Fatal(err)
 		}
-		if err := r.RevertToPrevious(t.Context()); errors.Is(err, ErrNoCheckpoint) != awaited {
+		if err := r.RevertToPreviousCheckpoint(t.Context()); errors.Is(err, ErrNoCheckpoint) != awaited {
 			t.Errorf("awaited %t: %v", awaited, err)
 		}
 	}

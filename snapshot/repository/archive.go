@@ -33,8 +33,8 @@ const introduction = "introduction.txt"
 // ErrNotArchive means that a file is not a vmctl export archive.
 var ErrNotArchive = errors.New("not a guest exported by vmctl")
 
-// Archive is a Backend in a single tar file.
-type Archive struct {
+// TarArchive is a Backend in a single tar file.
+type TarArchive struct {
 	// Leave, if set, returns how many bytes to leave free on a file system of total bytes.
 	Leave func(total int64) int64
 
@@ -50,12 +50,12 @@ type Archive struct {
 
 type archiveEntry struct{ at, size int64 }
 
-var _ Backend = (*Archive)(nil)
+var _ Backend = (*TarArchive)(nil)
 
 // CreateArchive creates an archive whose first entry is the given introduction for human readers.
 // If an unfinished archive for the same path has the same introduction, it is resumed.
 // CreateArchive fails if path exists.
-func CreateArchive(path, text string) (*Archive, error) {
+func CreateArchive(path, introText string) (*TarArchive, error) {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		if err == nil {
 			err = fs.ErrExist
@@ -67,14 +67,14 @@ func CreateArchive(path, text string) (*Archive, error) {
 		return nil, err
 	}
 	f := newArchive(path, file)
-	if err := f.resume(text); err != nil {
+	if err := f.resume(introText); err != nil {
 		return nil, errors.Join(fmt.Errorf("write %s: %w", path, err), file.Close())
 	}
 	return f, nil
 }
 
 // OpenArchive opens a complete archive for reading.
-func OpenArchive(path string) (*Archive, error) {
+func OpenArchive(path string) (*TarArchive, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -87,13 +87,13 @@ func OpenArchive(path string) (*Archive, error) {
 	return f, nil
 }
 
-func newArchive(path string, file *os.File) *Archive {
-	return &Archive{path: path, file: file, entries: map[string]archiveEntry{}, notices: map[string][]byte{}}
+func newArchive(path string, file *os.File) *TarArchive {
+	return &TarArchive{path: path, file: file, entries: map[string]archiveEntry{}, notices: map[string][]byte{}}
 }
 
 // resume locks an unfinished archive and keeps all its entries except the last, which a power
 // failure may have corrupted.
-func (f *Archive) resume(text string) error {
+func (f *TarArchive) resume(text string) error {
 	if err := unix.Flock(int(f.file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("another process is writing %s: %w", f.path+partialSuffix, err)
 	}
@@ -120,7 +120,7 @@ func (f *Archive) resume(text string) error {
 }
 
 // hasIntroduction reports whether the archive's introduction equals text.
-func (f *Archive) hasIntroduction(text string) bool {
+func (f *TarArchive) hasIntroduction(text string) bool {
 	e := f.entries[introduction]
 	if e.size != int64(len(text)) {
 		return false
@@ -131,7 +131,7 @@ func (f *Archive) hasIntroduction(text string) bool {
 }
 
 // loadEntries reads the entry list of a complete archive and checks that the file is not truncated.
-func (f *Archive) loadEntries() error {
+func (f *TarArchive) loadEntries() error {
 	info, err := f.file.Stat()
 	if err != nil {
 		return err
@@ -154,7 +154,7 @@ func (f *Archive) loadEntries() error {
 
 // scanEntries records every entry of the tar file, and passes the entry and the offset of its
 // header to the each function.
-func (f *Archive) scanEntries(each func(name string, e archiveEntry, headerOffset int64)) error {
+func (f *TarArchive) scanEntries(each func(name string, e archiveEntry, headerOffset int64)) error {
 	if _, err := f.file.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
@@ -193,7 +193,7 @@ func (f *Archive) scanEntries(each func(name string, e archiveEntry, headerOffse
 func padded(size int64) int64 { return (size + tarBlockSize - 1) / tarBlockSize * tarBlockSize }
 
 // append writes an entry at the end of the archive and syncs it.
-func (f *Archive) append(name string, data []byte) error {
+func (f *TarArchive) append(name string, data []byte) error {
 	out := io.NewOffsetWriter(f.file, f.end)
 	w := tar.NewWriter(out)
 	header := &tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600, ModTime: time.Unix(0, 0), Format: tar.FormatUSTAR}
@@ -211,13 +211,13 @@ func (f *Archive) append(name string, data []byte) error {
 	return nil
 }
 
-func (f *Archive) String() string { return f.path }
+func (f *TarArchive) String() string { return f.path }
 
-// Prepare implements Backend. An archive needs no directories.
-func (f *Archive) Prepare(context.Context, []string) error { return nil }
+// InitLayout implements Backend. An archive needs no directories.
+func (f *TarArchive) InitLayout(context.Context, []string) error { return nil }
 
 // Put implements Backend.
-func (f *Archive) Put(ctx context.Context, name string, data []byte) error {
+func (f *TarArchive) Put(ctx context.Context, name string, data []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if strings.HasPrefix(name, noticePrefix) {
@@ -241,7 +241,7 @@ func (f *Archive) Put(ctx context.Context, name string, data []byte) error {
 }
 
 // checkSpace returns ErrFull if length more bytes would use the reserved free space.
-func (f *Archive) checkSpace(length int64) error {
+func (f *TarArchive) checkSpace(length int64) error {
 	if f.Leave == nil {
 		return nil
 	}
@@ -257,7 +257,7 @@ func (f *Archive) checkSpace(length int64) error {
 }
 
 // Get implements Backend.
-func (f *Archive) Get(_ context.Context, name string, offset, length int64) ([]byte, error) {
+func (f *TarArchive) Get(_ context.Context, name string, offset, length int64) ([]byte, error) {
 	f.mu.Lock()
 	data, isNotice := f.notices[name]
 	e, exists := f.entries[name]
@@ -277,7 +277,7 @@ func (f *Archive) Get(_ context.Context, name string, offset, length int64) ([]b
 }
 
 // List implements Backend.
-func (f *Archive) List(_ context.Context, prefix string, each func(string, int64) error) error {
+func (f *TarArchive) List(_ context.Context, prefix string, each func(string, int64) error) error {
 	type found struct {
 		name string
 		size int64
@@ -304,7 +304,7 @@ func (f *Archive) List(_ context.Context, prefix string, each func(string, int64
 }
 
 // Remove implements Backend. The bytes stay in the file, where a resumed export can use them.
-func (f *Archive) Remove(_ context.Context, name string) error {
+func (f *TarArchive) Remove(_ context.Context, name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.notices, name)
@@ -313,7 +313,7 @@ func (f *Archive) Remove(_ context.Context, name string) error {
 }
 
 // Finish terminates the archive, closes it and renames it to its final name.
-func (f *Archive) Finish() error {
+func (f *TarArchive) Finish() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	end := make([]byte, 2*tarBlockSize)
@@ -344,4 +344,4 @@ func (f *Archive) Finish() error {
 }
 
 // Close closes the file without finishing the archive.
-func (f *Archive) Close() error { return f.file.Close() }
+func (f *TarArchive) Close() error { return f.file.Close() }

@@ -20,7 +20,7 @@ func archiveContent(seed byte, size int) []byte {
 }
 
 // storeInArchive stores a snapshot of one stream in an archive and returns the snapshot.
-func storeInArchive(t *testing.T, f *Archive, data []byte) Snapshot {
+func storeInArchive(t *testing.T, f *TarArchive, data []byte) Snapshot {
 	t.Helper()
 	r, err := Open(t.Context(), f, Options{Exclusive: true})
 	if errors.Is(err, ErrUnreachable) || errors.Is(err, ErrNotFound) {
@@ -29,13 +29,13 @@ func storeInArchive(t *testing.T, f *Archive, data []byte) Snapshot {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, err := r.Begin(t.Context(), nil)
+	w, err := r.BeginSnapshot(t.Context(), nil)
 	if err == nil {
 		err = w.AddStream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil)
 	}
 	var made Snapshot
 	if err == nil {
-		made, err = w.Commit(t.Context(), Description{Guest: "g", Time: time.Now()})
+		made, err = w.Commit(t.Context(), SnapshotDescription{Guest: "g", Time: time.Now()})
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// Findings is the result of Audit: the evidence that a repository lacks files, for example because
+// AuditFindings is the result of Audit: the evidence that a repository lacks files, for example because
 // copying it was interrupted.
-type Findings struct {
+type AuditFindings struct {
 	// Missing lists the snapshots that the catalog knows but whose record files are gone, although
 	// no removal was recorded.
 	Missing []CatalogEntry
@@ -34,11 +34,13 @@ type Findings struct {
 }
 
 // IsClean reports whether nothing is missing.
-func (f Findings) IsClean() bool { return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0 }
+func (f AuditFindings) IsClean() bool {
+	return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0
+}
 
-// Missing returns the snapshots that the catalog knows but whose record files are gone without a
+// MissingSnapshots returns the snapshots that the catalog knows but whose record files are gone without a
 // recorded removal, oldest first. It also returns the time of the last audit. It reads no packs.
-func (r *Repository) Missing(ctx context.Context) (missing []CatalogEntry, audited time.Time, err error) {
+func (r *Repository) MissingSnapshots(ctx context.Context) (missing []CatalogEntry, lastAudit time.Time, err error) {
 	v, err := r.inventory(ctx)
 	return v.missing, v.audited, err
 }
@@ -78,9 +80,9 @@ func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 // Audit looks for missing snapshot records and packs, using only the repository's own metadata. It
 // changes nothing. Unless the flag is set, it reads the snapshots' hash trees only if the catalog,
 // the index and the files disagree.
-func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error) {
+func (r *Repository) Audit(ctx context.Context, alwaysReadTrees bool) (AuditFindings, error) {
 	for attempt := 1; ; attempt++ {
-		f, sizes, err := r.audit(ctx, thorough)
+		f, sizes, err := r.audit(ctx, alwaysReadTrees)
 		if err != nil {
 			return f, fmt.Errorf("audit %s: %w", r.backend, err)
 		}
@@ -94,10 +96,10 @@ func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error)
 	}
 }
 
-// Accept records the losses that an audit found as deliberate: the missing and incomplete snapshots
+// AcceptFindings records the losses that an audit found as deliberate: the missing and incomplete snapshots
 // are not reported again, and Prune may free the orphaned blocks. It also adds unlisted snapshots
 // and packs to the catalog, so it is useful even if nothing is missing.
-func (r *Repository) Accept(ctx context.Context, f Findings) error {
+func (r *Repository) AcceptFindings(ctx context.Context, f AuditFindings) error {
 	if f.IsClean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
 	}
@@ -108,9 +110,9 @@ func (r *Repository) Accept(ctx context.Context, f Findings) error {
 	return r.putCatalogFile(ctx, next)
 }
 
-// Forget marks snapshots whose records are missing as lost, so that audits stop reporting them. It
+// ForgetMissingSnapshots marks snapshots whose records are missing as lost, so that audits stop reporting them. It
 // accepts no other audit finding.
-func (r *Repository) Forget(ctx context.Context, missing ...CatalogEntry) error {
+func (r *Repository) ForgetMissingSnapshots(ctx context.Context, missing ...CatalogEntry) error {
 	return r.putCatalogFile(ctx, catalogFile{Removed: markLost(missing)})
 }
 
@@ -124,7 +126,7 @@ func markLost(missing []CatalogEntry) []CatalogEntry {
 
 // audit runs one attempt of Audit. It holds no repository lock, so it must not call survey, which
 // changes the set of packs that this process's writers rely on.
-func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, sizes map[packID]int64, err error) {
+func (r *Repository) audit(ctx context.Context, thorough bool) (f AuditFindings, sizes map[packID]int64, err error) {
 	_, earlier, err := r.readRecords(ctx) // check only these for missing packs: later snapshots may use packs not listed below
 	if err != nil {
 		return f, nil, err
@@ -143,7 +145,7 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, size
 	if err != nil {
 		return f, nil, err
 	}
-	f = Findings{Missing: v.missing, Audited: v.audited, unlisted: r.unlisted(v.catalog, v.snapshots)}
+	f = AuditFindings{Missing: v.missing, Audited: v.audited, unlisted: r.unlisted(v.catalog, v.snapshots)}
 	r.mu.RLock()
 	a := auditor{r: r, table: r.table, sizes: sizes, inventory: v, notices: notices}
 	r.mu.RUnlock()
@@ -211,11 +213,11 @@ func (a *auditor) markUsed(h Hash) (present bool) {
 // walk marks the blocks of existing, missing and removed snapshots as used. It adds to f.Incomplete
 // each snapshot that lacks blocks and whose ID is in earlier. It reports whether the blocks of all
 // existing snapshots could be determined.
-func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings) (known bool, err error) {
+func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *AuditFindings) (known bool, err error) {
 	known = len(a.present) == len(a.snapshots)
 	blocksAbsent := false
 	w := a.r.newWalker(func(h Hash, _, _ int) { blocksAbsent = !a.markUsed(h) || blocksAbsent })
-	visit := func(parts []Part) (readable bool, err error) {
+	visit := func(parts []SnapshotPart) (readable bool, err error) {
 		readable = true
 		for _, p := range parts {
 			if err := w.part(ctx, p); errors.Is(err, ErrDamaged) {
@@ -255,7 +257,7 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings
 
 // countOrphans adds up the unused blocks in these packs. It skips the packs that a prune is about
 // to delete, and those whose writer still has a lock file.
-func (a *auditor) countOrphans(packs []int, f *Findings) {
+func (a *auditor) countOrphans(packs []int, f *AuditFindings) {
 	condemned, writers := map[packID]bool{}, map[string]bool{}
 	for _, n := range a.notices {
 		writers[writerOf(n.id)] = n.Kind == noticeWriteLock
@@ -306,7 +308,7 @@ func (r *Repository) auditBeforePrune(ctx context.Context) (catalog, error) {
 		}
 		return catalog{}, fmt.Errorf("%w: snapshots [%s], and %d bytes without a record", ErrMissing, strings.Join(ids, " "), f.Orphaned)
 	}
-	if err := r.Accept(ctx, f); err != nil {
+	if err := r.AcceptFindings(ctx, f); err != nil {
 		return catalog{}, err
 	}
 	return r.readCatalog(ctx)

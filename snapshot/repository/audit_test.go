@@ -127,7 +127,7 @@ func TestAcceptedLoss(t *testing.T) {
 	r, backend := newRepository(t, withCatalog)
 	list, disks := createHistory(t, r)
 	other, _ := copyWithout(t, backend, snapshotsDir+list[3].ID)
-	must(t, other.Accept(t.Context(), got(other.Audit(t.Context(), true))(t)))
+	must(t, other.AcceptFindings(t.Context(), got(other.Audit(t.Context(), true))(t)))
 	for _, least := range []int64{1 << 18, 0} {
 		if done := got(other.Prune(t.Context()))(t); done.Freed < least {
 			t.Errorf("%d bytes are freed", done.Freed)
@@ -146,11 +146,11 @@ func TestInterruptedWritersAreNoLoss(t *testing.T) {
 		options.Exclusive = true
 		r, backend := newRepository(t, options)
 		r.packTargetSize, r.process = 1<<16, "earlier"
-		w := got(r.Begin(t.Context(), nil))(t)
+		w := got(r.BeginSnapshot(t.Context(), nil))(t)
 		must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
 		must(t, w.packer.flush())
 		if !crash {
-			must(t, w.Suspend())
+			must(t, w.AbortKeepingPacks())
 		}
 		next := got(Open(t.Context(), backend, options))(t)
 		storeSnapshot(t, next, nil, noise(2, 4096), nil) // indexes the abandoned packs

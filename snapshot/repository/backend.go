@@ -11,8 +11,8 @@ import (
 // are slash-separated, and only files in work/ change their content. If the storage does not
 // respond, a method returns ErrUnreachable after a limited number of attempts.
 type Backend interface {
-	// Prepare sets up an empty backend to hold files in these directories.
-	Prepare(ctx context.Context, directories []string) error
+	// InitLayout sets up an empty backend to hold files in these directories.
+	InitLayout(ctx context.Context, directories []string) error
 	// Put creates or replaces a file atomically and durably.
 	Put(ctx context.Context, name string, data []byte) error
 	// Get reads up to length bytes from offset, fewer at the end of the file. It returns

@@ -80,9 +80,9 @@ func backUpDisk(b *testing.B, backend *Directory, disk string) {
 	r := got(Open(b.Context(), backend, Options{Key: []byte("key"), HighCompression: true}))(b)
 	file := got(os.Open(disk))(b)
 	defer file.Close()
-	w := got(r.Begin(b.Context(), nil))(b)
+	w := got(r.BeginSnapshot(b.Context(), nil))(b)
 	must(b, w.AddStream(b.Context(), "disk", got(file.Stat())(b).Size(), FileSource(file), nil))
-	got(w.Commit(b.Context(), Description{}))(b)
+	got(w.Commit(b.Context(), SnapshotDescription{}))(b)
 }
 
 // changeDisk overwrites 5% of a disk with data from elsewhere on the disk.
@@ -176,4 +176,4 @@ func BenchmarkRead(b *testing.B) {
 type discardTarget struct{}
 
 func (discardTarget) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
-func (discardTarget) Punch(int64, int64) error               { return nil }
+func (discardTarget) PunchHole(int64, int64) error           { return nil }

@@ -171,8 +171,8 @@ func (b *Bucket) withRetry(ctx context.Context, request func(ctx context.Context
 
 func (b *Bucket) String() string { return b.url }
 
-// Prepare creates the bucket if it does not exist.
-func (b *Bucket) Prepare(ctx context.Context, _ []string) error {
+// InitLayout creates the bucket if it does not exist.
+func (b *Bucket) InitLayout(ctx context.Context, _ []string) error {
 	return b.withRetry(ctx, func(ctx context.Context) error {
 		exists, err := b.client.Load().BucketExists(ctx, b.bucket)
 		if err == nil && !exists {
@@ -219,7 +219,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (da
 }
 
 // List calls the callback for every object below prefix.
-func (b *Bucket) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
+func (b *Bucket) List(ctx context.Context, prefix string, visit func(name string, size int64) error) error {
 	var objects []minio.ObjectInfo
 	if err := b.withRetry(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
@@ -236,7 +236,7 @@ func (b *Bucket) List(ctx context.Context, prefix string, each func(name string,
 		return err
 	}
 	for _, object := range objects {
-		if err := each(strings.TrimPrefix(object.Key, b.prefix), object.Size); err != nil {
+		if err := visit(strings.TrimPrefix(object.Key, b.prefix), object.Size); err != nil {
 			return err
 		}
 	}
@@ -267,7 +267,7 @@ func (b *Bucket) translateError(ctx context.Context, err error) error {
 		return fmt.Errorf("%w: %s: %w: %w", ErrUnreachable, b.url, ErrUntrustedCert, err)
 	}
 	answer, _ := errors.AsType[minio.ErrorResponse](err)
-	if masked := redact.Values(answer.Message, b.secrets); masked != answer.Message { // a server may quote the request
+	if masked := redact.KnownSecrets(answer.Message, b.secrets); masked != answer.Message { // a server may quote the request
 		answer.Message = masked
 		err = answer
 	}

@@ -47,7 +47,7 @@ func TestBucketListPaginates(t *testing.T) {
 
 func testBucketListPaginates(t *testing.T, s *s3Server) {
 	b := s.bucket(t)
-	must(t, b.Prepare(t.Context(), nil))
+	must(t, b.InitLayout(t.Context(), nil))
 	const count, atOnce = 1003, 8
 	var puts sync.WaitGroup
 	for first := range atOnce {
@@ -129,7 +129,7 @@ func testBucketOutage(t *testing.T, s *s3Server) {
 		return true
 	})
 	second := storeSnapshot(t, r, &first, noise(2, 20<<20), nil)
-	w := got(r.Begin(t.Context(), &second))(t)
+	w := got(r.BeginSnapshot(t.Context(), &second))(t)
 	must(t, w.AddStream(t.Context(), "disk", 10<<20, BytesSource(noise(3, 10<<20)), nil))
 	s.setIntercept(func(w http.ResponseWriter, _ *http.Request) bool { // every connection is dropped
 		conn, _, err := w.(http.Hijacker).Hijack()
@@ -138,7 +138,7 @@ func testBucketOutage(t *testing.T, s *s3Server) {
 		}
 		return true
 	})
-	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrUnreachable) {
+	if _, err := w.Commit(t.Context(), SnapshotDescription{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("commit to a server that is gone: %v", err)
 	}
 	if err := w.Abort(); !errors.Is(err, ErrUnreachable) {

@@ -56,7 +56,7 @@ func TestBucketIsBusy(t *testing.T) {
 	t.Parallel()
 	s := newS3Server(t)
 	b := s.bucket(t)
-	must(t, b.Prepare(t.Context(), nil))
+	must(t, b.InitLayout(t.Context(), nil))
 	for _, answer := range []struct {
 		status int
 		code   string

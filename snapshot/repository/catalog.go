@@ -22,11 +22,11 @@ const (
 
 // CatalogEntry describes a snapshot in the catalog.
 type CatalogEntry struct {
-	ID    string    `json:"id"` // the record's file name
-	Guest string    `json:"guest,omitempty"`
-	Label string    `json:"label,omitempty"` // see Options.Label
-	Time  time.Time `json:"time,omitzero"`
-	Parts []Part    `json:"parts,omitempty"`
+	ID    string         `json:"id"` // the record's file name
+	Guest string         `json:"guest,omitempty"`
+	Label string         `json:"label,omitempty"` // see Options.Label
+	Time  time.Time      `json:"time,omitzero"`
+	Parts []SnapshotPart `json:"parts,omitempty"`
 	// Lost is set if the snapshot was not removed on purpose, but went missing and was accepted as
 	// lost. Prune drops the entry if the snapshot's record reappears.
 	Lost bool `json:"lost,omitempty"`
@@ -59,7 +59,7 @@ func parseCatalogFile(data []byte) (c catalogFile, err error) {
 		return catalogFile{}, fmt.Errorf("%w: catalog file: %w", ErrDamaged, err)
 	}
 	for _, e := range slices.Concat(c.Added, c.Removed) {
-		if !isValidID(e.ID) || slices.ContainsFunc(e.Parts, func(p Part) bool { return p.Size < 0 || p.Size > maxStreamSize }) {
+		if !isValidID(e.ID) || slices.ContainsFunc(e.Parts, func(p SnapshotPart) bool { return p.Size < 0 || p.Size > maxStreamSize }) {
 			return catalogFile{}, fmt.Errorf("%w: a catalog file has an invalid entry %q", ErrDamaged, e.ID)
 		}
 	}
@@ -275,7 +275,7 @@ func (r *Repository) readRecords(ctx context.Context) (snapshots []Snapshot, pre
 	}
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, one := range joined.Unwrap() {
-			var damaged RecordError
+			var damaged UnreadableSnapshotError
 			if !errors.As(one, &damaged) {
 				return nil, nil, err
 			}

@@ -28,14 +28,14 @@ type CheckResult struct {
 // every pack and verifies the hashes. Damaged blocks are repaired from another copy in this
 // repository or in the other given repositories, and no new snapshot will reference a damaged pack.
 // A read-only backend is checked without repairs.
-func (r *Repository) Check(ctx context.Context, readData bool, others ...*Repository) (CheckResult, error) {
+func (r *Repository) Check(ctx context.Context, readData bool, repairSources ...*Repository) (CheckResult, error) {
 	w := r.newWriter(ctx, nil)
 	if err := r.putNotice(ctx, &w.lock); errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) {
 		return r.checkReadOnly(ctx, readData)
 	} else if err != nil {
 		return CheckResult{}, fmt.Errorf("check %s: %w", r.backend, err)
 	}
-	c := checker{r: r, w: w, packer: w.packer, others: others, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}}
+	c := checker{r: r, w: w, packer: w.packer, others: repairSources, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}}
 	if err := errors.Join(c.check(ctx, readData), repairHeader(ctx, r.backend), w.Abort()); err != nil {
 		return c.result, fmt.Errorf("check %s: %w", r.backend, err)
 	}
@@ -246,7 +246,7 @@ func (c *checker) verifyPack(ctx context.Context, p indexEntry) (read int64, bad
 
 // checkPart checks every block of a part, repairs what it can, and reports whether the part is
 // intact.
-func (c *checker) checkPart(ctx context.Context, p Part) (intact bool, err error) {
+func (c *checker) checkPart(ctx context.Context, p SnapshotPart) (intact bool, err error) {
 	intact = true
 	visit := func(h Hash, length, kind int) {
 		if err != nil {

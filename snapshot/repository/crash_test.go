@@ -28,7 +28,7 @@ func (s *crashModel) runWorkload(t *testing.T, r *Repository) error {
 	var last *Snapshot
 	store := func(name string, at int, change string) error {
 		copy(disk[at:], change)
-		w, err := r.Begin(t.Context(), last)
+		w, err := r.BeginSnapshot(t.Context(), last)
 		if err != nil {
 			return err
 		}
@@ -37,7 +37,7 @@ func (s *crashModel) runWorkload(t *testing.T, r *Repository) error {
 			return err
 		}
 		s.possible[name] = sha256.Sum256(disk)
-		snapshot, err := w.Commit(t.Context(), Description{Name: name})
+		snapshot, err := w.Commit(t.Context(), SnapshotDescription{Name: name})
 		if err != nil {
 			return err
 		}
@@ -120,7 +120,7 @@ func TestCrashAtEveryChange(t *testing.T) {
 		r := got(Open(t.Context(), &Directory{Path: root, Files: disk.Files()}, Options{Exclusive: true}))(t)
 		s := &crashModel{map[string][32]byte{}, map[string][32]byte{}}
 		failed := s.runWorkload(t, r)
-		trace := disk.Trace()
+		trace := disk.ChangeDescriptions()
 		if failed == nil && len(trace) < at {
 			t.Logf("%d changes", len(trace))
 			return
@@ -151,7 +151,7 @@ func (s *crashModel) checkRecovery(t *testing.T, root string) error {
 	}
 	next := &crashModel{maps.Clone(s.committed), maps.Clone(s.possible)}
 	delete(next.possible, "first")
-	w, err := r.Begin(t.Context(), nil)
+	w, err := r.BeginSnapshot(t.Context(), nil)
 	if err != nil {
 		return err
 	}
@@ -159,7 +159,7 @@ func (s *crashModel) checkRecovery(t *testing.T, root string) error {
 	if err := w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil); err != nil {
 		return err
 	}
-	if _, err := w.Commit(t.Context(), Description{Name: "next"}); err != nil {
+	if _, err := w.Commit(t.Context(), SnapshotDescription{Name: "next"}); err != nil {
 		return err
 	}
 	next.committed["next"] = sha256.Sum256(disk)

@@ -17,7 +17,7 @@ import (
 )
 
 // Directory is a Backend on a local file system, a network share or a removable disk. Its
-// directories are created only by Prepare or inside an existing repository, so nothing is written
+// directories are created only by InitLayout or inside an existing repository, so nothing is written
 // into an empty mount point.
 type Directory struct {
 	Path string
@@ -41,8 +41,8 @@ func (d *Directory) path(name string) (string, error) {
 	return filepath.Join(d.Path, name), nil
 }
 
-// Prepare creates the directories.
-func (d *Directory) Prepare(ctx context.Context, directories []string) error {
+// InitLayout creates the directories.
+func (d *Directory) InitLayout(ctx context.Context, directories []string) error {
 	return d.do(ctx, func() error {
 		for _, name := range directories {
 			path, err := d.path(name)
@@ -161,7 +161,7 @@ func (d *Directory) Get(ctx context.Context, name string, offset, length int64) 
 // List calls the callback for every regular file below prefix. It fails on a symbolic link that may
 // stand in for repository files. If the link were skipped, a prune would remove the data that those
 // files reference.
-func (d *Directory) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
+func (d *Directory) List(ctx context.Context, prefix string, visit func(name string, size int64) error) error {
 	root, err := d.path(prefix)
 	if err != nil {
 		return err
@@ -204,7 +204,7 @@ func (d *Directory) List(ctx context.Context, prefix string, each func(name stri
 		return err
 	}
 	for _, f := range files {
-		if err := each(f.name, f.size); err != nil {
+		if err := visit(f.name, f.size); err != nil {
 			return err
 		}
 	}

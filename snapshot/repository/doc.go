@@ -33,7 +33,7 @@
 // A Backend stores named files and must not interpret their content. Directory uses a file system
 // and Bucket uses S3.
 //
-// Archive holds a whole repository in one tar file, to carry a guest to another site; tar is the
+// TarArchive holds a whole repository in one tar file, to carry a guest to another site; tar is the
 // only tool needed to look inside. The file is called NAME.part until it is complete and durable,
 // and an interrupted export can resume it. Notices are not written to the file, because no other
 // process shares it.

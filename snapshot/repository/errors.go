@@ -27,11 +27,11 @@ var (
 	ErrLockExpired = errors.New("the repository lock expired")
 )
 
-// RecordError reports that the record (metadata file) of one snapshot is unreadable.
-type RecordError struct {
+// UnreadableSnapshotError reports that the record (metadata file) of one snapshot is unreadable.
+type UnreadableSnapshotError struct {
 	ID  string
 	Err error
 }
 
-func (e RecordError) Error() string { return e.Err.Error() }
-func (e RecordError) Unwrap() error { return e.Err }
+func (e UnreadableSnapshotError) Error() string { return e.Err.Error() }
+func (e UnreadableSnapshotError) Unwrap() error { return e.Err }

@@ -40,8 +40,8 @@ func (e Extents) add(start, end int64) Extents {
 }
 
 // Union returns the byte ranges that are in either list.
-func (e Extents) Union(o Extents) Extents {
-	all := slices.Concat(e, o)
+func (e Extents) Union(other Extents) Extents {
+	all := slices.Concat(e, other)
 	slices.SortFunc(all, func(a, b Extent) int { return cmp.Compare(a.Start, b.Start) })
 	joined := Extents{}
 	for _, next := range all {
@@ -57,9 +57,9 @@ func (e Extents) Union(o Extents) Extents {
 // Source is content to be stored. ReadAt is called concurrently.
 type Source interface {
 	io.ReaderAt
-	// Data returns the first run of bytes at or after from that may be non-zero, or io.EOF if there
+	// NextDataRange returns the first run of bytes at or after from that may be non-zero, or io.EOF if there
 	// is none.
-	Data(from int64) (Extent, error)
+	NextDataRange(from int64) (Extent, error)
 }
 
 // FileSource returns a Source that reads file and skips its holes.
@@ -67,7 +67,7 @@ func FileSource(file *os.File) Source { return fileSource{file} }
 
 type fileSource struct{ *os.File }
 
-func (f fileSource) Data(from int64) (run Extent, err error) {
+func (f fileSource) NextDataRange(from int64) (run Extent, err error) {
 	raw, err := f.SyscallConn()
 	if err != nil {
 		return run, err
@@ -102,7 +102,7 @@ type denseSource struct {
 	size int64
 }
 
-func (w denseSource) Data(from int64) (Extent, error) {
+func (w denseSource) NextDataRange(from int64) (Extent, error) {
 	if from >= w.size {
 		return Extent{}, io.EOF
 	}

@@ -42,10 +42,10 @@ func TestGoldenRepositories(t *testing.T) {
 			if *update {
 				must(t, os.RemoveAll(root))
 				r := got(Init(t.Context(), &Directory{Path: root}, Options{Key: []byte(key)}))(t)
-				w := got(r.Begin(t.Context(), nil))(t)
+				w := got(r.BeginSnapshot(t.Context(), nil))(t)
 				must(t, w.AddStream(t.Context(), "disk", int64(len(goldenDisk())), BytesSource(goldenDisk()), nil))
 				must(t, w.AddBlob("spec", []byte("name: web\n")))
-				got(w.Commit(t.Context(), Description{Guest: "web", Name: "first", Time: time.Unix(1.8e9, 0).UTC()}))(t)
+				got(w.Commit(t.Context(), SnapshotDescription{Guest: "web", Name: "first", Time: time.Unix(1.8e9, 0).UTC()}))(t)
 				must(t, os.RemoveAll(filepath.Join(root, "work")))
 			}
 			r := got(Open(t.Context(), &Directory{Path: root}, Options{Key: []byte(key)}))(t)
@@ -54,7 +54,7 @@ func TestGoldenRepositories(t *testing.T) {
 				t.Fatalf("there are %+v", all)
 			}
 			checkEqual(t, "the disk", readDisk(t, r, all[0]), goldenDisk())
-			checkEqual(t, "the spec", got(r.Blob(t.Context(), all[0].ID, "spec"))(t), []byte("name: web\n"))
+			checkEqual(t, "the spec", got(r.ReadBlob(t.Context(), all[0].ID, "spec"))(t), []byte("name: web\n"))
 			h := &referenceReader{t: t, root: root, key: key}
 			checkEqual(t, "the disk, read by hand", h.read("disk"), goldenDisk())
 		})

@@ -49,9 +49,9 @@ func TestRandomAccessStream(t *testing.T) {
 
 func storeRandomAccess(t *testing.T, r *Repository, memory []byte) Snapshot {
 	t.Helper()
-	w := got(r.Begin(t.Context(), nil))(t)
+	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	must(t, w.AddRandomAccessStream(t.Context(), "disk", int64(len(memory)), BytesSource(memory), nil))
-	return got(w.Commit(t.Context(), Description{Guest: "web", Time: time.Now()}))(t)
+	return got(w.Commit(t.Context(), SnapshotDescription{Guest: "web", Time: time.Now()}))(t)
 }
 
 // TestRandomAccessStreamAfterPrune checks that blocks stay individually readable when a prune

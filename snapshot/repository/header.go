@@ -189,20 +189,20 @@ func (h header) put(ctx context.Context, backend Backend) error {
 
 // ChangeKey replaces the key that opens a repository. Data is not re-encrypted: anyone with the old
 // key and an old copy of the file vmctl-repository can still read it.
-func ChangeKey(ctx context.Context, backend Backend, old, key []byte) error {
+func ChangeKey(ctx context.Context, backend Backend, oldKey, newKey []byte) error {
 	h, err := readHeader(ctx, backend)
 	if err != nil {
 		return err
 	}
-	master, err := h.masterKey(trimKey(old))
+	master, err := h.masterKey(trimKey(oldKey))
 	if err != nil {
 		return fmt.Errorf("change the key of %s: %w", backend, err)
 	}
-	if key = trimKey(key); master == nil || len(key) == 0 {
+	if newKey = trimKey(newKey); master == nil || len(newKey) == 0 {
 		return fmt.Errorf("change the key of %s: %w: encryption cannot be turned on or off after a repository is created", backend, ErrWrongKey)
 	}
 	h.Keys = nil
-	if err := h.addKey(master, key); err != nil {
+	if err := h.addKey(master, newKey); err != nil {
 		return err
 	}
 	return h.put(ctx, backend)

@@ -28,7 +28,7 @@ func (d sparseDisk) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-func (d sparseDisk) Data(from int64) (Extent, error) {
+func (d sparseDisk) NextDataRange(from int64) (Extent, error) {
 	for _, i := range slices.Sorted(maps.Keys(d.blocks)) {
 		if end := min((i+1)*d.block, d.size); end > from && i*d.block < d.size {
 			return Extent{max(from, i*d.block), end}, nil
@@ -88,7 +88,7 @@ func (r *recorder) WriteAt(p []byte, off int64) (int, error) {
 	r.record(off, int64(len(p)), p)
 	return len(p), nil
 }
-func (r *recorder) Punch(off, length int64) error         { r.record(off, length, nil); return nil }
+func (r *recorder) PunchHole(off, length int64) error     { r.record(off, length, nil); return nil }
 func (r *recorder) HasData(int64, int64) (bool, error)    { return false, nil }
 func (r *recorder) ReadAt(p []byte, _ int64) (int, error) { clear(p); return len(p), nil }
 
@@ -110,10 +110,10 @@ func (r *recorder) check(t *testing.T, d sparseDisk) {
 // that the parent's blocks exist.
 func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d Source, changed Extents, distrustParent bool) (*Snapshot, *Stream) {
 	t.Helper()
-	w := got(r.Begin(t.Context(), parent))(t)
+	w := got(r.BeginSnapshot(t.Context(), parent))(t)
 	w.distrustParent = distrustParent
 	must(t, w.AddStream(t.Context(), "disk", size, d, changed))
-	s := got(w.Commit(t.Context(), Description{}))(t)
+	s := got(w.Commit(t.Context(), SnapshotDescription{}))(t)
 	return &s, got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
 }
 
@@ -206,7 +206,7 @@ func TestSkippingMatchesNaiveConstruction(t *testing.T) {
 			t.Fatalf("round %d: the holes are %v, want %v", round, have, want)
 		}
 		if previous != nil {
-			if have, want := got(stream.Changed(previous))(t), naiveChanged(d, old); !slices.Equal(have, want) {
+			if have, want := got(stream.DiffExtents(previous))(t), naiveChanged(d, old); !slices.Equal(have, want) {
 				t.Fatalf("round %d: %v have changed, want %v", round, have, want)
 			}
 		}
@@ -237,7 +237,7 @@ func TestHolesCostNothing(t *testing.T) {
 			t.Errorf("the root is %x, want %x", s.tree.root, stream.tree.root)
 		}
 	}
-	if changed := got(stream.Changed(before))(t); !slices.Equal(changed, written) {
+	if changed := got(stream.DiffExtents(before))(t); !slices.Equal(changed, written) {
 		t.Errorf("%v have changed, want %v", changed, written)
 	}
 	if holes := got(stream.Holes())(t); len(holes) != len(d.blocks)-1 {
@@ -265,7 +265,7 @@ func TestUnchangedSubtreeIsNotVisited(t *testing.T) {
 	r, _ := newRepository(t, Options{})
 	d := sparseDisk{2<<40 + 512, blockSize, map[int64][]byte{7: noise(1, blockSize), 1 << 24: noise(2, blockSize)}}
 	_, old := storeDisk(t, r, nil, d.size, d, nil, false)
-	w := got(r.Begin(t.Context(), nil))(t)
+	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	defer func() { must(t, w.Abort()) }()
 	c := &chunker{w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: Extents{}, parentTree: old.tree, tree: newTreeBuilder(d.size, blockSize, nil)}
 	must(t, c.subtree(len(old.tree.levels)-1, 0))

@@ -118,7 +118,7 @@ func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	r, backend := newRepository(t, Options{})
 	const size = 20 << 20
-	backend.Files.Watch = func(c durable.Change) error {
+	backend.Files.Watch = func(c durable.FileChange) error {
 		if c.Kind != durable.Write && c.Kind != durable.Create {
 			return nil
 		}
@@ -131,11 +131,11 @@ func TestFullDisk(t *testing.T) {
 	all := []Snapshot{storeSnapshot(t, r, nil, disk, nil)}
 	fill := func() {
 		for i := uint64(1); ; i++ {
-			w, err := r.Begin(t.Context(), nil)
+			w, err := r.BeginSnapshot(t.Context(), nil)
 			if err == nil {
 				if err = w.AddStream(t.Context(), "disk", 3<<20, BytesSource(noise(i, 3<<20)), nil); err == nil {
 					var s Snapshot
-					if s, err = w.Commit(t.Context(), Description{}); err == nil {
+					if s, err = w.Commit(t.Context(), SnapshotDescription{}); err == nil {
 						all = append(all, s)
 						continue
 					}

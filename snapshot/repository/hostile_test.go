@@ -39,15 +39,15 @@ func TestBackendIsUnmounted(t *testing.T) {
 	r, backend := newRepository(t, Options{})
 	disk := noise(1, 4<<20)
 	s := storeSnapshot(t, r, nil, disk, nil)
-	w := got(r.Begin(t.Context(), &s))(t)
+	w := got(r.BeginSnapshot(t.Context(), &s))(t)
 	must(t, w.AddStream(t.Context(), "disk", 4<<20, BytesSource(noise(2, 4<<20)), nil))
 	must(t, os.Rename(backend.Path, backend.Path+".away"))
 	must(t, os.Mkdir(backend.Path, 0o700)) // the mount point
-	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrUnreachable) {
+	if _, err := w.Commit(t.Context(), SnapshotDescription{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("commit: %v", err)
 	}
 	_ = w.Abort()
-	if _, err := r.Begin(t.Context(), nil); !errors.Is(err, ErrUnreachable) {
+	if _, err := r.BeginSnapshot(t.Context(), nil); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("begin: %v", err)
 	}
 	if _, err := r.Snapshots(t.Context()); !errors.Is(err, ErrUnreachable) {
@@ -70,9 +70,9 @@ func TestDirectoryLeavesReserve(t *testing.T) {
 	r, backend := newRepository(t, Options{})
 	s := storeSnapshot(t, r, nil, noise(1, 1<<20), nil)
 	backend.Spare = 1 << 60
-	w := got(r.Begin(t.Context(), &s))(t)
+	w := got(r.BeginSnapshot(t.Context(), &s))(t)
 	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(2, 1<<20)), nil))
-	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrFull) {
+	if _, err := w.Commit(t.Context(), SnapshotDescription{}); !errors.Is(err, ErrFull) {
 		t.Errorf("commit: %v", err)
 	}
 	must(t, w.Abort())
@@ -104,13 +104,13 @@ func TestPathTraversalIsRejected(t *testing.T) {
 			t.Errorf("%q was read", name)
 		}
 	}
-	w := got(r.Begin(t.Context(), nil))(t)
+	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	defer w.Abort()
 	for _, name := range []string{"", ".", "..", "a/b", "a\\b", "a\nb", strings.Repeat("a", 200)} {
 		if err := w.AddBlob(name, nil); err == nil {
 			t.Errorf("a part has the name %q", name)
 		}
-		data := got(json.Marshal(Snapshot{Parts: []Part{{Name: name}}}))(t)
+		data := got(json.Marshal(Snapshot{Parts: []SnapshotPart{{Name: name}}}))(t)
 		if _, err := parseRecord(newID(), data); !errors.Is(err, ErrDamaged) {
 			t.Errorf("a record with a part %q: %v", name, err)
 		}

@@ -23,10 +23,10 @@ func TestInterruptedTwice(t *testing.T) {
 	r, backend := newRepository(t, Options{})
 	disk := noise(1, 3<<20)
 	for _, end := range []int64{1 << 20, 2 << 20} {
-		w := got(r.Begin(t.Context(), nil))(t)
+		w := got(r.BeginSnapshot(t.Context(), nil))(t)
 		must(t, w.AddStream(t.Context(), "disk", end, BytesSource(disk[:end]), nil))
 		must(t, w.packer.flush())
-		must(t, w.Suspend())
+		must(t, w.AbortKeepingPacks())
 	}
 	made := storeSnapshot(t, r, nil, disk, nil)
 	checkAllIndexed(t, backend)

@@ -69,7 +69,7 @@ func (p *simProcess) open() {
 	p.r.process, p.r.now, p.r.packTargetSize = fmt.Sprint(p.name, len(w.log)), func() time.Time { return w.clock }, 2*blockSize
 }
 
-func (p *simProcess) watch(c durable.Change) error {
+func (p *simProcess) watch(c durable.FileChange) error {
 	if err := p.fails(); err != nil {
 		return err
 	}
@@ -194,7 +194,7 @@ func (w *simulation) begin(ctx context.Context, p *simProcess) {
 	w.begun++
 	d := &pendingSnapshot{name: fmt.Sprintf("s%03d", w.begun), modelSnapshot: modelSnapshot{guest: guest, content: disk}}
 	w.note("%s begins %s", p.name, d.name)
-	writer, err := p.r.Begin(ctx, parent)
+	writer, err := p.r.BeginSnapshot(ctx, parent)
 	if err == nil {
 		err = writer.AddStream(ctx, "disk", int64(len(disk)), BytesSource(disk), changed)
 		if err != nil {
@@ -216,7 +216,7 @@ func (w *simulation) commit(ctx context.Context, p *simProcess) {
 	d := p.writers[0]
 	p.writers = p.writers[1:]
 	w.uncertain[d.name] = d.modelSnapshot
-	s, err := d.Commit(ctx, Description{Name: d.name, Time: w.clock})
+	s, err := d.Commit(ctx, SnapshotDescription{Name: d.name, Time: w.clock})
 	w.note("%s commits %s: %v", p.name, d.name, err)
 	if err != nil {
 		_ = d.Abort()

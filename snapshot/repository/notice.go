@@ -55,7 +55,7 @@ func (r *Repository) putNotice(ctx context.Context, n *notice) error {
 	if !r.IsEncrypted() {
 		n.Host, _ = os.Hostname()
 	}
-	n.ProcessID = CurrentProcess()
+	n.ProcessID = currentProcess()
 	n.Process, n.Writer, n.Time = r.process, r.options.Writer, r.now().UTC()
 	return r.writeNotice(ctx, *n)
 }

@@ -16,7 +16,7 @@ func TestParentRemovedDuringPrune(t *testing.T) {
 	disk := append(noise(1, 4<<20), make([]byte, 20<<20)...) // more than one leaf node
 	gone := storeSnapshot(t, r, nil, disk, nil)
 	must(t, r.Remove(t.Context(), gone.ID))
-	first := got(r.Begin(t.Context(), nil))(t)
+	first := got(r.BeginSnapshot(t.Context(), nil))(t)
 	must(t, first.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 
 	hooks := &hookedBackend{Backend: backend}
@@ -27,11 +27,11 @@ func TestParentRemovedDuringPrune(t *testing.T) {
 		switch prefix {
 		case workDir:
 			if works++; works == 2 { // after the prune has marked the packs for deletion
-				gone = got(first.Commit(t.Context(), Description{}))(t)
+				gone = got(first.Commit(t.Context(), SnapshotDescription{}))(t)
 			}
 		case snapshotsDir:
 			if snapshots++; snapshots == 3 { // after the prune's initial listing and its first markLive
-				next = got(r.Begin(t.Context(), &gone))(t)
+				next = got(r.BeginSnapshot(t.Context(), &gone))(t)
 				must(t, next.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{}))
 				must(t, r.Remove(t.Context(), gone.ID))
 			}
@@ -40,6 +40,6 @@ func TestParentRemovedDuringPrune(t *testing.T) {
 	if done := got(pruner.Prune(t.Context()))(t); done.Packs == 0 || next == nil {
 		t.Fatalf("the story is another one: %+v", done)
 	}
-	last := got(next.Commit(t.Context(), Description{}))(t)
+	last := got(next.Commit(t.Context(), SnapshotDescription{}))(t)
 	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), last), disk)
 }

@@ -15,7 +15,7 @@ import (
 func TestDeadWriterIsDetected(t *testing.T) {
 	t.Parallel()
 	r, backend := newRepository(t, Options{})
-	w := got(r.Begin(t.Context(), nil))(t)
+	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
 	must(t, w.packer.flush())
 	if done := got(r.Prune(t.Context()))(t); done.Packs != 0 {
@@ -29,8 +29,8 @@ func TestDeadWriterIsDetected(t *testing.T) {
 		packs int
 	}{
 		{"on another host", ProcessID{Numbers: "elsewhere", PID: child.Process.Pid, Start: "1"}, 0},
-		{"alive", CurrentProcess(), 0},
-		{"its number is another's", ProcessID{Numbers: CurrentProcess().Numbers, PID: os.Getpid(), Start: "1"}, 1},
+		{"alive", currentProcess(), 0},
+		{"its number is another's", ProcessID{Numbers: currentProcess().Numbers, PID: os.Getpid(), Start: "1"}, 1},
 	} {
 		n := w.lock
 		n.ProcessID = test.owner
@@ -42,7 +42,7 @@ func TestDeadWriterIsDetected(t *testing.T) {
 	if left := files(t, backend, packsDir); len(left) > 0 {
 		t.Errorf("left are %v", left)
 	}
-	if !(ProcessID{Numbers: CurrentProcess().Numbers, PID: child.Process.Pid, Start: "1"}).HasExited() || (ProcessID{}).HasExited() {
+	if !(ProcessID{Numbers: currentProcess().Numbers, PID: child.Process.Pid, Start: "1"}).HasExited() || (ProcessID{}).HasExited() {
 		t.Error("a process that has ended is not known, or one is that nobody knows")
 	}
 }
@@ -89,7 +89,7 @@ func TestPruneWithSkewedClock(t *testing.T) {
 	hooks.Backend, r.backend = backend, hooks
 	pruner := got(Open(t.Context(), backend, Options{}))(t)
 	pruner.now = func() time.Time { return time.Now().Add(2 * lockTimeout) }
-	w := got(r.Begin(t.Context(), nil))(t)
+	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
 	hooks.put = func(name string) {
 		if strings.HasPrefix(name, snapshotsDir) {
@@ -98,7 +98,7 @@ func TestPruneWithSkewedClock(t *testing.T) {
 			}
 		}
 	}
-	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrLockExpired) {
+	if _, err := w.Commit(t.Context(), SnapshotDescription{}); !errors.Is(err, ErrLockExpired) {
 		t.Errorf("it is kept: %v", err)
 	}
 	must(t, w.Abort())
@@ -126,12 +126,12 @@ func TestPruneWithFastClock(t *testing.T) {
 			return
 		}
 		if snapshots++; snapshots == 2 { // after the prune's initial listing, before it marks packs for deletion
-			w = got(r.Begin(t.Context(), nil))(t)
+			w = got(r.BeginSnapshot(t.Context(), nil))(t)
 			must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		}
 	}
 	got(pruner.Prune(t.Context()))(t)
-	stored := got(w.Commit(t.Context(), Description{}))(t)
+	stored := got(w.Commit(t.Context(), SnapshotDescription{}))(t)
 	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), stored), disk)
 }
 
@@ -142,7 +142,7 @@ func TestWriterAfterPowerFailure(t *testing.T) {
 	_, backend := newRepository(t, Options{})
 	disk := noise(1, 4<<20)
 	was := got(Open(t.Context(), backend, Options{Writer: "a"}))(t)
-	cut := got(was.Begin(t.Context(), nil))(t)
+	cut := got(was.BeginSnapshot(t.Context(), nil))(t)
 	must(t, cut.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 	must(t, cut.packer.flush())
 	another := ProcessID{Numbers: "an earlier boot", PID: 1, Start: "1"}
@@ -158,7 +158,7 @@ func TestWriterAfterPowerFailure(t *testing.T) {
 		added  bool
 	}{{"b", true}, {"", true}, {"a", false}} {
 		r := got(Open(t.Context(), backend, Options{Writer: test.writer}))(t)
-		w := got(r.Begin(t.Context(), nil))(t)
+		w := got(r.BeginSnapshot(t.Context(), nil))(t)
 		must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		must(t, w.packer.flush())
 		if added := w.BytesAdded() > 1<<20; added != test.added {

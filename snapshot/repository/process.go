@@ -15,9 +15,9 @@ type ProcessID struct {
 	Start   string `json:"start,omitempty"` // start time, to detect PID reuse
 }
 
-// CurrentProcess returns the identity of this process, or the zero value if /proc does not provide
+// currentProcess returns the identity of this process, or the zero value if /proc does not provide
 // it.
-var CurrentProcess = sync.OnceValue(func() ProcessID {
+var currentProcess = sync.OnceValue(func() ProcessID {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	space, second := os.Readlink("/proc/self/ns/pid")
 	start := processStartTime(os.Getpid())
@@ -45,5 +45,5 @@ func processStartTime(pid int) string {
 // HasExited reports whether the process is known to have exited. It is false for a process of
 // another host, boot or PID namespace.
 func (o ProcessID) HasExited() bool {
-	return o.Numbers != "" && o.Numbers == CurrentProcess().Numbers && processStartTime(o.PID) != o.Start
+	return o.Numbers != "" && o.Numbers == currentProcess().Numbers && processStartTime(o.PID) != o.Start
 }

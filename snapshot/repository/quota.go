@@ -26,12 +26,12 @@ type QuotaBackend struct {
 
 // NewQuotaBackend returns a backend whose Put fails with ErrFull if the total size of the packs
 // would exceed the limit.
-func NewQuotaBackend(backend Backend, limit int64) *QuotaBackend {
-	return &QuotaBackend{Backend: backend, limit: limit}
+func NewQuotaBackend(backend Backend, limitBytes int64) *QuotaBackend {
+	return &QuotaBackend{Backend: backend, limit: limitBytes}
 }
 
-// Used returns the total size of the packs in bytes.
-func (p *QuotaBackend) Used(ctx context.Context) (int64, error) {
+// UsedBytes returns the total size of the packs in bytes.
+func (p *QuotaBackend) UsedBytes(ctx context.Context) (int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	err := p.count(ctx, recountInterval)

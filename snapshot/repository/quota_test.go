@@ -18,13 +18,13 @@ func TestQuota(t *testing.T) {
 	store := func() (Snapshot, error) {
 		data := make([]byte, 2<<20)
 		_, _ = rand.Read(data)
-		w, err := r.Begin(t.Context(), nil)
+		w, err := r.BeginSnapshot(t.Context(), nil)
 		if err != nil {
 			return Snapshot{}, err
 		}
 		if err = w.AddStream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil); err == nil {
 			var made Snapshot
-			if made, err = w.Commit(t.Context(), Description{Guest: "guest"}); err == nil {
+			if made, err = w.Commit(t.Context(), SnapshotDescription{Guest: "guest"}); err == nil {
 				return made, nil
 			}
 		}
@@ -34,7 +34,7 @@ func TestQuota(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if used, err := backend.Used(t.Context()); err != nil || used < 2<<20 || used > 3<<20 {
+	if used, err := backend.UsedBytes(t.Context()); err != nil || used < 2<<20 || used > 3<<20 {
 		t.Errorf("%d bytes are used: %v", used, err)
 	}
 	if _, err := store(); !errors.Is(err, ErrFull) {

@@ -21,8 +21,8 @@ type RemoteBackend struct {
 }
 
 // NewRemoteBackend returns a backend that reaches the named node's handler through transport.
-func NewRemoteBackend(name string, transport http.RoundTripper) *RemoteBackend {
-	return &RemoteBackend{&http.Client{Transport: transport}, name}
+func NewRemoteBackend(nodeName string, transport http.RoundTripper) *RemoteBackend {
+	return &RemoteBackend{&http.Client{Transport: transport}, nodeName}
 }
 
 func (p *RemoteBackend) String() string { return "node " + p.name }
@@ -55,8 +55,8 @@ func (p *RemoteBackend) do(ctx context.Context, method, name string, query url.V
 	return nil, fmt.Errorf("%s: %s: %s", p, response.Status, strings.TrimSpace(string(text)))
 }
 
-// Prepare does nothing, because the other host creates its own repository.
-func (p *RemoteBackend) Prepare(context.Context, []string) error { return nil }
+// InitLayout does nothing, because the other host creates its own repository.
+func (p *RemoteBackend) InitLayout(context.Context, []string) error { return nil }
 
 // Put implements Backend. It then sleeps for as long as the upload took, to leave bandwidth for
 // more urgent traffic between the hosts.

@@ -56,13 +56,13 @@ func TestRemoteBackend(t *testing.T) {
 	}
 	store := func(in *Repository) Snapshot {
 		t.Helper()
-		w, err := in.Begin(ctx, nil)
+		w, err := in.BeginSnapshot(ctx, nil)
 		if err == nil {
 			err = w.AddStream(ctx, "disk", int64(len(content)), BytesSource(content), nil)
 		}
 		var made Snapshot
 		if err == nil {
-			made, err = w.Commit(ctx, Description{Guest: "g", Time: time.Now()})
+			made, err = w.Commit(ctx, SnapshotDescription{Guest: "g", Time: time.Now()})
 		}
 		if err != nil {
 			t.Fatal(err)

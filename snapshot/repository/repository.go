@@ -88,7 +88,7 @@ func Init(ctx context.Context, backend Backend, options Options) (*Repository, e
 	for _, digit := range hexDigits {
 		directories = append(directories, packsDir+string(digit)+"/")
 	}
-	if err := backend.Prepare(ctx, directories); err != nil {
+	if err := backend.InitLayout(ctx, directories); err != nil {
 		return nil, fmt.Errorf("create a repository in %s: %w", backend, err)
 	}
 	errNotEmpty := errors.New("not empty")

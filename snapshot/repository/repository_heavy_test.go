@@ -30,7 +30,7 @@ func TestStoreAndRead(t *testing.T) {
 			for _, r := range []*Repository{r, fresh} {
 				checkEqual(t, "the first", readDisk(t, r, first), disk)
 				checkEqual(t, "the second", readDisk(t, r, second), changed)
-				checkEqual(t, "the spec", got(r.Blob(t.Context(), second.ID, "spec"))(t), fmt.Append(nil, "a guest of ", len(disk)))
+				checkEqual(t, "the spec", got(r.ReadBlob(t.Context(), second.ID, "spec"))(t), fmt.Append(nil, "a guest of ", len(disk)))
 			}
 			all := got(fresh.Snapshots(t.Context()))(t)
 			if len(all) != 2 || all[0].ID != first.ID || all[1].ID != second.ID {
@@ -68,9 +68,9 @@ func TestCopyReadsWhatIsNew(t *testing.T) {
 	}{{0, 20<<20 + blockSize}, {30 << 20, blockSize}, {5 << 20, blockSize}} {
 		copy(disk[change.at:], "changed")
 		s := storeSnapshot(t, local, nil, disk, nil)
-		w := got(backup.Begin(t.Context(), nil))(t)
+		w := got(backup.BeginSnapshot(t.Context(), nil))(t)
 		must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), got(local.OpenStream(t.Context(), s.ID, "disk"))(t), nil))
-		copied := got(w.Commit(t.Context(), s.Description))(t)
+		copied := got(w.Commit(t.Context(), s.SnapshotDescription))(t)
 		if w.BytesRead() > change.read {
 			t.Errorf("%d bytes were read, %d are the most", w.BytesRead(), change.read)
 		}
@@ -95,7 +95,7 @@ func TestChangedAndWriteTo(t *testing.T) {
 		}
 		s := storeSnapshot(t, r, nil, next, nil)
 		stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
-		changed := got(stream.Changed(before))(t)
+		changed := got(stream.DiffExtents(before))(t)
 		// Writing only the changed extents must turn the old disk into the new one.
 		file := got(os.CreateTemp(t.TempDir(), ""))(t)
 		defer file.Close()
@@ -113,10 +113,10 @@ func TestChangedAndWriteTo(t *testing.T) {
 	}
 }
 
-// zeroFillTarget implements Punch by writing zeroes, like a file system without holes.
+// zeroFillTarget implements PunchHole by writing zeroes, like a file system without holes.
 type zeroFillTarget struct{ *os.File }
 
-func (p zeroFillTarget) Punch(off, length int64) error {
+func (p zeroFillTarget) PunchHole(off, length int64) error {
 	_, err := p.WriteAt(make([]byte, length), off)
 	return err
 }

@@ -51,10 +51,10 @@ func newRepository(t testing.TB, options Options) (*Repository, *Directory) {
 // storeSnapshot stores a snapshot of one disk.
 func storeSnapshot(t testing.TB, r *Repository, parent *Snapshot, disk []byte, changed Extents) Snapshot {
 	t.Helper()
-	w := got(r.Begin(t.Context(), parent))(t)
+	w := got(r.BeginSnapshot(t.Context(), parent))(t)
 	must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), changed))
 	must(t, w.AddBlob("spec", fmt.Append(nil, "a guest of ", len(disk))))
-	return got(w.Commit(t.Context(), Description{Guest: "web", Time: time.Now()}))(t)
+	return got(w.Commit(t.Context(), SnapshotDescription{Guest: "web", Time: time.Now()}))(t)
 }
 
 func readDisk(t testing.TB, r *Repository, s Snapshot) []byte {
@@ -85,9 +85,9 @@ func TestCopyWithin(t *testing.T) {
 	s := storeSnapshot(t, r, nil, noise(1, 9<<20), nil)
 	r = got(Open(t.Context(), backend, Options{Threads: 1}))(t)
 	stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
-	w := got(r.Begin(t.Context(), nil))(t)
+	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	must(t, w.AddStream(t.Context(), "disk", stream.Size(), ReaderSource(stream, stream.Size()), nil))
-	if s = got(w.Commit(t.Context(), Description{}))(t); s.Added > 0 {
+	if s = got(w.Commit(t.Context(), SnapshotDescription{}))(t); s.Added > 0 {
 		t.Errorf("a copy has added %d bytes", s.Added)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"unicode/utf8"
 )
 
-// Description is the metadata that the caller stores with a snapshot and that listings return.
-type Description struct {
+// SnapshotDescription is the metadata that the caller stores with a snapshot and that listings return.
+type SnapshotDescription struct {
 	Guest  string    `json:"guest"`
 	Name   string    `json:"name,omitempty"`
 	Text   string    `json:"text,omitempty"`
@@ -27,14 +27,14 @@ type Description struct {
 // parts.
 type Snapshot struct {
 	ID string `json:"-"` // the record's file name
-	Description
-	Parts []Part    `json:"parts"`
-	Added int64     `json:"added"` // bytes added to the backend
-	Done  time.Time `json:"done"`  // time of the commit
+	SnapshotDescription
+	Parts []SnapshotPart `json:"parts"`
+	Added int64          `json:"added"` // bytes added to the backend
+	Done  time.Time      `json:"done"`  // time of the commit
 }
 
-// Part is one named piece of a snapshot: a stream, such as a disk, or a small blob.
-type Part struct {
+// SnapshotPart is one named piece of a snapshot: a stream, such as a disk, or a small blob.
+type SnapshotPart struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	Blob bool   `json:"blob,omitempty"`
@@ -44,10 +44,10 @@ type Part struct {
 }
 
 // Part returns the part with that name.
-func (s Snapshot) Part(name string) (Part, bool) {
-	i := slices.IndexFunc(s.Parts, func(p Part) bool { return p.Name == name })
+func (s Snapshot) Part(name string) (SnapshotPart, bool) {
+	i := slices.IndexFunc(s.Parts, func(p SnapshotPart) bool { return p.Name == name })
 	if i < 0 {
-		return Part{}, false
+		return SnapshotPart{}, false
 	}
 	return s.Parts[i], true
 }
@@ -82,7 +82,7 @@ func parseRecord(id string, data []byte) (s Snapshot, err error) {
 }
 
 // Snapshots returns all snapshots, oldest first. If some records are damaged, it returns the other
-// snapshots and an error that contains a RecordError for each damaged record.
+// snapshots and an error that contains a UnreadableSnapshotError for each damaged record.
 func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) {
 	var ids []string
 	if err := r.backend.List(ctx, snapshotsDir, func(name string, _ int64) error {
@@ -107,7 +107,7 @@ func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) 
 			read[i], bad[i] = Snapshot{}, nil
 		}
 		if errors.Is(bad[i], ErrDamaged) {
-			bad[i] = RecordError{ids[i], bad[i]}
+			bad[i] = UnreadableSnapshotError{ids[i], bad[i]}
 			return nil
 		}
 		return bad[i]
@@ -133,28 +133,28 @@ func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) 
 }
 
 // Get returns the snapshot with this ID.
-func (r *Repository) Get(ctx context.Context, id string) (Snapshot, error) {
-	if !isValidID(id) {
-		return Snapshot{}, fmt.Errorf("snapshot %q: %w", id, ErrNotFound)
+func (r *Repository) Get(ctx context.Context, snapshotID string) (Snapshot, error) {
+	if !isValidID(snapshotID) {
+		return Snapshot{}, fmt.Errorf("snapshot %q: %w", snapshotID, ErrNotFound)
 	}
-	data, err := r.getWrapped(ctx, snapshotsDir+id, maxRecordSize)
+	data, err := r.getWrapped(ctx, snapshotsDir+snapshotID, maxRecordSize)
 	if err != nil {
-		return Snapshot{}, fmt.Errorf("snapshot %s: %w", id, err)
+		return Snapshot{}, fmt.Errorf("snapshot %s: %w", snapshotID, err)
 	}
-	return parseRecord(id, data)
+	return parseRecord(snapshotID, data)
 }
 
 // Remove removes a snapshot without affecting any other. The next Prune frees the blocks that only
 // this snapshot referenced.
-func (r *Repository) Remove(ctx context.Context, id string) error {
-	if !isValidID(id) {
-		return fmt.Errorf("snapshot %q: %w", id, ErrNotFound)
+func (r *Repository) Remove(ctx context.Context, snapshotID string) error {
+	if !isValidID(snapshotID) {
+		return fmt.Errorf("snapshot %q: %w", snapshotID, ErrNotFound)
 	}
-	if _, err := readRange(ctx, r.backend, snapshotsDir+id, 0, 1); err != nil && !errors.Is(err, ErrDamaged) {
-		return fmt.Errorf("remove snapshot %s: %w", id, err)
+	if _, err := readRange(ctx, r.backend, snapshotsDir+snapshotID, 0, 1); err != nil && !errors.Is(err, ErrDamaged) {
+		return fmt.Errorf("remove snapshot %s: %w", snapshotID, err)
 	}
 	if r.options.Catalog {
-		return r.removeCatalogued(ctx, id)
+		return r.removeCatalogued(ctx, snapshotID)
 	}
-	return r.backend.Remove(ctx, snapshotsDir+id)
+	return r.backend.Remove(ctx, snapshotsDir+snapshotID)
 }

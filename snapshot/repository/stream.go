@@ -17,30 +17,30 @@ type Stream struct {
 }
 
 // OpenStream opens one part of a snapshot, such as a disk, for reading.
-func (r *Repository) OpenStream(ctx context.Context, id, name string) (*Stream, error) {
-	s, err := r.Get(ctx, id)
+func (r *Repository) OpenStream(ctx context.Context, snapshotID, partName string) (*Stream, error) {
+	s, err := r.Get(ctx, snapshotID)
 	if err != nil {
 		return nil, err
 	}
-	p, ok := s.Part(name)
+	p, ok := s.Part(partName)
 	if !ok {
-		return nil, fmt.Errorf("snapshot %s has no %q: %w", id, name, ErrNotFound)
+		return nil, fmt.Errorf("snapshot %s has no %q: %w", snapshotID, partName, ErrNotFound)
 	}
 	return r.stream(ctx, p), nil
 }
 
-func (r *Repository) stream(ctx context.Context, p Part) *Stream {
+func (r *Repository) stream(ctx context.Context, p SnapshotPart) *Stream {
 	return &Stream{ctx, r.tree(p.Root, p.Size)}
 }
 
-// Blob returns the whole content of a small part of a snapshot.
-func (r *Repository) Blob(ctx context.Context, id, name string) ([]byte, error) {
-	s, err := r.OpenStream(ctx, id, name)
+// ReadBlob returns the whole content of a small part of a snapshot.
+func (r *Repository) ReadBlob(ctx context.Context, snapshotID, partName string) ([]byte, error) {
+	s, err := r.OpenStream(ctx, snapshotID, partName)
 	if err != nil {
 		return nil, err
 	}
 	if s.Size() > maxBlobSize {
-		return nil, fmt.Errorf("%q of snapshot %s has %d bytes: read it as a stream", name, id, s.Size())
+		return nil, fmt.Errorf("%q of snapshot %s has %d bytes: read it as a stream", partName, snapshotID, s.Size())
 	}
 	return io.ReadAll(io.NewSectionReader(s, 0, s.Size()))
 }
@@ -81,8 +81,8 @@ func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// Data returns the first run at or after from that is not a hole, or io.EOF if there is none.
-func (s *Stream) Data(from int64) (Extent, error) {
+// NextDataRange returns the first run at or after from that is not a hole, or io.EOF if there is none.
+func (s *Stream) NextDataRange(from int64) (Extent, error) {
 	if from >= s.tree.size {
 		return Extent{}, io.EOF
 	}
@@ -94,10 +94,10 @@ func (s *Stream) Data(from int64) (Extent, error) {
 	return Extent{max(from, start*block), min(end*block, s.tree.size)}, nil
 }
 
-// Changed returns the extents in which s may differ from another stream of the same repository. It
+// DiffExtents returns the extents in which s may differ from another stream of the same repository. It
 // compares the hash trees and reads no data. If the sizes differ, everything beyond the end of the
 // shorter stream counts as changed.
-func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
+func (s *Stream) DiffExtents(other *Stream) (changed Extents, err error) {
 	a, b := s.tree, other.tree
 	block, shorter := int64(a.block), min(a.size, b.size)
 	var compare func(level int, index int64) error
@@ -135,20 +135,20 @@ func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
 	return changed, nil
 }
 
-// Target is the destination of WriteTo.
-type Target interface {
+// WriteTarget is the destination of WriteTo.
+type WriteTarget interface {
 	io.WriterAt
-	// Punch makes a range read as zeroes.
-	Punch(off, length int64) error
+	// PunchHole makes a range read as zeroes.
+	PunchHole(off, length int64) error
 }
 
 // WriteTo writes the given extents of the stream to a target, or the whole stream if the extents
 // are nil. It writes concurrently and punches holes.
-func (s *Stream) WriteTo(to Target, only Extents) error {
-	if only == nil {
-		only = Extents{{0, s.tree.size}}
+func (s *Stream) WriteTo(to WriteTarget, onlyExtents Extents) error {
+	if onlyExtents == nil {
+		onlyExtents = Extents{{0, s.tree.size}}
 	}
-	return s.forEachPiece(only, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
+	return s.forEachPiece(onlyExtents, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
 }
 
 // forEachPiece splits the extents into pieces and calls the callback for every piece, from several
@@ -173,7 +173,7 @@ func (s *Stream) forEachPiece(only Extents, each func(s *Stream, from, end int64
 			}
 			if run.End <= from {
 				var err error
-				if run, err = reader.Data(from); errors.Is(err, io.EOF) {
+				if run, err = reader.NextDataRange(from); errors.Is(err, io.EOF) {
 					run = Extent{s.tree.size, s.tree.size}
 				} else if err != nil {
 					cancel(err)
@@ -202,17 +202,17 @@ func (s *Stream) forEachPiece(only Extents, each func(s *Stream, from, end int64
 
 // write writes the range [from, end) to the target. No data run in the range may be longer than
 // buf.
-func (s *Stream) write(to Target, from, end int64, buf []byte) error {
+func (s *Stream) write(to WriteTarget, from, end int64, buf []byte) error {
 	for from < end {
-		run, err := s.Data(from)
+		run, err := s.NextDataRange(from)
 		if errors.Is(err, io.EOF) || err == nil && run.Start >= end {
-			return to.Punch(from, end-from)
+			return to.PunchHole(from, end-from)
 		}
 		if err != nil {
 			return err
 		}
 		if run.Start > from {
-			if err := to.Punch(from, run.Start-from); err != nil {
+			if err := to.PunchHole(from, run.Start-from); err != nil {
 				return err
 			}
 		}

@@ -12,10 +12,10 @@ func TestSuspend(t *testing.T) {
 		r, backend := newRepository(t, Options{Key: []byte(key)})
 		disk := noise(1, 3*packSize+packSize/2)
 		cut := func() {
-			w := got(r.Begin(t.Context(), nil))(t)
+			w := got(r.BeginSnapshot(t.Context(), nil))(t)
 			must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
-			must(t, w.Suspend())
-			must(t, w.Suspend())
+			must(t, w.AbortKeepingPacks())
+			must(t, w.AbortKeepingPacks())
 		}
 		cut()
 		if all := got(r.Snapshots(t.Context()))(t); len(all) > 0 {

@@ -6,7 +6,7 @@ import "io"
 // writes.
 type SyncTarget interface {
 	io.ReaderAt
-	Target
+	WriteTarget
 	// HasData reports whether [from, end) may contain non-zero bytes. It does not return where the data
 	// ends, because tmpfs would have to examine every page to find out.
 	HasData(from, end int64) (bool, error)
@@ -15,13 +15,13 @@ type SyncTarget interface {
 // SyncTo makes the target's content equal to the stream. The target must be at least as long as the
 // stream. If the extents are not nil, the caller guarantees that the target differs only there.
 // Otherwise SyncTo reads the target and writes only the blocks whose hashes differ.
-func (s *Stream) SyncTo(to SyncTarget, only Extents) error {
-	if only != nil {
-		return s.WriteTo(to, only)
+func (s *Stream) SyncTo(to SyncTarget, differingExtents Extents) error {
+	if differingExtents != nil {
+		return s.WriteTo(to, differingExtents)
 	}
 	return s.forEachPiece(Extents{{0, s.tree.size}}, func(s *Stream, from, end int64, buf []byte) error {
 		if end-from > int64(len(buf)) { // a long hole
-			return to.Punch(from, end-from)
+			return to.PunchHole(from, end-from)
 		}
 		hasData, err := to.HasData(from, end)
 		if err != nil {

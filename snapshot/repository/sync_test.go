@@ -24,15 +24,15 @@ func (r countingTarget) WriteAt(p []byte, off int64) (int, error) {
 }
 
 func (r countingTarget) HasData(from, end int64) (bool, error) {
-	run, err := r.Data(from)
+	run, err := r.NextDataRange(from)
 	if errors.Is(err, io.EOF) {
 		return false, nil
 	}
 	return run.Start < end, err
 }
 
-func (r countingTarget) Punch(off, length int64) error {
-	return zeroFillTarget{r.File}.Punch(off, length)
+func (r countingTarget) PunchHole(off, length int64) error {
+	return zeroFillTarget{r.File}.PunchHole(off, length)
 }
 
 // TestSyncTo checks that SyncTo restores a modified file and writes only the blocks that differ.

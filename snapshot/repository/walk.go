@@ -21,7 +21,7 @@ func (r *Repository) newWalker(each func(h Hash, length, kind int)) *walker {
 	return &walker{r: r, visited: map[visitKey]struct{}{}, each: each}
 }
 
-func (w *walker) part(ctx context.Context, p Part) error {
+func (w *walker) part(ctx context.Context, p SnapshotPart) error {
 	t := w.r.tree(p.Root, p.Size)
 	return w.node(ctx, t, len(t.levels)-1, 0, p.Root)
 }

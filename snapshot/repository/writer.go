@@ -28,7 +28,7 @@ type Writer struct {
 	lock   notice
 
 	mu          sync.Mutex
-	parts       []Part
+	parts       []SnapshotPart
 	ended       bool
 	packsShared bool // other writers may rely on the packs
 }
@@ -38,9 +38,9 @@ func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *Writer {
 	return &Writer{r: r, ctx: ctx, parent: parent, packer: packer, lock: notice{Kind: noticeWriteLock, id: packer.writer.String()}}
 }
 
-// Begin starts a snapshot. parent, which may be nil, supplies the unchanged ranges of the streams.
+// BeginSnapshot starts a snapshot. parent, which may be nil, supplies the unchanged ranges of the streams.
 // Cancelling ctx cancels the whole writer.
-func (r *Repository) Begin(ctx context.Context, parent *Snapshot) (*Writer, error) {
+func (r *Repository) BeginSnapshot(ctx context.Context, parent *Snapshot) (*Writer, error) {
 	w := r.newWriter(ctx, parent)
 	if err := r.putNotice(ctx, &w.lock); err != nil {
 		return nil, fmt.Errorf("begin a snapshot in %s: %w", r.backend, err)
@@ -99,23 +99,23 @@ func (w *Writer) AddBlob(name string, data []byte) error {
 	if len(data) > maxBlobSize {
 		return fmt.Errorf("blob %q is too large at %d bytes: store it as a stream", name, len(data))
 	}
-	return w.write(w.ctx, Part{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, kindData)
+	return w.write(w.ctx, SnapshotPart{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, kindData)
 }
 
 // AddStream adds a stream of size bytes. changed lists where the content may differ from the
 // parent's stream of that name, and only those extents are read; nil means unknown. If content is a
 // Stream of any repository, only the blocks that this repository lacks are read.
 func (w *Writer) AddStream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
-	return w.write(ctx, Part{Name: name, Size: size}, content, changed, kindData)
+	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindData)
 }
 
 // AddRandomAccessStream is like AddStream for a stream that will be read at random offsets. Each
 // block is compressed separately, which takes slightly more space.
 func (w *Writer) AddRandomAccessStream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
-	return w.write(ctx, Part{Name: name, Size: size}, content, changed, kindRandomAccess)
+	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindRandomAccess)
 }
 
-func (w *Writer) write(ctx context.Context, p Part, content Source, changed Extents, kind int) error {
+func (w *Writer) write(ctx context.Context, p SnapshotPart, content Source, changed Extents, kind int) error {
 	if !isValidPartName(p.Name) || p.Size < 0 || p.Size > maxStreamSize {
 		return fmt.Errorf("invalid snapshot part %q of %d bytes", p.Name, p.Size)
 	}
@@ -140,10 +140,10 @@ func (w *Writer) write(ctx context.Context, p Part, content Source, changed Exte
 
 // Commit writes the snapshot's record. If Commit succeeds, the snapshot is durable. If it fails,
 // the snapshot is absent and the caller must still call Abort.
-func (w *Writer) Commit(ctx context.Context, description Description) (Snapshot, error) {
+func (w *Writer) Commit(ctx context.Context, description SnapshotDescription) (Snapshot, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s := Snapshot{ID: newID(), Description: description, Parts: slices.Clone(w.parts)}
+	s := Snapshot{ID: newID(), SnapshotDescription: description, Parts: slices.Clone(w.parts)}
 	if err := w.commit(ctx, &s); err != nil {
 		return Snapshot{}, fmt.Errorf("commit the snapshot to %s: %w", w.r.backend, err)
 	}
@@ -246,7 +246,7 @@ const (
 )
 
 // writeBlocks writes the new blocks of a stream and returns the root of its tree.
-func (w *Writer) writeBlocks(ctx context.Context, p Part, content Source, changed Extents, kind int) (Hash, error) {
+func (w *Writer) writeBlocks(ctx context.Context, p SnapshotPart, content Source, changed Extents, kind int) (Hash, error) {
 	c := &chunker{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, kind: kind, maxReads: 2 * cap(w.r.threads)}
 	parent := w.parent
 	if other := w.parents[p.Name]; other != nil {
@@ -431,7 +431,7 @@ func (c *chunker) knownBlock(i int64) (Hash, bool, error) {
 // calls.
 func (c *chunker) isHole(start, end int64) (bool, error) {
 	for !c.ended && c.next.End <= start {
-		next, err := c.content.Data(start)
+		next, err := c.content.NextDataRange(start)
 		if errors.Is(err, io.EOF) {
 			c.ended = true
 			break

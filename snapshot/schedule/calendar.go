@@ -27,18 +27,18 @@ func (c Calendar) MarshalText() ([]byte, error) { return []byte(c.text), nil }
 
 // UnmarshalText parses a calendar expression.
 func (c *Calendar) UnmarshalText(text []byte) (err error) {
-	*c, err = Parse(string(text))
+	*c, err = ParseCalendar(string(text))
 	return err
 }
 
 // Due reports whether a run is due. The first argument is the start of the previous run, or the
 // time at which the schedule was set if there was none. Any number of missed runs makes one run
 // due. next is the first scheduled time after the previous run, or zero if there is none.
-func (c Calendar) Due(last, now time.Time) (due bool, next time.Time) {
-	if last.After(now) { // the clock was wrong at the last run
-		last = now
+func (c Calendar) Due(lastRun, now time.Time) (due bool, next time.Time) {
+	if lastRun.After(now) { // the clock was wrong at the last run
+		lastRun = now
 	}
-	next = c.Next(last)
+	next = c.Next(lastRun)
 	return !next.IsZero() && !next.After(now), next
 }
 
@@ -48,19 +48,19 @@ const lastYear = 2199
 // Next returns the first scheduled time after the given time, or zero if there is none. When the
 // clocks are set back, the repeated hour counts twice for a schedule that matches every hour, and
 // once for any other.
-func (c Calendar) Next(t time.Time) time.Time {
+func (c Calendar) Next(after time.Time) time.Time {
 	zone := c.zone
 	if zone == nil {
-		zone = t.Location()
+		zone = after.Location()
 	}
-	next := c.next(t, zone)
+	next := c.next(after, zone)
 	if len(c.hours) > 0 || next.IsZero() {
 		return next
 	}
-	for _, side := range []time.Time{t.In(zone), next} {
+	for _, side := range []time.Time{after.In(zone), next} {
 		_, offset := side.Zone()
-		again := c.next(t, time.FixedZone("", offset)).In(zone)
-		if _, againOffset := again.Zone(); againOffset == offset && again.Before(next) && again.After(t) {
+		again := c.next(after, time.FixedZone("", offset)).In(zone)
+		if _, againOffset := again.Zone(); againOffset == offset && again.Before(next) && again.After(after) {
 			next = again
 		}
 	}

@@ -12,7 +12,7 @@ func TestCron(t *testing.T) {
 		"5 4 * * sun,3": "Sun,Wed 04:05", "0 0 1 1,7 *": "*-01,07-01 00:00", "0 22 * * 0": "Sun 22:00", "0 22 * * 7": "Sun 22:00",
 		"0 2 1 * 1": "", "0 25 * * *": "", "0 2 * *": "", "0 2 * * x": "",
 	} {
-		_, err := Parse(text)
+		_, err := ParseCalendar(text)
 		if err == nil {
 			t.Errorf("%q is taken for a schedule", text)
 			continue
@@ -26,7 +26,7 @@ func TestCron(t *testing.T) {
 		if !strings.HasSuffix(err.Error(), "the same is \""+want+"\"") {
 			t.Errorf("%q: %v", text, err)
 		}
-		if _, err := Parse(want); err != nil {
+		if _, err := ParseCalendar(want); err != nil {
 			t.Errorf("%q: %v", text, err)
 		}
 	}

@@ -4,7 +4,7 @@
 // # Calendars
 //
 //   - Any number of missed runs is made up for by a single run.
-//   - Parse rejects a schedule that can never be due.
+//   - ParseCalendar rejects a schedule that can never be due.
 //   - The supported subset of the syntax has the same meaning as in systemd.time(7).
 //
 // # Retention

@@ -24,10 +24,10 @@ var shorthands = map[string]string{
 
 const syntaxHelp = `use hourly, daily, weekly, monthly, or systemd calendar syntax: "02:30", "Mon..Fri 22:00", "Sat *-*-1..7 18:00"`
 
-// Parse parses a shorthand such as hourly, daily or weekly, or a systemd.time(7) calendar
+// ParseCalendar parses a shorthand such as hourly, daily or weekly, or a systemd.time(7) calendar
 // expression of weekdays, date, time and zone. Unix timestamps and fractional seconds are not
 // supported.
-func Parse(text string) (Calendar, error) {
+func ParseCalendar(text string) (Calendar, error) {
 	c, err := parse(text)
 	if same := fromCron(text); err != nil && same != "" {
 		return Calendar{}, fmt.Errorf("schedule %q: cron syntax is not supported; in calendar syntax the same is %q", text, same)

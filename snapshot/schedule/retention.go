@@ -21,35 +21,35 @@ type Policy struct {
 // KeepAll is a Policy count without a limit.
 const KeepAll = -1
 
-// Snapshot holds what a Policy needs to know about a snapshot.
-type Snapshot struct {
+// RetentionCandidate holds what a Policy needs to know about a snapshot.
+type RetentionCandidate struct {
 	ID   string
 	Time time.Time // its zone determines the period boundaries
 	Good bool      // restorable, as far as is known
 	Held bool      // exempt from removal by the policy
 }
 
-// Decision is a Policy's verdict on one snapshot.
-type Decision struct {
-	Snapshot
+// RetentionDecision is a Policy's verdict on one snapshot.
+type RetentionDecision struct {
+	RetentionCandidate
 	Reasons []string // why it is retained: last, hourly, ..., held, good
 }
 
 // Keep reports whether the snapshot is retained.
-func (d Decision) Keep() bool { return len(d.Reasons) > 0 }
+func (d RetentionDecision) Keep() bool { return len(d.Reasons) > 0 }
 
 // Decide applies the policy to the snapshots of one guest and returns the decisions, newest first.
-func (p Policy) Decide(snapshots []Snapshot) []Decision {
+func (p Policy) Decide(snapshots []RetentionCandidate) []RetentionDecision {
 	snapshots = slices.Clone(snapshots)
-	slices.SortStableFunc(snapshots, func(a, b Snapshot) int {
+	slices.SortStableFunc(snapshots, func(a, b RetentionCandidate) int {
 		return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID))
 	})
 	rules := p.rules()
-	decisions := make([]Decision, len(snapshots))
+	decisions := make([]RetentionDecision, len(snapshots))
 	good := false
 	for i, s := range snapshots {
 		d := &decisions[i]
-		d.Snapshot = s
+		d.RetentionCandidate = s
 		for r := range rules {
 			if rules[r].retains(i, s.Time, i == len(snapshots)-1) {
 				d.Reasons = append(d.Reasons, rules[r].name)

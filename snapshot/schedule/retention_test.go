@@ -10,15 +10,15 @@ import (
 )
 
 // snapshotsAged returns snapshots with the given ages in hours.
-func snapshotsAged(ages ...int) (snapshots []Snapshot) {
+func snapshotsAged(ages ...int) (snapshots []RetentionCandidate) {
 	now := time.Date(2026, 12, 24, 12, 30, 0, 0, time.UTC) // a Thursday
 	for _, age := range ages {
-		snapshots = append(snapshots, Snapshot{ID: fmt.Sprint(age), Time: now.Add(-time.Duration(age) * time.Hour)})
+		snapshots = append(snapshots, RetentionCandidate{ID: fmt.Sprint(age), Time: now.Add(-time.Duration(age) * time.Hour)})
 	}
 	return snapshots
 }
 
-func retainedIDs(decisions []Decision) string {
+func retainedIDs(decisions []RetentionDecision) string {
 	var ids []string
 	for _, d := range decisions {
 		if d.Keep() {
@@ -70,16 +70,16 @@ func TestGoodAndHeldStay(t *testing.T) {
 func TestRotation(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	policy := Policy{Hourly: 24, Daily: 7, Weekly: 4, Monthly: 12, Yearly: 3}
-	var retained []Snapshot
+	var retained []RetentionCandidate
 	for hour := range 3 * 365 * 24 {
 		if random.IntN(50) == 0 {
 			continue // the host was off
 		}
-		retained = append(retained, Snapshot{ID: fmt.Sprint(hour), Good: true, Time: time.Date(2026, 1, 1, hour, 7, 0, 0, time.UTC)})
+		retained = append(retained, RetentionCandidate{ID: fmt.Sprint(hour), Good: true, Time: time.Date(2026, 1, 1, hour, 7, 0, 0, time.UTC)})
 		left := retained[:0]
 		for _, d := range policy.Decide(retained) {
 			if d.Keep() {
-				left = append(left, d.Snapshot)
+				left = append(left, d.RetentionCandidate)
 			}
 		}
 		retained = left

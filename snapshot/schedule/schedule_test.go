@@ -44,7 +44,7 @@ func TestNext(t *testing.T) {
 		{"02:30", "2026-03-28 12:00:00", berlin, "2026-03-29 03:30:00"}, // 02:30 is skipped that day
 		{"02:30", "2026-10-25 02:30:00", berlin, "2026-10-26 02:30:00"}, // 02:30 occurs twice that day
 	} {
-		c, err := Parse(test.text)
+		c, err := ParseCalendar(test.text)
 		if err != nil {
 			t.Error(err)
 			continue
@@ -57,7 +57,7 @@ func TestNext(t *testing.T) {
 
 func TestRefused(t *testing.T) {
 	for _, text := range []string{"", "often", "25:00", "12:00:00.5", "*-13-01", "*-02-30", "Mon 12:00 13:00", "1..", "5..1:00", "0/0:00", "12", "@1", "Mon..Foo", "*-*-*-*", "daily 12:00", "12:00 Nowhere/City"} {
-		if c, err := Parse(text); err == nil {
+		if c, err := ParseCalendar(text); err == nil {
 			t.Errorf("%q is due at %s", text, c.Next(time.Unix(0, 0).UTC()))
 		} else if !strings.Contains(err.Error(), "schedule") {
 			t.Errorf("%q: %v", text, err)
@@ -78,7 +78,7 @@ func TestDaylightSavingTime(t *testing.T) {
 			runs int
 			gap  time.Duration
 		}{{"02:00", 365, 25 * time.Hour}, {"01:30", 365, 25 * time.Hour}, {"hourly", 365 * 24, 90 * time.Minute}} {
-			c, err := Parse(test.text)
+			c, err := ParseCalendar(test.text)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -99,7 +99,7 @@ func TestDaylightSavingTime(t *testing.T) {
 }
 
 func TestDue(t *testing.T) {
-	c, err := Parse("daily")
+	c, err := ParseCalendar("daily")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func TestDue(t *testing.T) {
 
 func TestCheckMinInterval(t *testing.T) {
 	for text, fits := range map[string]bool{"hourly": true, "*:0/30": false, "daily": true, "Mon 12:00,20": false, "2026-01-02": true} {
-		c, err := Parse(text)
+		c, err := ParseCalendar(text)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -185,7 +185,7 @@ func TestLikeSystemd(t *testing.T) {
 			t.Fatalf("systemd-analyze: %v\n%s", err, out)
 		}
 		compared++
-		c, err := Parse(text)
+		c, err := ParseCalendar(text)
 		if err != nil {
 			t.Error(err)
 			continue
@@ -208,7 +208,7 @@ func FuzzParse(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		c, err := Parse(text)
+		c, err := ParseCalendar(text)
 		if err != nil {
 			return
 		}

@@ -30,11 +30,11 @@ func (s *changeTracker) reset() { s.savedView, s.latestView = "", "" }
 
 // MarkViewSaved records that the named View was saved as a snapshot. From then on, changed blocks
 // are tracked relative to that View instead of the previously saved one.
-func (d *Disk) MarkViewSaved(name string) {
+func (d *Disk) MarkViewSaved(viewName string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if s := &d.changes; name != "" && s.latestView == name {
-		s.savedView, s.sinceSaved, s.latestView, s.sinceLatest = name, s.sinceLatest, "", blockSet{}
+	if s := &d.changes; viewName != "" && s.latestView == viewName {
+		s.savedView, s.sinceSaved, s.latestView, s.sinceLatest = viewName, s.sinceLatest, "", blockSet{}
 	}
 }
 
@@ -46,34 +46,34 @@ func (d *Disk) LastSavedView() string {
 	return d.changes.savedView
 }
 
-// Span is the byte range [Start, End).
-type Span struct{ Start, End int64 }
+// ByteRange is the byte range [Start, End).
+type ByteRange struct{ Start, End int64 }
 
-// Changed returns the ranges in which the disk may differ from the named View, which was saved as a
+// ChangedSinceSavedView returns the ranges in which the disk may differ from the named View, which was saved as a
 // snapshot. The ranges are in ascending order. known is false if the changes since that View are
 // not tracked.
-func (d *Disk) Changed(name string) (spans []Span, known bool) {
+func (d *Disk) ChangedSinceSavedView(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if name == "" || d.changes.savedView != name {
+	if viewName == "" || d.changes.savedView != viewName {
 		return nil, false
 	}
 	return d.spans(d.changes.sinceSaved), true
 }
 
-// SinceView returns the ranges written since the point in time of the most recently opened View.
+// ChangedSinceLatestView returns the ranges written since the point in time of the most recently opened View.
 // known is false if that View has another name, or if the changes since then are not tracked.
-func (d *Disk) SinceView(name string) (spans []Span, known bool) {
+func (d *Disk) ChangedSinceLatestView(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if name == "" || d.changes.latestView != name {
+	if viewName == "" || d.changes.latestView != viewName {
 		return nil, false
 	}
 	return d.spans(d.changes.sinceLatest), true
 }
 
 // spans returns the byte ranges of a set in ascending order.
-func (d *Disk) spans(blocks blockSet) (spans []Span) {
+func (d *Disk) spans(blocks blockSet) (spans []ByteRange) {
 	var regions []int64
 	for region := range blocks {
 		regions = append(regions, region)
@@ -88,7 +88,7 @@ func (d *Disk) spans(blocks blockSet) (spans []Span) {
 			if last := len(spans) - 1; last >= 0 && spans[last].End == start {
 				spans[last].End = end
 			} else {
-				spans = append(spans, Span{start, end})
+				spans = append(spans, ByteRange{start, end})
 			}
 		}
 	}

@@ -45,7 +45,7 @@ type Disk struct {
 	retained *retention // log of a former owner's overwritten blocks; nil if there is none
 	view     *View      // nil without an open View
 	changes  changeTracker
-	observer Observer // optional
+	observer WriteObserver // optional
 	scratch  []byte
 	closed   bool
 	created  bool
@@ -59,11 +59,11 @@ type Disk struct {
 // Open opens the image at path and its undo log, creating a sparse image of size bytes if there is
 // none. It locks the image against a second Disk.
 func Open(path string, size int64) (*Disk, error) {
-	return OpenWith(durable.Files{}, path, size)
+	return OpenWithFiles(durable.Files{}, path, size)
 }
 
-// OpenWith is like Open, but makes all file changes through files.
-func OpenWith(files durable.Files, path string, size int64) (*Disk, error) {
+// OpenWithFiles is like Open, but makes all file changes through files.
+func OpenWithFiles(files durable.Files, path string, size int64) (*Disk, error) {
 	d := &Disk{path: path, size: size, files: files}
 	if err := d.open(); err != nil {
 		d.closeFiles()
@@ -108,18 +108,18 @@ func (d *Disk) open() error {
 
 func (d *Disk) undoPath() string { return d.path + ".undo" }
 
-// Observer is called before each change to the image. undone is set if the change restores older
+// WriteObserver is called before each change to the image. undone is set if the change restores older
 // content.
-type Observer func(off, length int64, undone bool)
+type WriteObserver func(off, length int64, undone bool)
 
-func (o Observer) notify(off, length int64, undone bool) {
+func (o WriteObserver) notify(off, length int64, undone bool) {
 	if o != nil {
 		o(off, length, undone)
 	}
 }
 
-// Observe sets the disk's observer.
-func (d *Disk) Observe(o Observer) {
+// SetWriteObserver sets the disk's observer.
+func (d *Disk) SetWriteObserver(o WriteObserver) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.observer = o
@@ -205,7 +205,7 @@ func (d *Disk) zero(off, length int64) error {
 	if length == 0 {
 		return nil
 	}
-	err := d.image.Punch(off, length)
+	err := d.image.PunchHole(off, length)
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		blank := make([]byte, min(length, maxRecord))
 		for err = nil; length > 0 && err == nil; {

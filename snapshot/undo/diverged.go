@@ -18,10 +18,10 @@ import (
 // the log together reconstruct the old disk, as long as every write is logged. The log has the same
 // format as the hold log in hold.go.
 
-// Retention configures a retention log, which saves the blocks that replication overwrites in a
+// RetentionLogOptions configures a retention log, which saves the blocks that replication overwrites in a
 // former owner's disk.
-type Retention struct {
-	Path string // a log created by CreateRetained
+type RetentionLogOptions struct {
+	Path string // a log created by CreateRetentionLog
 	// Limit is the size in bytes at which logging is abandoned. If it is 0, the log is unlimited,
 	// and each block is durable in the log before it is overwritten.
 	Limit int64
@@ -32,36 +32,36 @@ type Retention struct {
 
 // retention is the state of an open retention log. It is guarded by Disk.mu.
 type retention struct {
-	Retention
+	RetentionLogOptions
 	log     *segment
 	checked int64 // log size at the last free space check
 }
 
-// CreateRetained durably creates an empty retention log for a disk of the given size.
-func CreateRetained(files durable.Files, path string, size int64) error {
-	s, err := createHold(files, path, size)
+// CreateRetentionLog durably creates an empty retention log for a disk of the given size.
+func CreateRetentionLog(files durable.Files, path string, diskSize int64) error {
+	s, err := createHold(files, path, diskSize)
 	if err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
 	}
 	return s.file.Close()
 }
 
-// Retain logs the old content of every block that is overwritten from now on.
-func (d *Disk) Retain(r Retention) error {
+// RetainOverwrittenBlocks logs the old content of every block that is overwritten from now on.
+func (d *Disk) RetainOverwrittenBlocks(options RetentionLogOptions) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	log, err := d.openHold(r.Path)
+	log, err := d.openHold(options.Path)
 	if log != nil {
-		d.retained = &retention{Retention: r, log: log}
+		d.retained = &retention{RetentionLogOptions: options, log: log}
 	}
 	if err != nil {
-		return fmt.Errorf("open %s: %w", r.Path, err)
+		return fmt.Errorf("open %s: %w", options.Path, err)
 	}
 	return nil
 }
 
-// RetainedBytes returns the size of the retention log, or 0 if there is none.
-func (d *Disk) RetainedBytes() int64 {
+// RetentionLogBytes returns the size of the retention log, or 0 if there is none.
+func (d *Disk) RetentionLogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.retained == nil {
@@ -70,18 +70,18 @@ func (d *Disk) RetainedBytes() int64 {
 	return d.retained.log.end
 }
 
-// LimitRetention sets the limit of the retention log. From then on the log is flushed by Sync
+// LimitRetentionLog sets the limit of the retention log. From then on the log is flushed by Sync
 // rather than before each write.
-func (d *Disk) LimitRetention(limit int64) {
+func (d *Disk) LimitRetentionLog(maxBytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.retained != nil {
-		d.retained.Limit = limit
+		d.retained.Limit = maxBytes
 	}
 }
 
-// StopRetaining closes the retention log without deleting it.
-func (d *Disk) StopRetaining() {
+// CloseRetentionLog closes the retention log without deleting it.
+func (d *Disk) CloseRetentionLog() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stopRetaining()
@@ -151,15 +151,15 @@ func (d *Disk) syncRetained() {
 	_ = d.finishSync(r.log, end, r.log.file.SyncData())
 }
 
-// Diverged reads a retention log: the blocks of a former owner's disk that replication has
+// RetentionLogReader reads a retention log: the blocks of a former owner's disk that replication has
 // overwritten.
-type Diverged struct {
+type RetentionLogReader struct {
 	disk *Disk
 	log  *segment
 }
 
-// OpenDiverged opens a retention log, which a Disk may still be appending to.
-func OpenDiverged(path string) (*Diverged, error) {
+// OpenRetentionLog opens a retention log, which a Disk may still be appending to.
+func OpenRetentionLog(path string) (*RetentionLogReader, error) {
 	var head [headerSize]byte
 	file, err := os.Open(path)
 	if err != nil {
@@ -177,18 +177,18 @@ func OpenDiverged(path string) (*Diverged, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Diverged{&Disk{size: size}, log}, nil
+	return &RetentionLogReader{&Disk{size: size}, log}, nil
 }
 
-// Size returns the size that the disk had when the log was created.
-func (v *Diverged) Size() int64 { return v.disk.size }
+// OldDiskSize returns the size that the disk had when the log was created.
+func (v *RetentionLogReader) OldDiskSize() int64 { return v.disk.size }
 
 // Close closes the log.
-func (v *Diverged) Close() error { return v.log.file.Close() }
+func (v *RetentionLogReader) Close() error { return v.log.file.Close() }
 
-// Apply writes the retained blocks to image. If image is a copy of the replica, the copy must be
+// RestoreOldBlocks writes the retained blocks to image. If image is a copy of the replica, the copy must be
 // complete before the call, so that the log has every block that changed during the copy.
-func (v *Diverged) Apply(image *os.File) error {
+func (v *RetentionLogReader) RestoreOldBlocks(image *os.File) error {
 	info, err := v.log.file.Stat()
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (v *Diverged) Apply(image *os.File) error {
 	if err != nil {
 		return err
 	}
-	all = slices.DeleteFunc(all, func(r record) bool { return r.offset >= v.Size() })
+	all = slices.DeleteFunc(all, func(r record) bool { return r.offset >= v.OldDiskSize() })
 	target := &Disk{path: image.Name(), image: &durable.File{File: image}}
-	return errors.Join(target.undo(v.log, all), image.Truncate(v.Size()))
+	return errors.Join(target.undo(v.log, all), image.Truncate(v.OldDiskSize()))
 }

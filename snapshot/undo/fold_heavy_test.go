@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// After a Fold is interrupted at any byte, the disk still rolls back to every remaining marker.
+// After MergeMarkers is interrupted at any byte, the disk still rolls back to every remaining marker.
 func TestInterruptedFold(t *testing.T) {
 	dir := t.TempDir()
 	random := rand.New(rand.NewPCG(2, 1))
@@ -22,13 +22,13 @@ func TestInterruptedFold(t *testing.T) {
 	copies := map[uint64][]byte{}
 	for mark := uint64(1); mark < 5; mark++ {
 		copies[mark] = bytes.Clone(model)
-		must(t, d.Mark(mark))
+		must(t, d.SetMarker(mark))
 		for range 3 {
 			changeRandomly(t, random, d, model)
 		}
 	}
 	before := readDiskFiles(t, path)
-	must(t, d.Fold(1, 4))
+	must(t, d.MergeMarkers(1, 4))
 	must(t, d.Close())
 	after := readDiskFiles(t, path)
 	whole := after[segmentPath(path+".undo", 1)]

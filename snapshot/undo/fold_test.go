@@ -19,15 +19,15 @@ func TestFoldBoundsTheLog(t *testing.T) {
 		changeRandomly(t, random, d, model)
 	}
 	kept := bytes.Clone(model)
-	must(t, d.Mark(1))
+	must(t, d.SetMarker(1))
 	for mark := uint64(2); mark < 60; mark++ {
 		for range 20 {
 			changeRandomly(t, random, d, model)
 		}
-		must(t, d.Fold(1, mark))
-		must(t, d.Mark(mark))
-		if n := len(d.Marks()); n > 3 {
-			t.Fatalf("markers %v", d.Marks())
+		must(t, d.MergeMarkers(1, mark))
+		must(t, d.SetMarker(mark))
+		if n := len(d.Markers()); n > 3 {
+			t.Fatalf("markers %v", d.Markers())
 		}
 		if used, limit := d.LogBytes(), int64(3*(size+size/blockSize*headerSize)); used > limit {
 			t.Fatalf("after marker %d the log has %d bytes, %d are the most", mark, used, limit)
@@ -37,7 +37,7 @@ func TestFoldBoundsTheLog(t *testing.T) {
 	if !bytes.Equal(content(t, d), kept) {
 		t.Error("not as it was at the marker that was kept")
 	}
-	must(t, d.Fold(7, 9)) // no such marker
+	must(t, d.MergeMarkers(7, 9)) // no such marker
 }
 
 // readDiskFiles returns the contents of an image and its undo files by path.

@@ -15,8 +15,8 @@ import (
 // log whose creation was reported as failed.
 func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	for name, operation := range map[string]func(*Disk) error{
-		"hold":     (*Disk).Hold,
-		"mark":     func(d *Disk) error { return d.Mark(2) },
+		"hold":     (*Disk).HoldContent,
+		"mark":     func(d *Disk) error { return d.SetMarker(2) },
 		"rollback": func(d *Disk) error { return d.Rollback(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -25,17 +25,17 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 				path := filepath.Join(t.TempDir(), fmt.Sprint(fail))
 				changes := 0
 				full := durable.Files{}
-				d, err := OpenWith(durable.Files{Watch: func(c durable.Change) error {
+				d, err := OpenWithFiles(durable.Files{Watch: func(c durable.FileChange) error {
 					if full.Watch == nil {
 						return nil
 					}
 					return full.Watch(c)
 				}}, path, 1<<20)
 				must(t, err)
-				must(t, d.Mark(1))
+				must(t, d.SetMarker(1))
 				must(t, d.Sync())
 				before := undoFileNames(t, d)
-				full.Watch = func(c durable.Change) error {
+				full.Watch = func(c durable.FileChange) error {
 					if !strings.HasPrefix(c.Path, path) || c.Kind == durable.Remove {
 						return nil // removal needs no space
 					}

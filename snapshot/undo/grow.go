@@ -22,10 +22,10 @@ import (
 // Grow durably extends the image at path from one size to another. The new part reads as zeroes.
 // The image may already have the new size, so an interrupted Grow is simply repeated. After ErrSize
 // or errInUse nothing has changed.
-func Grow(files durable.Files, path string, from, to int64) (err error) {
+func Grow(files durable.Files, path string, oldSize, newSize int64) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("grow replica disk %s from %d bytes to %d: %w", path, from, to, err)
+			err = fmt.Errorf("grow replica disk %s from %d bytes to %d: %w", path, oldSize, newSize, err)
 		}
 	}()
 	image, err := files.Open(path, 0)
@@ -41,12 +41,12 @@ func Grow(files durable.Files, path string, from, to int64) (err error) {
 		return err
 	}
 	switch size := info.Size(); {
-	case size == 0 && from <= to: // creation was interrupted; Open completes it
+	case size == 0 && oldSize <= newSize: // creation was interrupted; Open completes it
 		return nil
-	case from > to, size != from && size != to:
+	case oldSize > newSize, size != oldSize && size != newSize:
 		return fmt.Errorf("%w: %d bytes", ErrSize, size)
-	case size == from && from < to:
-		if err := image.Truncate(to); err != nil {
+	case size == oldSize && oldSize < newSize:
+		if err := image.Truncate(newSize); err != nil {
 			return err
 		}
 	}

@@ -22,14 +22,14 @@ func TestGrownDiskRollsBack(t *testing.T) {
 		marks, newest := map[uint64][]byte{}, uint64(0)
 		mark := func() {
 			newest++
-			must(t, d.Mark(newest))
+			must(t, d.SetMarker(newest))
 			marks[newest] = bytes.Clone(model)
 		}
 		mark()
 		for range 5 {
 			changeRandomly(t, random, d, model)
 		}
-		must(t, d.Hold())
+		must(t, d.HoldContent())
 		held := bytes.Clone(model)
 		for range 40 {
 			changeRandomly(t, random, d, model)
@@ -37,7 +37,7 @@ func TestGrownDiskRollsBack(t *testing.T) {
 			case 0:
 				mark()
 			case 1:
-				must(t, d.Fold(1, newest))
+				must(t, d.MergeMarkers(1, newest))
 				marks = map[uint64][]byte{1: marks[1], newest: marks[newest]}
 			case 2, 3:
 				must(t, d.Close())
@@ -59,8 +59,8 @@ func TestGrownDiskRollsBack(t *testing.T) {
 			}
 		}
 		if seed%2 == 0 {
-			must(t, d.CheckHold())
-			must(t, d.Restore())
+			must(t, d.CheckHeldContent())
+			must(t, d.RestoreHeldContent())
 			same("what was held", held)
 			newest = 1 // restoring the held content is not logged, so later markers cannot be used
 		}

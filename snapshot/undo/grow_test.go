@@ -30,7 +30,7 @@ func TestGrowRefuses(t *testing.T) {
 	}
 	// A segment written for a larger disk is treated as damaged.
 	d = mustOpen(t, path, 10240)
-	must(t, d.Mark(1))
+	must(t, d.SetMarker(1))
 	must(t, d.Close())
 	must(t, os.Truncate(path, 5120))
 	d = mustOpen(t, path, 5120)

@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sum is a content hash: SHA-256 truncated to 128 bits. Two different chunks with the same hash
+// ContentHash is a content hash: SHA-256 truncated to 128 bits. Two different chunks with the same hash
 // would silently stay out of sync, and guests control their disk content, so the hash must resist
 // deliberate collisions. With CPU SHA extensions it runs at 2 GB/s, faster than the disks and
 // links, and all-zero chunks are not hashed at all.
-type Sum [16]byte
+type ContentHash [16]byte
 
 // ChunkSize is the size of the chunks for which the all-zero hash is precomputed.
 const ChunkSize = 64 << 10
@@ -22,17 +22,17 @@ var (
 	zeroSum   = sumOf(zeroChunk[:])
 )
 
-// SumOf returns the hash of p.
-func SumOf(p []byte) Sum {
+// HashOf returns the hash of p.
+func HashOf(p []byte) ContentHash {
 	if len(p) == ChunkSize && bytes.Equal(p, zeroChunk[:]) {
 		return zeroSum
 	}
 	return sumOf(p)
 }
 
-func sumOf(p []byte) Sum {
+func sumOf(p []byte) ContentHash {
 	full := sha256.Sum256(p)
-	return Sum(full[:16])
+	return ContentHash(full[:16])
 }
 
 // IsZero reports whether p contains only zeroes.
@@ -48,16 +48,16 @@ func IsZero(p []byte) bool {
 
 // Hash returns the hash of the current content of [off, off+length). It does not wait for writes.
 // It does not read a chunk that is a hole, which would fill the page cache with zeroes.
-func (d *Disk) Hash(off, length int64) (Sum, error) {
+func (d *Disk) Hash(off, length int64) (ContentHash, error) {
 	if err := d.checkRange(off, length); err != nil {
-		return Sum{}, fmt.Errorf("hash: %w", err)
+		return ContentHash{}, fmt.Errorf("hash: %w", err)
 	}
 	if length == ChunkSize {
 		d.readMu.RLock()
 		data, err := d.nextData(off)
 		d.readMu.RUnlock()
 		if err != nil {
-			return Sum{}, err
+			return ContentHash{}, err
 		} else if data >= off+length {
 			return zeroSum, nil
 		}
@@ -65,40 +65,40 @@ func (d *Disk) Hash(off, length int64) (Sum, error) {
 	if length <= ChunkSize {
 		var buf [ChunkSize]byte
 		_, err := d.ReadAt(buf[:length], off)
-		return SumOf(buf[:length]), err
+		return HashOf(buf[:length]), err
 	}
 	hash := sha256.New()
 	buf := make([]byte, min(length, 1<<20))
 	for length > 0 {
 		part := buf[:min(length, int64(len(buf)))]
 		if _, err := d.ReadAt(part, off); err != nil {
-			return Sum{}, err
+			return ContentHash{}, err
 		}
 		hash.Write(part)
 		off, length = off+int64(len(part)), length-int64(len(part))
 	}
-	return Sum(hash.Sum(nil)[:16]), nil
+	return ContentHash(hash.Sum(nil)[:16]), nil
 }
 
 // Holes returns the first holes in a range, up to the given number.
-func (d *Disk) Holes(off, length int64, limit int) (holes []Span, err error) {
+func (d *Disk) Holes(off, length int64, maxHoles int) (holes []ByteRange, err error) {
 	if err := d.checkRange(off, length); err != nil {
 		return nil, fmt.Errorf("find holes: %w", err)
 	}
 	d.readMu.RLock()
 	defer d.readMu.RUnlock()
-	for end := off + length; off < end && len(holes) < limit; {
+	for end := off + length; off < end && len(holes) < maxHoles; {
 		data, err := d.nextData(off)
 		if err != nil {
 			return nil, err
 		}
 		if data > off {
-			holes = append(holes, Span{off, min(data, end)})
+			holes = append(holes, ByteRange{off, min(data, end)})
 		}
 		if data >= end {
 			break
 		}
-		err = d.image.Control(func(fd int) (err error) {
+		err = d.image.WithDescriptor(func(fd int) (err error) {
 			off, err = unix.Seek(fd, data, unix.SEEK_HOLE)
 			return err
 		})

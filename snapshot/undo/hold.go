@@ -22,11 +22,11 @@ const holdName = "hold.log"
 
 func (d *Disk) holdPath() string { return filepath.Join(d.undoPath(), holdName) }
 
-// Hold preserves the disk's current content in a durable undo log, the hold log, so that the
+// HoldContent preserves the disk's current content in a durable undo log, the hold log, so that the
 // content can be restored even after a power loss. All earlier writes are durable when it returns.
 // It does nothing if a content is already held.
-func (d *Disk) Hold() error {
-	if d.HasHold() {
+func (d *Disk) HoldContent() error {
+	if d.HasHeldContent() {
 		return nil
 	}
 	if err := d.Sync(); err != nil { // flush most data before taking the lock that blocks writes
@@ -67,17 +67,17 @@ func createHold(files durable.Files, path string, diskSize int64) (*segment, err
 	return s, nil
 }
 
-// HasHold reports whether an earlier content of the disk is preserved in a hold log, even a damaged
+// HasHeldContent reports whether an earlier content of the disk is preserved in a hold log, even a damaged
 // one.
-func (d *Disk) HasHold() bool {
+func (d *Disk) HasHeldContent() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
 }
 
-// CheckHold returns ErrMarker if no earlier content is preserved in a hold log, and ErrDamaged if
+// CheckHeldContent returns ErrMarker if no earlier content is preserved in a hold log, and ErrDamaged if
 // that log is known to be damaged. It does no I/O.
-func (d *Disk) CheckHold() error {
+func (d *Disk) CheckHeldContent() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.held == nil {
@@ -86,8 +86,8 @@ func (d *Disk) CheckHold() error {
 	return d.held.damage
 }
 
-// HoldBytes returns the size of the log that preserves the held content, or 0 if there is none.
-func (d *Disk) HoldBytes() int64 {
+// HeldContentBytes returns the size of the log that preserves the held content, or 0 if there is none.
+func (d *Disk) HeldContentBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.held == nil {
@@ -96,10 +96,10 @@ func (d *Disk) HoldBytes() int64 {
 	return d.held.end
 }
 
-// Prepare saves the blocks that a write to the range will overwrite in the hold log and the
-// retention log, without syncing them. One SyncHold call can then cover many ranges, and the writes
+// LogBeforeWrite saves the blocks that a write to the range will overwrite in the hold log and the
+// retention log, without syncing them. One SyncHeldContent call can then cover many ranges, and the writes
 // themselves need not wait for a sync. If the disk has neither log, both methods do nothing.
-func (d *Disk) Prepare(off, length int64) error {
+func (d *Disk) LogBeforeWrite(off, length int64) error {
 	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
 	}
@@ -114,8 +114,8 @@ func (d *Disk) Prepare(off, length int64) error {
 	return d.preserveIn(d.held, off, length)
 }
 
-// SyncHold makes the hold and retention logs durable without blocking writes.
-func (d *Disk) SyncHold() error {
+// SyncHeldContent makes the hold and retention logs durable without blocking writes.
+func (d *Disk) SyncHeldContent() error {
 	d.syncMu.Lock() // keeps the log from being deleted or closed during the sync
 	defer d.syncMu.Unlock()
 	d.syncRetained()
@@ -158,9 +158,9 @@ func (s *segment) failSync(err error) error {
 	return fmt.Errorf("sync the hold log: %w", err)
 }
 
-// VerifyHold reads the whole hold log, and returns an error if the held content could not be
+// VerifyHeldContent reads the whole hold log, and returns an error if the held content could not be
 // restored from it.
-func (d *Disk) VerifyHold() error {
+func (d *Disk) VerifyHeldContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
 	d.mu.Lock()
@@ -172,10 +172,10 @@ func (d *Disk) VerifyHold() error {
 	return err
 }
 
-// Restore durably rolls the image back to the content that the hold log preserves. The log remains,
+// RestoreHeldContent durably rolls the image back to the content that the hold log preserves. The log remains,
 // so the call can be repeated, even after a power loss, provided that nothing is written in
 // between. After ErrDamaged, or ErrMarker if there is no hold log, nothing has changed.
-func (d *Disk) Restore() error {
+func (d *Disk) RestoreHeldContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
 	d.mu.Lock()
@@ -200,10 +200,10 @@ func (d *Disk) Restore() error {
 	return nil
 }
 
-// Release deletes the hold log, and with it the preserved content. The deletion is not synced:
+// ReleaseHeldContent deletes the hold log, and with it the preserved content. The deletion is not synced:
 // after a crash, the log may reappear at the next Open with stale content. The caller must
 // therefore record the release durably itself.
-func (d *Disk) Release() error {
+func (d *Disk) ReleaseHeldContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
 	d.mu.Lock()

@@ -18,35 +18,35 @@ func TestHoldRestoresContent(t *testing.T) {
 		path, size := filepath.Join(t.TempDir(), "d"), int64(1<<20)+512
 		d := mustOpen(t, path, size)
 		model := make([]byte, size)
-		must(t, d.Mark(1))
+		must(t, d.SetMarker(1))
 		for range 10 {
 			changeRandomly(t, random, d, model)
 		}
 		marked := make([]byte, size)
-		must(t, d.Hold())
+		must(t, d.HoldContent())
 		held := bytes.Clone(model)
 		for i := range 40 {
 			changeRandomly(t, random, d, model)
 			switch random.IntN(8) {
 			case 0:
-				must(t, d.Mark(uint64(10+i)))
+				must(t, d.SetMarker(uint64(10+i)))
 			case 1:
-				must(t, d.Fold(1, uint64(10+i)))
+				must(t, d.MergeMarkers(1, uint64(10+i)))
 			case 2:
-				must(t, d.Prepare(0, random.Int64N(size)))
-				must(t, d.SyncHold())
+				must(t, d.LogBeforeWrite(0, random.Int64N(size)))
+				must(t, d.SyncHeldContent())
 			case 3:
 				must(t, d.Close())
 				d = mustOpen(t, path, size)
 			}
 		}
-		must(t, d.CheckHold())
-		must(t, d.Restore())
+		must(t, d.CheckHeldContent())
+		must(t, d.RestoreHeldContent())
 		if !bytes.Equal(content(t, d), held) {
 			t.Fatalf("seed %d: not what was held", seed)
 		}
-		must(t, d.Release())
-		if d.HasHold() || d.HoldBytes() != 0 || !errors.Is(d.Restore(), ErrMarker) {
+		must(t, d.ReleaseHeldContent())
+		if d.HasHeldContent() || d.HeldContentBytes() != 0 || !errors.Is(d.RestoreHeldContent(), ErrMarker) {
 			t.Fatalf("seed %d: held after Release", seed)
 		}
 		must(t, d.Rollback(1))

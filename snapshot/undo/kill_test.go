@@ -57,12 +57,12 @@ func writeUntilKilled(path string) {
 	for n := uint64(0); err == nil; n++ {
 		if n%changesPerMark == 0 {
 			mark := n / changesPerMark
-			if err = d.Mark(mark); err != nil {
+			if err = d.SetMarker(mark); err != nil {
 				break
 			}
 			fmt.Println(mark)
 			if mark > 1 {
-				err = d.Drop(mark - 1)
+				err = d.DropMarkersBefore(mark - 1)
 			}
 		}
 		off, p := nthWrite(seed, n)
@@ -111,7 +111,7 @@ func TestKilledWriterRollsBackExactly(t *testing.T) {
 			t.Fatalf("seed %d: the writer failed: %s", seed, output)
 		}
 		d := mustOpen(t, path, killedDiskSize)
-		marks := d.Marks()
+		marks := d.Markers()
 		if len(marks) == 0 || len(marks) > 3 {
 			t.Fatalf("seed %d: markers %v", seed, marks)
 		}
@@ -149,7 +149,7 @@ func FuzzSegment(f *testing.F) {
 	path := filepath.Join(f.TempDir(), "disk")
 	d, err := Open(path, 16<<10)
 	must(f, err)
-	must(f, d.Mark(1))
+	must(f, d.SetMarker(1))
 	_, err = d.WriteAt(bytes.Repeat([]byte{1}, 5000), 1000)
 	must(f, err)
 	must(f, d.Close())

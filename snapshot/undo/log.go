@@ -66,10 +66,10 @@ func (d *Disk) current() *segment {
 	return d.segments[len(d.segments)-1]
 }
 
-// Mark sets a marker, a point to which the disk can be rolled back, at the current content.
+// SetMarker sets a marker, a point to which the disk can be rolled back, at the current content.
 // sequence must be greater than that of every existing marker. Blocks overwritten from now on are
 // logged for this marker.
-func (d *Disk) Mark(sequence uint64) error {
+func (d *Disk) SetMarker(sequence uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed {
@@ -90,8 +90,8 @@ func (d *Disk) Mark(sequence uint64) error {
 	return nil
 }
 
-// Marks returns the markers that the disk can be rolled back to, oldest first.
-func (d *Disk) Marks() []uint64 {
+// Markers returns the markers that the disk can be rolled back to, oldest first.
+func (d *Disk) Markers() []uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	marks := make([]uint64, len(d.segments))
@@ -112,9 +112,9 @@ func (d *Disk) LogBytes() int64 {
 	return used
 }
 
-// Drop removes the markers that are older than the given one. If no marker remains, nothing is
+// DropMarkersBefore removes the markers that are older than the given one. If no marker remains, nothing is
 // logged until the next marker is set.
-func (d *Disk) Drop(before uint64) error {
+func (d *Disk) DropMarkersBefore(marker uint64) error {
 	d.syncMu.Lock() // do not close a segment that is being synced
 	defer d.syncMu.Unlock()
 	d.mu.Lock()
@@ -122,7 +122,7 @@ func (d *Disk) Drop(before uint64) error {
 		d.mu.Unlock()
 		return fmt.Errorf("drop markers of %s: %w", d.path, ErrClosed)
 	}
-	keep := slices.IndexFunc(d.segments, func(s *segment) bool { return s.sequence >= before })
+	keep := slices.IndexFunc(d.segments, func(s *segment) bool { return s.sequence >= marker })
 	if keep < 0 {
 		keep = len(d.segments)
 	}
@@ -237,7 +237,7 @@ func (d *Disk) preservePiece(s *segment, off, end int64, hole bool) (zero bool, 
 // none.
 func (d *Disk) nextData(off int64) (int64, error) {
 	var at int64
-	err := d.image.Control(func(fd int) (err error) {
+	err := d.image.WithDescriptor(func(fd int) (err error) {
 		at, err = unix.Seek(fd, off, unix.SEEK_DATA)
 		return err
 	})

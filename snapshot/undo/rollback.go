@@ -20,7 +20,7 @@ const intentName = "rollback"
 // Rollback restores the image exactly to the given marker, makes it durable, and removes the newer
 // markers. After ErrMarker or ErrDamaged nothing has changed. If the process dies, the next Open
 // finishes the rollback. After a power loss the caller must call Rollback again; see SyncLog.
-func (d *Disk) Rollback(to uint64) error {
+func (d *Disk) Rollback(marker uint64) error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
 	d.mu.Lock()
@@ -28,15 +28,15 @@ func (d *Disk) Rollback(to uint64) error {
 	if d.closed {
 		return fmt.Errorf("roll back %s: %w", d.path, ErrClosed)
 	}
-	if err := d.rollback(to); err != nil {
-		return fmt.Errorf("roll back %s to %d: %w", d.path, to, err)
+	if err := d.rollback(marker); err != nil {
+		return fmt.Errorf("roll back %s to %d: %w", d.path, marker, err)
 	}
 	return nil
 }
 
-// IsAt reports whether marker is the newest marker and nothing was written since, so that there is
+// IsAtMarker reports whether marker is the newest marker and nothing was written since, so that there is
 // nothing to undo.
-func (d *Disk) IsAt(marker uint64) bool {
+func (d *Disk) IsAtMarker(marker uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.isAt(marker)
@@ -165,10 +165,10 @@ func (d *Disk) finishRollback() error {
 	return nil
 }
 
-// Discard deletes the undo log of the image at path, which must not be open. The image is left
+// DiscardLog deletes the undo log of the image at path, which must not be open. The image is left
 // unchanged, and the caller must resync it with the other host. Use this function to recover when
 // Open returns ErrDamaged.
-func Discard(path string) error {
+func DiscardLog(path string) error {
 	if err := os.RemoveAll(path + ".undo"); err != nil {
 		return fmt.Errorf("discard the undo log of %s: %w", path, err)
 	}

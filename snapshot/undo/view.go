@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrViewInvalid means that a view can no longer be read: the disk was rolled back, the view was
+// errViewInvalid means that a view can no longer be read: the disk was rolled back, the view was
 // closed, or there was no space for the overwritten blocks.
-var ErrViewInvalid = errors.New("the view of the disk is no longer valid")
+var errViewInvalid = errors.New("the view of the disk is no longer valid")
 
 // View is a read-only image of a disk at a marker. It stays valid while writes continue and markers
 // are set or dropped. It reads older content from the segment files, which it keeps open. Blocks
@@ -46,9 +46,9 @@ const zeroLocation location = 1
 // locationFileShift is the position of the bits in a location that hold the file index plus 1.
 const locationFileShift = 48
 
-// View opens a read-only image of the disk as it was at a marker. name identifies the view to
+// OpenView opens a read-only image of the disk as it was at a marker. name identifies the view to
 // MarkViewSaved. Only one view can be open at a time.
-func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
+func (d *Disk) OpenView(marker uint64, name string) (_ *View, err error) {
 	v := &View{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}}
 	defer func() {
 		if err != nil {
@@ -243,9 +243,9 @@ func (v *View) overlaysFor(p []byte, off int64) (pieces []overlay, err error) {
 	return pieces, nil
 }
 
-// Data returns the first range at or after from that may contain nonzero data, or io.EOF if there
+// NextDataRange returns the first range at or after from that may contain nonzero data, or io.EOF if there
 // is none.
-func (v *View) Data(from int64) (start, end int64, err error) {
+func (v *View) NextDataRange(from int64) (start, end int64, err error) {
 	if from >= v.size {
 		return 0, 0, io.EOF
 	}
@@ -283,7 +283,7 @@ func (v *View) imageData(from int64) (start, end int64, err error) {
 	if start, err = d.nextData(from); err != nil || start >= v.size {
 		return v.size, v.size, err
 	}
-	err = d.image.Control(func(fd int) (err error) {
+	err = d.image.WithDescriptor(func(fd int) (err error) {
 		end, err = unix.Seek(fd, start, unix.SEEK_HOLE)
 		return err
 	})
@@ -337,7 +337,7 @@ func (v *View) invalidate(cause error) {
 	v.disk.view, v.disk.changes.latestView = nil, ""
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.invalidErr = fmt.Errorf("%w: %w", ErrViewInvalid, cause)
+	v.invalidErr = fmt.Errorf("%w: %w", errViewInvalid, cause)
 }
 
 // Close releases the view, which must not be read afterwards.
@@ -350,7 +350,7 @@ func (v *View) Close() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.invalidErr == nil {
-		v.invalidErr = ErrViewInvalid
+		v.invalidErr = errViewInvalid
 	}
 	v.locations = nil
 	return v.closeFiles()

@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-// readView reads a whole view, and checks that reading only the ranges reported by Data gives the
+// readView reads a whole view, and checks that reading only the ranges reported by NextDataRange gives the
 // same content.
 func readView(t *testing.T, v *View) []byte {
 	t.Helper()
@@ -22,7 +22,7 @@ func readView(t *testing.T, v *View) []byte {
 		t.Fatalf("%d of %d bytes: %v", n, len(all), err)
 	}
 	for at := int64(0); ; {
-		start, end, err := v.Data(at)
+		start, end, err := v.NextDataRange(at)
 		if errors.Is(err, io.EOF) {
 			break
 		}
@@ -55,13 +55,13 @@ func TestViewUnderRandomChanges(t *testing.T) {
 		switch viewRandom.IntN(8) {
 		case 0:
 			sequence++
-			if err := d.Mark(sequence); err != nil {
+			if err := d.SetMarker(sequence); err != nil {
 				t.Error(err)
 			}
 			was[sequence] = bytes.Clone(now)
 		case 1:
-			if marks := d.Marks(); len(marks) > 3 {
-				if err := d.Fold(marks[0], marks[2]); err != nil {
+			if marks := d.Markers(); len(marks) > 3 {
+				if err := d.MergeMarkers(marks[0], marks[2]); err != nil {
 					t.Error(err)
 				}
 			}
@@ -74,17 +74,17 @@ func TestViewUnderRandomChanges(t *testing.T) {
 		for range 30 {
 			step()
 		}
-		marks := d.Marks()
+		marks := d.Markers()
 		if len(marks) == 0 {
 			continue
 		}
 		at := marks[viewRandom.IntN(len(marks))]
 		name := fmt.Sprint(round)
-		v, err := d.View(at, name)
+		v, err := d.OpenView(at, name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := d.View(at, ""); err == nil {
+		if _, err := d.OpenView(at, ""); err == nil {
 			t.Error("there are two views")
 		}
 		want, stop := was[at], make(chan struct{})
@@ -108,13 +108,13 @@ func TestViewUnderRandomChanges(t *testing.T) {
 				}
 			}
 		}()
-		if err := d.Drop(sequence); err != nil {
+		if err := d.DropMarkersBefore(sequence); err != nil {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(readView(t, v), want) {
 			t.Errorf("the view of marker %d has another content when that is dropped", at)
 		}
-		if spans, known := d.Changed(last); known {
+		if spans, known := d.ChangedSinceSavedView(last); known {
 			for _, span := range spans {
 				copy(kept[span.Start:span.End], want[span.Start:span.End])
 			}
@@ -133,7 +133,7 @@ func TestViewUnderRandomChanges(t *testing.T) {
 		}
 	}
 	left, err := os.ReadDir(d.undoPath())
-	if err != nil || len(left) != len(d.Marks()) {
-		t.Errorf("%d files are left of %d markers: %v", len(left), len(d.Marks()), err)
+	if err != nil || len(left) != len(d.Markers()) {
+		t.Errorf("%d files are left of %d markers: %v", len(left), len(d.Markers()), err)
 	}
 }

@@ -36,22 +36,22 @@ func TestRollbackInvalidatesView(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	if _, err := d.View(1, ""); !errors.Is(err, ErrMarker) {
+	if _, err := d.OpenView(1, ""); !errors.Is(err, ErrMarker) {
 		t.Errorf("without a marker: %v", err)
 	}
 	writeOrZeroRandomly(t, d, make([]byte, 1<<20))
-	if err := d.Mark(1); err != nil {
+	if err := d.SetMarker(1); err != nil {
 		t.Fatal(err)
 	}
 	writeOrZeroRandomly(t, d, make([]byte, 1<<20))
-	v, err := d.View(1, "")
+	v, err := d.OpenView(1, "")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := d.Rollback(1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := v.ReadAt(make([]byte, 9), 0); !errors.Is(err, ErrViewInvalid) {
+	if _, err := v.ReadAt(make([]byte, 9), 0); !errors.Is(err, errViewInvalid) {
 		t.Errorf("after a rollback: %v", err)
 	}
 	if err := v.Close(); err != nil {

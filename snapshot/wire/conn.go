@@ -16,9 +16,9 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// Kind identifies the type of a frame's body. Kinds 0 to 15 are reserved for this package. Each
+// FrameKind identifies the type of a frame's body. Kinds 0 to 15 are reserved for this package. Each
 // protocol numbers its own kinds from 16, because a connection carries only one protocol.
-type Kind uint8
+type FrameKind uint8
 
 // defaultMaxFrame is the default frame size limit in bytes. It fits a 1 MiB disk write or page
 // chunk with its header.
@@ -82,7 +82,7 @@ func (c *Conn) Version() int { return c.version }
 
 // Send writes one frame and returns once the kernel has accepted it. A frame over the limit is
 // rejected, and the connection remains usable.
-func (c *Conn) Send(kind Kind, body any) error {
+func (c *Conn) Send(kind FrameKind, body any) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	c.out.Reset()
@@ -118,7 +118,7 @@ func (c *Conn) Send(kind Kind, body any) error {
 
 // Receive waits for one frame. The body is the raw msgpack value for Decode, and is valid until the
 // next Receive. io.EOF means that the peer closed the connection between two frames.
-func (c *Conn) Receive() (kind Kind, body []byte, _ error) {
+func (c *Conn) Receive() (kind FrameKind, body []byte, _ error) {
 	if c.opts.ReadTimeout > 0 {
 		if err := c.raw.SetReadDeadline(time.Now().Add(c.opts.ReadTimeout)); err != nil {
 			return 0, nil, fmt.Errorf("receive frame: %w", err)
@@ -133,7 +133,7 @@ func (c *Conn) Receive() (kind Kind, body []byte, _ error) {
 
 // LimitReceive lowers the frame size limit of Receive, for an unauthenticated sender; 0 restores
 // MaxFrame. Only the receiving goroutine may call it.
-func (c *Conn) LimitReceive(size int) { c.maxIn = min(size, c.opts.MaxFrame) }
+func (c *Conn) LimitReceive(maxFrameBytes int) { c.maxIn = min(maxFrameBytes, c.opts.MaxFrame) }
 
 // Buffered returns the number of bytes that have been read ahead. If it is 0, the next Receive has
 // to wait for the network. Only the receiving goroutine may call it.
@@ -179,9 +179,9 @@ func readFrame(in io.Reader, limit int, buf *[]byte) ([]byte, error) {
 }
 
 // splitFrame splits a payload into its kind and body, and fails if the body is missing.
-func splitFrame(payload []byte) (Kind, []byte, error) {
+func splitFrame(payload []byte) (FrameKind, []byte, error) {
 	if len(payload) > 1 && payload[0] < 0x80 { // a msgpack positive fixint
-		return Kind(payload[0]), payload[1:], nil
+		return FrameKind(payload[0]), payload[1:], nil
 	}
 	reader := bytes.NewReader(payload)
 	decoder := msgpack.NewDecoder(reader)
@@ -193,7 +193,7 @@ func splitFrame(payload []byte) (Kind, []byte, error) {
 	if len(body) == 0 {
 		return 0, nil, fmt.Errorf("frame of kind %d has no body: %w", kind, ErrMalformed)
 	}
-	return Kind(kind), body, nil
+	return FrameKind(kind), body, nil
 }
 
 // Decode decodes a frame's body into v. Unknown fields are ignored, so that a newer node may add
@@ -251,9 +251,9 @@ func (c *Conn) Close() error {
 // RemoteAddr returns the peer's address.
 func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
-// Raw returns the underlying byte stream, including any bytes read ahead, for a protocol that
+// UnframedConn returns the underlying byte stream, including any bytes read ahead, for a protocol that
 // continues without frames (HTTP between agents). Only Close may be called afterwards.
-func (c *Conn) Raw() net.Conn {
+func (c *Conn) UnframedConn() net.Conn {
 	_ = c.raw.SetDeadline(time.Time{})
 	return &unframed{Conn: c.raw, in: c.in}
 }

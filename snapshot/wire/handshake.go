@@ -16,9 +16,9 @@ const magic = "vmctl"
 
 // Frame kinds of the handshake.
 const (
-	kindHello   Kind = 1
-	kindWelcome Kind = 2
-	kindRefused Kind = 3
+	kindHello   FrameKind = 1
+	kindWelcome FrameKind = 2
+	kindRefused FrameKind = 3
 )
 
 // Handshake errors.
@@ -45,21 +45,21 @@ type Welcome struct {
 	Node    string `msgpack:"node"`
 }
 
-// Refused is the response to a rejected Hello. Code is an API error code, so that a remote refusal
+// RefusedError is the response to a rejected Hello. Code is an API error code, so that a remote refusal
 // is reported like a local one.
-type Refused struct {
+type RefusedError struct {
 	Code    string `msgpack:"code"`
 	Message string `msgpack:"message"`
 }
 
-func (r *Refused) Error() string { return r.Message }
+func (r *RefusedError) Error() string { return r.Message }
 
 // Unwrap makes errors.Is(err, ErrRefused) true.
-func (r *Refused) Unwrap() error { return ErrRefused }
+func (r *RefusedError) Unwrap() error { return ErrRefused }
 
-// Greet performs the client side of the handshake and returns the server's Welcome with the
-// negotiated version. If the server refuses, the error wraps a *wire.Refused.
-func Greet(c *Conn, hello Hello) (Welcome, error) {
+// ClientHandshake performs the client side of the handshake and returns the server's Welcome with the
+// negotiated version. If the server refuses, the error wraps a *wire.RefusedError.
+func ClientHandshake(c *Conn, hello Hello) (Welcome, error) {
 	hello.Magic, hello.Version, hello.MinVersion = magic, Version, MinVersion
 	if err := c.Send(kindHello, hello); err != nil {
 		return Welcome{}, err
@@ -80,7 +80,7 @@ func Greet(c *Conn, hello Hello) (Welcome, error) {
 		c.version = welcome.Version
 		return welcome, nil
 	case kindRefused:
-		refused := new(Refused)
+		refused := new(RefusedError)
 		if err := Decode(body, refused); err != nil {
 			return Welcome{}, err
 		}
@@ -89,10 +89,10 @@ func Greet(c *Conn, hello Hello) (Welcome, error) {
 	return Welcome{}, fmt.Errorf("handshake: unexpected frame of kind %d: %w", kind, ErrMalformed)
 }
 
-// Accept performs the server side of the handshake. It validates the magic and the version itself,
+// ServerHandshake performs the server side of the handshake. It validates the magic and the version itself,
 // and calls the check function to validate everything else. An error from that function is sent to
 // the peer as a refusal and is also returned.
-func Accept(c *Conn, self string, check func(Hello) error) (Hello, error) {
+func ServerHandshake(c *Conn, localNode string, check func(Hello) error) (Hello, error) {
 	kind, body, err := c.Receive()
 	if err != nil {
 		return Hello{}, fmt.Errorf("handshake: %w", err)
@@ -112,9 +112,9 @@ func Accept(c *Conn, self string, check func(Hello) error) (Hello, error) {
 		err = check(hello)
 	}
 	if err != nil {
-		refused := new(Refused)
+		refused := new(RefusedError)
 		if !errors.As(err, &refused) {
-			refused = &Refused{Code: "refused", Message: err.Error()}
+			refused = &RefusedError{Code: "refused", Message: err.Error()}
 		}
 		if sendErr := c.Send(kindRefused, refused); sendErr != nil {
 			return hello, errors.Join(err, sendErr)
@@ -122,7 +122,7 @@ func Accept(c *Conn, self string, check func(Hello) error) (Hello, error) {
 		return hello, err
 	}
 	c.version = version
-	return hello, c.Send(kindWelcome, Welcome{Version: version, Node: self})
+	return hello, c.Send(kindWelcome, Welcome{Version: version, Node: localNode})
 }
 
 func commonVersion(hello Hello) (int, error) {

@@ -12,13 +12,13 @@ const maxDepth = 32
 
 // checkShape scans one msgpack value and rejects input that would exhaust the decoder's memory or
 // stack: an array or map with more elements than there are bytes left, or nesting beyond maxDepth.
-func checkShape(body []byte) error { return CheckElements(body, math.MaxUint64) }
+func checkShape(body []byte) error { return CheckElementCounts(body, math.MaxUint64) }
 
-// CheckElements scans one msgpack value without decoding it. It rejects an array or map with more
+// CheckElementCounts scans one msgpack value without decoding it. It rejects an array or map with more
 // elements than the given limit or than there are bytes left, and nesting beyond maxDepth. An
 // element of one byte can decode to a large struct, so the size of a frame alone does not limit the
 // decoder's memory.
-func CheckElements(body []byte, limit uint64) error {
+func CheckElementCounts(msgpackBody []byte, maxElements uint64) error {
 	var open [maxDepth]uint64 // remaining elements per level
 	open[0] = 1
 	for depth := 0; depth >= 0; {
@@ -27,21 +27,21 @@ func CheckElements(body []byte, limit uint64) error {
 			continue
 		}
 		open[depth]--
-		rest, elements, err := skipHead(body)
+		rest, elements, err := skipHead(msgpackBody)
 		switch {
 		case err != nil:
 			return err
 		case elements > uint64(len(rest)):
 			return fmt.Errorf("%d elements in %d bytes: %w", elements, len(rest), ErrMalformed)
-		case elements > limit:
-			return fmt.Errorf("%d elements, but the limit is %d: %w", elements, limit, ErrMalformed)
+		case elements > maxElements:
+			return fmt.Errorf("%d elements, but the limit is %d: %w", elements, maxElements, ErrMalformed)
 		case elements > 0 && depth == maxDepth-1:
 			return fmt.Errorf("nested deeper than %d: %w", maxDepth, ErrMalformed)
 		case elements > 0:
 			depth++
 			open[depth] = elements
 		}
-		body = rest
+		msgpackBody = rest
 	}
 	return nil
 }

@@ -78,7 +78,7 @@ func FuzzDecode(f *testing.F) {
 func TestCheckElementsLimitsEveryArray(t *testing.T) {
 	nested := []byte{0x91, 0x93, 0xc0, 0xc0, 0xc0} // [[nil, nil, nil]]
 	for limit, want := range map[uint64]error{3: nil, 2: ErrMalformed} {
-		if err := CheckElements(nested, limit); !errors.Is(err, want) {
+		if err := CheckElementCounts(nested, limit); !errors.Is(err, want) {
 			t.Errorf("limit %d: got %v, want %v", limit, err, want)
 		}
 	}

@@ -33,13 +33,13 @@ func TestFramesArriveInOrderFromManySenders(t *testing.T) {
 	for s := range senders {
 		wg.Go(func() {
 			for i := range each {
-				if err := a.Send(Kind(16+s), note{Text: strings.Repeat("x", i)}); err != nil {
+				if err := a.Send(FrameKind(16+s), note{Text: strings.Repeat("x", i)}); err != nil {
 					t.Error(err)
 				}
 			}
 		})
 	}
-	next := map[Kind]int{}
+	next := map[FrameKind]int{}
 	for range senders * each {
 		kind, body, err := b.Receive()
 		if err != nil {
@@ -143,10 +143,10 @@ func TestHandshake(t *testing.T) {
 			}
 			accepted := make(chan result, 1)
 			go func() {
-				hello, err := Accept(b, "b", func(Hello) error { return test.check })
+				hello, err := ServerHandshake(b, "b", func(Hello) error { return test.check })
 				accepted <- result{hello, err}
 			}()
-			welcome, err := Greet(a, test.hello)
+			welcome, err := ClientHandshake(a, test.hello)
 			got := <-accepted
 			if !errors.Is(err, test.want) || !errors.Is(got.err, test.check) {
 				t.Fatalf("greet: %v, accept: %v", err, got.err)
@@ -200,7 +200,7 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 	defer released.Close()
 	greeted := make(chan error, 1)
 	go func() {
-		hello, err := Accept(NewConn(ours, Options{}), "b", func(Hello) error { return nil })
+		hello, err := ServerHandshake(NewConn(ours, Options{}), "b", func(Hello) error { return nil })
 		if want := (Hello{"vmctl", 2, 1, "shop", "a", "lease", ""}); err == nil && hello != want {
 			err = fmt.Errorf("heard %+v", hello)
 		}
@@ -219,7 +219,7 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 
 	go func() {
 		conn := NewConn(ours, Options{})
-		welcome, err := Greet(conn, Hello{Cluster: "shop", Node: "a", Purpose: "lease"})
+		welcome, err := ClientHandshake(conn, Hello{Cluster: "shop", Node: "a", Purpose: "lease"})
 		if err == nil && (welcome != Welcome{Version: 2, Node: "b"} || conn.Version() != 2) {
 			err = fmt.Errorf("welcomed with %+v", welcome)
 		}
@@ -252,7 +252,7 @@ func TestRawKeepsWhatWasReadAhead(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := make([]byte, 5)
-	if _, err := io.ReadFull(c.Raw(), got); err != nil || string(got) != "GET /" {
+	if _, err := io.ReadFull(c.UnframedConn(), got); err != nil || string(got) != "GET /" {
 		t.Fatalf("%q %v", got, err)
 	}
 }

@@ -14,12 +14,12 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// DHCP is the value in CloudInit.IP for a NIC that gets its address by DHCP.
-const DHCP = "dhcp"
+// dhcp is the value in CloudInit.IP for a NIC that gets its address by DHCP.
+const dhcp = "dhcp"
 
-// MaxTextSize limits the bytes of the user data, and separately of all SSH keys together, because
+// maxTextSize limits the bytes of the user data, and separately of all SSH keys together, because
 // the nodes exchange the specs of all guests in one message.
-const MaxTextSize = 16 << 10
+const maxTextSize = 16 << 10
 
 var userNamePattern = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
 
@@ -43,12 +43,12 @@ func (c *CloudInit) Check(nicCount int) (problems []string) {
 	size := 0
 	for _, key := range c.SSHKeys {
 		size += len(key)
-		if err := CheckKey(key); err != nil {
+		if err := CheckSSHKey(key); err != nil {
 			add("ssh_keys: %v", err)
 		}
 	}
-	if size > MaxTextSize {
-		add("ssh_keys have %d bytes together, but the limit is %d", size, MaxTextSize)
+	if size > maxTextSize {
+		add("ssh_keys have %d bytes together, but the limit is %d", size, maxTextSize)
 	}
 	if c.Password != "" && (!isHash(c.Password) || len(c.Password) > 512 || strings.ContainsFunc(c.Password, unicode.IsControl)) {
 		add("password is not a valid crypt(3) hash")
@@ -73,7 +73,7 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 	var nets []netip.Prefix
 	for i := range c.IP {
 		for _, text := range c.addresses(i) {
-			if text == DHCP {
+			if text == dhcp {
 				continue
 			}
 			net, err := netip.ParsePrefix(text)
@@ -110,8 +110,8 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 	return problems
 }
 
-// CheckKey validates a public SSH key in authorized_keys format, which may start with options.
-func CheckKey(key string) error {
+// CheckSSHKey validates a public SSH key in authorized_keys format, which may start with options.
+func CheckSSHKey(key string) error {
 	if !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl) {
 		return fmt.Errorf("%.40q: a key must be one line of text", key)
 	}
@@ -128,8 +128,8 @@ func checkUserData(text string) error {
 	if text == "" {
 		return nil
 	}
-	if len(text) > MaxTextSize {
-		return fmt.Errorf("it has %d bytes, but the limit is %d: let the guest download the rest with `#include` and a URL", len(text), MaxTextSize)
+	if len(text) > maxTextSize {
+		return fmt.Errorf("it has %d bytes, but the limit is %d: let the guest download the rest with `#include` and a URL", len(text), maxTextSize)
 	}
 	if !utf8.ValidString(text) || strings.ContainsRune(text, 0) {
 		return errors.New("it is not UTF-8 text")

@@ -17,7 +17,7 @@ import (
 
 const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ7xLRPOTmRjgYDEtAQ0+7hGB1cb1hNGe+6IJcEKVUA6"
 
-var testGuest = Guest{UUID: "c0ffee00-0000-4000-8000-000000000001", Name: "web", MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}}
+var testGuest = GuestIdentity{UUID: "c0ffee00-0000-4000-8000-000000000001", Name: "web", MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}}
 
 // TestHashPassword compares the hashes with those from `openssl passwd -6`.
 func TestHashPassword(t *testing.T) {
@@ -26,7 +26,7 @@ func TestHashPassword(t *testing.T) {
 		{"a much longer password with more than sixty-four characters, just to be sure of it äöü", "abcdefghijklmnop",
 			"$6$abcdefghijklmnop$IlJ/GyCNKD76BKUca8s1kdXXWgCHkvKrjeD9NIiGyM7QgAsHHwzxSMVK.gO9J1XZgEvNY60ua.cGlXAp88XPe/"},
 	} {
-		if got := HashPassword(test[0], test[1]); got != test[2] {
+		if got := hashPassword(test[0], test[1]); got != test[2] {
 			t.Errorf("%q: %s", test[0], got)
 		}
 	}
@@ -38,7 +38,7 @@ func TestNormalized(t *testing.T) {
 	if !isHash(normalized.Password) || normalized.SSHKeys[0] != key || typed.SSHKeys[0] == key || !reflect.DeepEqual(normalized.Normalized(), normalized) {
 		t.Errorf("kept is %+v of %+v", normalized, typed)
 	}
-	if parts := strings.Split(normalized.Password, "$"); HashPassword(typed.Password, parts[2]) != normalized.Password {
+	if parts := strings.Split(normalized.Password, "$"); hashPassword(typed.Password, parts[2]) != normalized.Password {
 		t.Errorf("%s is not the password", normalized.Password)
 	}
 }
@@ -47,11 +47,11 @@ func TestNormalized(t *testing.T) {
 // configuration does.
 func TestWithRevisionAfter(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}}
-	if same := first.Clone().WithRevisionAfter(first); same.Revision != 0 {
+	if same := first.Clone().WithRevisionBumpedIfChanged(first); same.Revision != 0 {
 		t.Errorf("nothing has changed, and the revision is %d", same.Revision)
 	}
 	second := &CloudInit{User: "anna", SSHKeys: []string{key, key}}
-	if second = second.WithRevisionAfter(first); second.Revision != 1 || first.Clone().WithRevisionAfter(second).Revision != 2 {
+	if second = second.WithRevisionBumpedIfChanged(first); second.Revision != 1 || first.Clone().WithRevisionBumpedIfChanged(second).Revision != 2 {
 		t.Errorf("the revision is %d", second.Revision)
 	}
 	for _, c := range []*CloudInit{first, second} {
@@ -69,10 +69,10 @@ func TestWithRevisionAfter(t *testing.T) {
 // revision.
 func TestForClone(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}, IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.1", DNS: []string{"10.0.0.1"}, Revision: 2}
-	if got := first.ForClone(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
+	if got := first.ForClonedGuest(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
 		t.Errorf("another guest is told %+v", got)
 	}
-	if got := (*CloudInit)(nil).ForClone(); got != nil {
+	if got := (*CloudInit)(nil).ForClonedGuest(); got != nil {
 		t.Errorf("a guest without a seed has a clone with %+v", got)
 	}
 }
@@ -93,7 +93,7 @@ func parseSeedFile(t *testing.T, c *CloudInit, name string) (value map[string]an
 func TestFiles(t *testing.T) {
 	c := &CloudInit{
 		User: "anna", SSHKeys: []string{key + ` "anna": {desk} # ä`}, Password: "$6$a$b",
-		IP: []string{"10.0.0.5/24,fd00::5/64", DHCP}, Gateway: "10.0.0.1,fe80::1", DNS: []string{"10.0.0.2"},
+		IP: []string{"10.0.0.5/24,fd00::5/64", dhcp}, Gateway: "10.0.0.1,fe80::1", DNS: []string{"10.0.0.2"},
 	}
 	if problems := c.Check(2); problems != nil {
 		t.Fatal(problems)
@@ -114,7 +114,7 @@ func TestFiles(t *testing.T) {
 	}}); !reflect.DeepEqual(got, want) {
 		t.Errorf("network %v\nwant    %v", got, want)
 	}
-	if got := c.Addresses(); !reflect.DeepEqual(got, []string{"10.0.0.5", "fd00::5"}) {
+	if got := c.StaticAddresses(); !reflect.DeepEqual(got, []string{"10.0.0.5", "fd00::5"}) {
 		t.Errorf("addresses %v", got)
 	}
 	c.UserData, c.IP = "#!/bin/sh\ntrue\n", nil
@@ -148,15 +148,15 @@ func TestCheck(t *testing.T) {
 		"or is cut off":                  {User: "anna", SSHKeys: []string{key[:60]}},
 		"is not a public key":            {User: "anna", SSHKeys: []string{"ssh-ed25519 AAAA"}},
 		"a key must be one line of text": {User: "anna", SSHKeys: []string{key + "\nruncmd: [reboot]"}},
-		"bytes together":                 {User: "anna", SSHKeys: []string{key + " " + strings.Repeat("x", MaxTextSize)}},
+		"bytes together":                 {User: "anna", SSHKeys: []string{key + " " + strings.Repeat("x", maxTextSize)}},
 		"begin with #cloud-config":       {UserData: "packages: [nginx]"},
 		"line 2":                         {UserData: "#cloud-config\na: [\n"},
 		"a mapping is expected":          {UserData: "#cloud-config\n- a\n"},
-		"but the limit is":               {UserData: "#!" + strings.Repeat("x", MaxTextSize)},
+		"but the limit is":               {UserData: "#!" + strings.Repeat("x", maxTextSize)},
 		"is not UTF-8 text":              {UserData: "#!\xff"},
 		"such as 10.0.0.5/24, or dhcp":   {IP: []string{"10.0.0.5"}},
 		"cannot be the address":          {IP: []string{"10.0.0.0/24"}},
-		"addresses are given for 3 NICs": {IP: []string{DHCP, DHCP, DHCP}},
+		"addresses are given for 3 NICs": {IP: []string{dhcp, dhcp, dhcp}},
 		"cannot be reached from":         {IP: []string{"10.0.0.5/24"}, Gateway: "10.0.1.1"},
 		"gateway 10.0.0.1: give":         {Gateway: "10.0.0.1"},
 		`gateway "router" is not`:        {IP: []string{"10.0.0.5/24"}, Gateway: "router"},
@@ -180,8 +180,8 @@ func TestCheck(t *testing.T) {
 // TestImage reads the files back as Linux does, through both the ISO 9660 and the Joliet tree.
 func TestImage(t *testing.T) {
 	c := &CloudInit{User: "anna", Password: "$6$a$b", IP: []string{"10.0.0.5/24"}, UserData: "#!/bin/sh\n" + strings.Repeat("true\n", 3000)}
-	image, err := c.Image(testGuest)
-	if err != nil || len(image) != ImageSize {
+	image, err := c.BuildSeedISO(testGuest)
+	if err != nil || len(image) != imageSize {
 		t.Fatal(len(image), err)
 	}
 	for at, plain := range map[int]func(string) string{
@@ -221,8 +221,8 @@ func TestImage(t *testing.T) {
 	if err != nil || !bytes.Contains(out, []byte("\nLABEL=cidata\n")) || !bytes.Contains(out, []byte("TYPE=iso9660\n")) {
 		t.Errorf("blkid: %v: %s", err, out)
 	}
-	c.UserData = strings.Repeat("x", ImageSize)
-	if _, err := c.Image(testGuest); err == nil {
+	c.UserData = strings.Repeat("x", imageSize)
+	if _, err := c.BuildSeedISO(testGuest); err == nil {
 		t.Error("more than there is room for")
 	}
 }

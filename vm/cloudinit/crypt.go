@@ -27,9 +27,9 @@ func newSalt() string {
 // cryptRounds is the default number of rounds for "$6$".
 const cryptRounds = 5000
 
-// HashPassword returns the SHA-512 crypt(3) hash ("$6$") of a password, which every Linux accepts
+// hashPassword returns the SHA-512 crypt(3) hash ("$6$") of a password, which every Linux accepts
 // in /etc/shadow.
-func HashPassword(password, salt string) string {
+func hashPassword(password, salt string) string {
 	key, saltBytes := []byte(password), []byte(salt)
 	sum := func(parts ...[]byte) []byte {
 		h := sha512.Sum512(bytes.Join(parts, nil))

@@ -7,8 +7,8 @@ import (
 	"unicode"
 )
 
-// Guest identifies the guest that a seed is built for.
-type Guest struct {
+// GuestIdentity identifies the guest that a seed is built for.
+type GuestIdentity struct {
 	UUID, Name string
 	MACs       []string // one per NIC
 }
@@ -17,7 +17,7 @@ type Guest struct {
 type seedFile struct{ name, text string }
 
 // files returns the files that cloud-init looks for, sorted by name.
-func (c *CloudInit) files(g Guest) []seedFile {
+func (c *CloudInit) files(g GuestIdentity) []seedFile {
 	generated, userData := c.cloudConfig(), c.UserData
 	id := g.UUID
 	if c.Revision > 0 {
@@ -60,7 +60,7 @@ func (c *CloudInit) cloudConfig() string {
 }
 
 // networkConfig returns the network-config file, or "" to keep the image's default.
-func (c *CloudInit) networkConfig(g Guest) string {
+func (c *CloudInit) networkConfig(g GuestIdentity) string {
 	if len(c.IP) == 0 {
 		return ""
 	}

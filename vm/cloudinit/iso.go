@@ -7,8 +7,8 @@ import (
 	"unicode/utf16"
 )
 
-// ImageSize is the size in bytes of every seed image.
-const ImageSize = 128 * sectorSize
+// imageSize is the size in bytes of every seed image.
+const imageSize = 128 * sectorSize
 
 const (
 	sectorSize  = 2048
@@ -30,16 +30,16 @@ const (
 	firstFileSector
 )
 
-// Image returns the seed disk of a guest as an ISO 9660 image.
-func (c *CloudInit) Image(g Guest) ([]byte, error) {
-	image := make([]byte, ImageSize)
+// BuildSeedISO returns the seed disk of a guest as an ISO 9660 image.
+func (c *CloudInit) BuildSeedISO(g GuestIdentity) ([]byte, error) {
+	image := make([]byte, imageSize)
 	files := c.files(g)
 	fileSectors := make([]int, len(files))
 	next := firstFileSector
 	for i, f := range files {
 		fileSectors[i] = next
-		if next += (len(f.text) + sectorSize - 1) / sectorSize; next > ImageSize/sectorSize {
-			return nil, fmt.Errorf("the cloud-init data is larger than %d bytes", ImageSize-firstFileSector*sectorSize)
+		if next += (len(f.text) + sectorSize - 1) / sectorSize; next > imageSize/sectorSize {
+			return nil, fmt.Errorf("the cloud-init data is larger than %d bytes", imageSize-firstFileSector*sectorSize)
 		}
 		copy(image[fileSectors[i]*sectorSize:], f.text)
 	}
@@ -84,7 +84,7 @@ func volumeDescriptor(joliet bool, root int) []byte {
 	}
 	write(8, 40, "")
 	write(40, 72, volumeLabel)
-	putBothEndian32(d[80:], ImageSize/sectorSize)
+	putBothEndian32(d[80:], imageSize/sectorSize)
 	putBothEndian16(d[120:], 1)
 	putBothEndian16(d[124:], 1)
 	putBothEndian16(d[128:], sectorSize)

@@ -43,7 +43,7 @@ func (c *CloudInit) Normalized() *CloudInit {
 		return nil
 	}
 	if c.Password != "" && !isHash(c.Password) {
-		c.Password = HashPassword(c.Password, newSalt())
+		c.Password = hashPassword(c.Password, newSalt())
 	}
 	for i, key := range c.SSHKeys {
 		c.SSHKeys[i] = strings.TrimSpace(key)
@@ -51,23 +51,23 @@ func (c *CloudInit) Normalized() *CloudInit {
 	return c
 }
 
-// WithRevisionAfter returns a copy of c with the revision of previous, plus one if any setting
+// WithRevisionBumpedIfChanged returns a copy of c with the revision of previous, plus one if any setting
 // differs. The new revision makes cloud-init apply the change.
-func (c *CloudInit) WithRevisionAfter(before *CloudInit) *CloudInit {
-	if c == nil || before == nil {
+func (c *CloudInit) WithRevisionBumpedIfChanged(previous *CloudInit) *CloudInit {
+	if c == nil || previous == nil {
 		return c
 	}
 	c = c.Clone()
-	if c.Revision = before.Revision; !reflect.DeepEqual(c, before) {
+	if c.Revision = previous.Revision; !reflect.DeepEqual(c, previous) {
 		c.Revision++
 	}
 	return c
 }
 
-// ForClone returns the configuration for a guest that is cloned from this one: without addresses,
+// ForClonedGuest returns the configuration for a guest that is cloned from this one: without addresses,
 // gateway, DNS servers and revision. cloud-init sees a new instance, and the addresses stay with
 // the original guest.
-func (c *CloudInit) ForClone() *CloudInit {
+func (c *CloudInit) ForClonedGuest() *CloudInit {
 	if c = c.Clone(); c != nil {
 		c.IP, c.Gateway, c.DNS, c.Revision = nil, "", nil, 0
 	}
@@ -76,15 +76,15 @@ func (c *CloudInit) ForClone() *CloudInit {
 
 // WithoutNIC returns the configuration after a NIC is removed, without the gateways and DNS servers
 // that only that NIC could reach.
-func (c *CloudInit) WithoutNIC(i int) *CloudInit {
-	if c == nil || i >= len(c.IP) {
+func (c *CloudInit) WithoutNIC(nicIndex int) *CloudInit {
+	if c == nil || nicIndex >= len(c.IP) {
 		return c
 	}
 	c = c.Clone()
-	c.IP = slices.Delete(c.IP, i, i+1)
+	c.IP = slices.Delete(c.IP, nicIndex, nicIndex+1)
 	var nets []netip.Prefix
-	for i := range c.IP {
-		for _, text := range c.addresses(i) {
+	for nicIndex := range c.IP {
+		for _, text := range c.addresses(nicIndex) {
 			if net, err := netip.ParsePrefix(text); err == nil {
 				nets = append(nets, net)
 			}
@@ -116,18 +116,18 @@ func (c *CloudInit) addresses(i int) []string {
 	return strings.Split(c.IP[i], ",")
 }
 
-// Addresses returns the guest's static addresses, without prefix lengths.
-func (c *CloudInit) Addresses() (list []string) {
+// StaticAddresses returns the guest's static addresses, without prefix lengths.
+func (c *CloudInit) StaticAddresses() (addresses []string) {
 	if c == nil {
 		return nil
 	}
 	for i := range c.IP {
 		for _, address := range c.addresses(i) {
-			if address != DHCP {
+			if address != dhcp {
 				address, _, _ = strings.Cut(address, "/")
-				list = append(list, address)
+				addresses = append(addresses, address)
 			}
 		}
 	}
-	return list
+	return addresses
 }

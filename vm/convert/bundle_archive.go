@@ -39,7 +39,7 @@ func zipName(f *zip.File) string {
 }
 
 // addMember records an archive member. Its name must not lead outside the archive.
-func (s *Bundle) addMember(name string, m member) error {
+func (s *SourceBundle) addMember(name string, m member) error {
 	clean := memberName(name)
 	if path.IsAbs(clean) || escapesRoot(clean) {
 		return fmt.Errorf("%w: the archive has a file %.100q", ErrOutsideBundle, name)
@@ -52,7 +52,7 @@ func (s *Bundle) addMember(name string, m member) error {
 }
 
 // indexTar records the offsets of the members of an uncompressed tar.
-func (s *Bundle) indexTar(file *os.File, name string, size int64) error {
+func (s *SourceBundle) indexTar(file *os.File, name string, size int64) error {
 	for r := tar.NewReader(file); ; {
 		header, err := r.Next()
 		if errors.Is(err, io.EOF) {
@@ -95,7 +95,7 @@ func damagedError(err error) error {
 }
 
 // indexZip records the members of a zip. Stored (uncompressed) members are later read in place.
-func (s *Bundle) indexZip(file *os.File, name string, size int64) error {
+func (s *SourceBundle) indexZip(file *os.File, name string, size int64) error {
 	if err := checkZipDirectorySize(file, size); err != nil {
 		return err
 	}
@@ -140,14 +140,14 @@ func readZipText(f *zip.File) ([]byte, error) {
 	return readLimitedText(r, f.Name)
 }
 
-// readLimitedText reads a text member of at most MaxDescriptionSize bytes.
+// readLimitedText reads a text member of at most maxDescriptionSize bytes.
 func readLimitedText(r io.Reader, name string) ([]byte, error) {
-	text, err := io.ReadAll(io.LimitReader(r, MaxDescriptionSize+1))
+	text, err := io.ReadAll(io.LimitReader(r, maxDescriptionSize+1))
 	if err != nil {
 		return nil, damagedError(err)
 	}
-	if len(text) > MaxDescriptionSize {
-		return nil, fmt.Errorf("%w: the text file %.100q has more than %d MiB", ErrBadBundle, name, MaxDescriptionSize>>20)
+	if len(text) > maxDescriptionSize {
+		return nil, fmt.Errorf("%w: the text file %.100q has more than %d MiB", ErrBadBundle, name, maxDescriptionSize>>20)
 	}
 	return text, nil
 }
@@ -187,7 +187,7 @@ func isMetadataFile(name string) bool {
 
 // walkCompressedTar calls visit for each member of a compressed tar until visit returns done.
 // isArchive is false if the decompressed data is not a tar.
-func (s *Bundle) walkCompressedTar(ctx context.Context, visit func(h *tar.Header, r io.Reader) (done bool, err error)) (isArchive bool, err error) {
+func (s *SourceBundle) walkCompressedTar(ctx context.Context, visit func(h *tar.Header, r io.Reader) (done bool, err error)) (isArchive bool, err error) {
 	file, err := os.Open(s.Path)
 	if err != nil {
 		return false, err
@@ -228,7 +228,7 @@ func (s *Bundle) walkCompressedTar(ctx context.Context, visit func(h *tar.Header
 
 // scanCompressedTar reads the metadata files of a compressed tar. It stops at the first disk after
 // the description, because a standard OVA has its metadata first.
-func (s *Bundle) scanCompressedTar(ctx context.Context) (isArchive bool, err error) {
+func (s *SourceBundle) scanCompressedTar(ctx context.Context) (isArchive bool, err error) {
 	described, textBytes := false, 0
 	return s.walkCompressedTar(ctx, func(h *tar.Header, r io.Reader) (bool, error) {
 		m := member{size: h.Size, link: h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse, compressed: true}
@@ -240,7 +240,7 @@ func (s *Bundle) scanCompressedTar(ctx context.Context) (isArchive bool, err err
 				return false, fmt.Errorf("%w: the descriptions and manifests in the archive are too large", ErrBadBundle)
 			}
 			described = described || path.Ext(h.Name) != ".mf" && !isAppleDouble(h.Name)
-		} else if described && h.Size > MaxDescriptionSize {
+		} else if described && h.Size > maxDescriptionSize {
 			s.partial = true
 			return true, s.addMember(h.Name, m)
 		}

@@ -16,18 +16,18 @@ import (
 
 func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 	t.Helper()
-	s, err := OpenBundle(t.Context(), path, "")
+	s, err := OpenSourceBundle(t.Context(), path, "")
 	if err == nil {
-		err = s.Unpack(t.Context(), t.TempDir(), d.Files(), func(int64) {})
+		err = s.Unpack(t.Context(), t.TempDir(), d.BackingChain(), func(int64) {})
 	}
 	if err != nil {
 		return nil, err
 	}
-	source, err := s.Source(d)
+	source, err := s.ResolveDisk(d)
 	if err != nil {
 		return nil, err
 	}
-	image, err := disk.Converter{}.Examine(t.Context(), source)
+	image, err := disk.Converter{}.CheckAndMeasure(t.Context(), source)
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +131,7 @@ func TestUnpackKeepsTheReserve(t *testing.T) {
 	}
 	defer func() { _ = unix.Unmount(small, unix.MNT_DETACH) }()
 	shell(t, dir, "printf x >a.ovf; yes | head -c 2M >a.raw; tar -czf a.ova a.ovf a.raw")
-	s, err := OpenBundle(t.Context(), dir+"/a.ova", "")
+	s, err := OpenSourceBundle(t.Context(), dir+"/a.ova", "")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,18 +11,18 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Source returns the image files of a disk that the VM description names, including extents and
+// ResolveDisk returns the image files of a disk that the VM description names, including extents and
 // backing files. The result consists only of existing files of this bundle.
-func (s *Bundle) Source(d Disk) (disk.Source, error) {
+func (s *SourceBundle) ResolveDisk(d Disk) (disk.SourceImage, error) {
 	var chain []disk.File
-	for _, name := range d.Files() {
+	for _, name := range d.BackingChain() {
 		file, err := s.unpackedFile(name)
 		if err != nil {
-			return disk.Source{}, err
+			return disk.SourceImage{}, err
 		}
 		chain = append(chain, file)
 	}
-	source, err := disk.Resolve(chain[0], d.Format, chain[1:], bundleFinder{s})
+	source, err := disk.ResolveSource(chain[0], d.Format, chain[1:], bundleFinder{s})
 	if err != nil {
 		if !errors.Is(err, ErrBadBundle) && !errors.Is(err, ErrOutsideBundle) && !errors.Is(err, disk.ErrDownloadedReference) {
 			err = fmt.Errorf("%w: %w", ErrBadBundle, err)
@@ -35,7 +35,7 @@ func (s *Bundle) Source(d Disk) (disk.Source, error) {
 // CheckDistinctDisks fails if two disks with different paths resolve to the same local file. VMware
 // gives the first disk on each datastore the same filename, so the guest would get one of them
 // twice.
-func (s *Bundle) CheckDistinctDisks(disks []Disk) error {
+func (s *SourceBundle) CheckDistinctDisks(disks []Disk) error {
 	if s.dir == "" { // archive members are looked up by their full path
 		return nil
 	}
@@ -56,7 +56,7 @@ func (s *Bundle) CheckDistinctDisks(disks []Disk) error {
 
 // unpackedFile finds a file that the description names. For a compressed file it returns
 // ErrCompressed until Unpack has run.
-func (s *Bundle) unpackedFile(name string) (disk.File, error) {
+func (s *SourceBundle) unpackedFile(name string) (disk.File, error) {
 	m, err := s.find(name)
 	if err != nil {
 		return disk.File{}, err
@@ -83,12 +83,12 @@ func (m member) file() (disk.File, error) {
 	return file, err
 }
 
-// bundleFinder is a disk.Finder that confines the references in an image to the files of a SourceBundle.
-type bundleFinder struct{ *Bundle }
+// bundleFinder is a disk.ReferenceFinder that confines the references in an image to the files of a SourceBundle.
+type bundleFinder struct{ *SourceBundle }
 
-// Backing looks for a backing file next to the overlay first, and then like any file in a
+// FindBacking looks for a backing file next to the overlay first, and then like any file in a
 // description.
-func (s bundleFinder) Backing(referrer disk.File, name string) (disk.File, error) {
+func (s bundleFinder) FindBacking(referrer disk.File, name string) (disk.File, error) {
 	if s.dir == "" {
 		return disk.File{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrBadBundle, name)
 	}
@@ -103,8 +103,8 @@ func (s bundleFinder) Backing(referrer disk.File, name string) (disk.File, error
 	return m.file()
 }
 
-// Extent finds an extent file, which must be next to the image that refers to it.
-func (s bundleFinder) Extent(referrer disk.File, name string) (disk.File, error) {
+// FindExtent finds an extent file, which must be next to the image that refers to it.
+func (s bundleFinder) FindExtent(referrer disk.File, name string) (disk.File, error) {
 	if strings.ContainsAny(name, `/\:`) || name == ".." {
 		return disk.File{}, fmt.Errorf("%w: it names the file %.100q", ErrOutsideBundle, name)
 	}

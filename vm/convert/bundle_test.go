@@ -46,23 +46,23 @@ func writeTestDisk(t *testing.T, path string) []byte {
 }
 
 // importDisk copies a disk of a bundle as an import does, and returns its contents.
-func importDisk(ctx context.Context, t *testing.T, s *Bundle, name string) ([]byte, error) {
+func importDisk(ctx context.Context, t *testing.T, s *SourceBundle, name string) ([]byte, error) {
 	t.Helper()
 	if s.NeedsUnpack([]string{name}) {
 		if err := s.Unpack(ctx, t.TempDir(), []string{name}, func(int64) {}); err != nil {
 			return nil, err
 		}
 	}
-	source, err := s.Source(Disk{File: name})
+	source, err := s.ResolveDisk(Disk{File: name})
 	if err != nil {
 		return nil, err
 	}
-	info, err := disk.Converter{}.Examine(ctx, source)
+	info, err := disk.Converter{}.CheckAndMeasure(ctx, source)
 	if err != nil {
 		return nil, err
 	}
 	to := filepath.Join(t.TempDir(), "disk.raw")
-	if err := (disk.Tool{}).Create(ctx, disk.CreateOptions{Path: to, Format: "raw", Size: info.Size}); err != nil {
+	if err := (disk.QEMUImg{}).Create(ctx, disk.CreateOptions{Path: to, Format: "raw", Size: info.Size}); err != nil {
 		return nil, err
 	}
 	if err := (disk.Converter{}).CopyToRaw(ctx, source, to, func(float64) {}); err != nil {
@@ -110,12 +110,12 @@ func TestBundleDiskFormats(t *testing.T) {
 		} else {
 			shell(t, dir, "printf '<Envelope/>' >web.ovf")
 		}
-		s, err := OpenBundle(t.Context(), path, "")
+		s, err := OpenSourceBundle(t.Context(), path, "")
 		if err != nil {
 			t.Errorf("%s: %v", archive, err)
 			continue
 		}
-		if name, got, err := s.Description(); err != nil || s.OnlyDisk() == "" && (string(got) != emptyOVF || name != "web.ovf") {
+		if name, got, err := s.ReadVMDescription(); err != nil || s.BareDiskName() == "" && (string(got) != emptyOVF || name != "web.ovf") {
 			t.Errorf("%s: description %s %q, %v", archive, name, got, err)
 		}
 		for _, name := range strings.Fields(disks) {
@@ -171,9 +171,9 @@ func TestBundleRejectsBadInput(t *testing.T) {
 			writeTestDisk(t, filepath.Join(dir, "disk.raw"))
 			shell(t, dir, test.make)
 			began := time.Now()
-			s, err := OpenBundle(t.Context(), filepath.Join(dir, test.path), "")
+			s, err := OpenSourceBundle(t.Context(), filepath.Join(dir, test.path), "")
 			if err == nil {
-				_, _, err = s.Description()
+				_, _, err = s.ReadVMDescription()
 			}
 			if err == nil && test.disk != "" {
 				_, err = importDisk(t.Context(), t, s, test.disk)
@@ -193,7 +193,7 @@ func TestDiskDir(t *testing.T) {
 	images, dir := t.TempDir(), t.TempDir()
 	want := writeTestDisk(t, filepath.Join(images, "web.raw"))
 	shell(t, dir, "printf x >web.xml")
-	s, err := OpenBundle(t.Context(), filepath.Join(dir, "web.xml"), images)
+	s, err := OpenSourceBundle(t.Context(), filepath.Join(dir, "web.xml"), images)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -228,7 +228,7 @@ func TestManifest(t *testing.T) {
 					shell(t, dir, archive)
 					path = "a.ova"
 				}
-				s, err := OpenBundle(t.Context(), filepath.Join(dir, path), "")
+				s, err := OpenSourceBundle(t.Context(), filepath.Join(dir, path), "")
 				if err == nil {
 					err = s.Unpack(t.Context(), t.TempDir(), []string{"disk.raw"}, func(int64) {})
 				}

@@ -113,8 +113,8 @@ type readerFunc func([]byte) (int, error)
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // OpenDecompressed opens a file for reading, and decompresses it if it is compressed.
-func OpenDecompressed(ctx context.Context, name string) (io.ReadCloser, error) {
-	file, err := os.Open(name)
+func OpenDecompressed(ctx context.Context, filename string) (io.ReadCloser, error) {
+	file, err := os.Open(filename)
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +132,7 @@ func OpenDecompressed(ctx context.Context, name string) (io.ReadCloser, error) {
 }
 
 // NeedsUnpack reports whether any of the disks must be decompressed before it can be read.
-func (s *Bundle) NeedsUnpack(disks []string) bool {
+func (s *SourceBundle) NeedsUnpack(disks []string) bool {
 	for _, name := range disks {
 		if _, err := s.unpackedFile(name); errors.Is(err, ErrCompressed) {
 			return true
@@ -142,7 +142,7 @@ func (s *Bundle) NeedsUnpack(disks []string) bool {
 }
 
 // Unpack decompresses the compressed disks into dir. onProgress receives the total bytes written.
-func (s *Bundle) Unpack(ctx context.Context, dir string, disks []string, onProgress func(bytes int64)) error {
+func (s *SourceBundle) Unpack(ctx context.Context, dir string, disks []string, onProgress func(bytes int64)) error {
 	u := unpacker{ctx: ctx, dir: dir, onProgress: onProgress}
 	wanted := map[string]bool{}
 	for _, name := range disks {
@@ -182,7 +182,7 @@ func (s *Bundle) Unpack(ctx context.Context, dir string, disks []string, onProgr
 	return nil
 }
 
-func (s *Bundle) unpackArchive(u *unpacker, wanted map[string]bool) error {
+func (s *SourceBundle) unpackArchive(u *unpacker, wanted map[string]bool) error {
 	if s.archive == "zip" {
 		r, err := zip.OpenReader(s.Path)
 		if err != nil && !errors.Is(err, zip.ErrInsecurePath) {
@@ -232,7 +232,7 @@ func (m member) compression() (string, error) {
 	return detectCompression(start[:n]), err
 }
 
-func (s *Bundle) unpackDisk(u *unpacker, name string, m member, compression string) error {
+func (s *SourceBundle) unpackDisk(u *unpacker, name string, m member, compression string) error {
 	r, err := m.open()
 	if err != nil {
 		return err
@@ -277,7 +277,7 @@ func (u *unpacker) write(r io.Reader) (m member, err error) {
 		}
 		n, err := io.ReadFull(r, part)
 		if n > 0 && !bytes.Equal(part[:n], zeroes[:n]) {
-			if err := disk.CheckReserve(u.dir, int64(n)); err != nil {
+			if err := disk.CheckFreeSpaceReserve(u.dir, int64(n)); err != nil {
 				return m, err
 			}
 			if _, err := file.WriteAt(part[:n], m.size); err != nil {

@@ -11,9 +11,9 @@ import (
 	"testing"
 )
 
-func mustParse(t *testing.T, name, text string) Guest {
+func mustParse(t *testing.T, name, text string) SourceGuest {
 	t.Helper()
-	g, err := ParseDescription(name, []byte(text))
+	g, err := ParseVMDescription(name, []byte(text))
 	if err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
@@ -32,17 +32,17 @@ func TestNestedVApp(t *testing.T) {
 	}
 	both := ovf(vApp(system("web") + vApp(vApp(system("db")))))
 	for _, which := range []string{"", "mail"} {
-		if _, err := ParseNamedGuest("a.ovf", both, which); !errors.Is(err, ErrSelectGuest) || !strings.Contains(err.Error(), `"web", "db"`) {
+		if _, err := ParseSelectedGuest("a.ovf", both, which); !errors.Is(err, ErrSelectGuest) || !strings.Contains(err.Error(), `"web", "db"`) {
 			t.Errorf("guest %q: %v", which, err)
 		}
 	}
-	if g, err := ParseNamedGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Omitted, []string{`the other guests of the vApp ("web")`}) {
+	if g, err := ParseSelectedGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Omitted, []string{`the other guests of the vApp ("web")`}) {
 		t.Errorf("db: %+v, %v", g, err)
 	}
-	if g, err := ParseDescription("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
+	if g, err := ParseVMDescription("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
 		t.Errorf("one nested guest: %+v, %v", g, err)
 	}
-	if g, err := ParseNamedGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Omitted) != 1 {
+	if g, err := ParseSelectedGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Omitted) != 1 {
 		t.Errorf("guests of one name: %+v, %v", g, err)
 	}
 }
@@ -64,7 +64,7 @@ func TestCodePages(t *testing.T) {
 			t.Errorf("%s: %q, want %q", test.codePage, got, test.want)
 		}
 	}
-	if _, err := ParseDescription("a.vmx", []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")); err == nil || !strings.Contains(err.Error(), "unheard-of") {
+	if _, err := ParseVMDescription("a.vmx", []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")); err == nil || !strings.Contains(err.Error(), "unheard-of") {
 		t.Errorf("an unknown code page: %v", err)
 	}
 	if g := mustParse(t, "a.xml", "<?xml version='1.0' encoding='windows-1252'?><domain><name>\x80</name></domain>"); g.Name != "€" {
@@ -134,7 +134,7 @@ func TestVirtualBoxSnapshots(t *testing.T) {
 	g := mustParse(t, "a.vbox", `<VirtualBox><Machine stateFile="a.sav"><MediaRegistry><HardDisks><HardDisk uuid="0" location="base"><HardDisk uuid="1" location="first">
 		<HardDisk uuid="2" location="branch"/><HardDisk uuid="3" location="current"/></HardDisk></HardDisk></HardDisks></MediaRegistry>
 		<Snapshot>`+hardware(64, "0")+`</Snapshot>`+hardware(128, "3")+`</Machine></VirtualBox>`)
-	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].Files(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.Omitted, []string{omittedSnapshots, omittedMemory}) {
+	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].BackingChain(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.Omitted, []string{omittedSnapshots, omittedMemory}) {
 		t.Errorf("got %+v", g)
 	}
 }
@@ -158,7 +158,7 @@ func TestParseIsLinear(t *testing.T) {
 			text = append(text, test.end...)
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			_, _ = ParseDescription(test.name, text) // rejected input counts too
+			_, _ = ParseVMDescription(test.name, text) // rejected input counts too
 			runtime.ReadMemStats(&after)
 			return after.TotalAlloc - before.TotalAlloc
 		}
@@ -178,8 +178,8 @@ func FuzzParse(f *testing.F) {
 		f.Add(filepath.Ext(path), data)
 	}
 	f.Fuzz(func(t *testing.T, name string, data []byte) {
-		g, err := ParseDescription(name, data)
-		if err != nil && !errors.Is(err, ErrBadDescription) || err == nil && len(g.Disks) > 0 && g.BootDisk >= len(g.Disks) {
+		g, err := ParseVMDescription(name, data)
+		if err != nil && !errors.Is(err, errBadDescription) || err == nil && len(g.Disks) > 0 && g.BootDisk >= len(g.Disks) {
 			t.Errorf("got %+v, %v", g, err)
 		}
 	})

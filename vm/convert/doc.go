@@ -3,7 +3,7 @@
 //
 // # VM descriptions
 //
-// ParseDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a SourceGuest.
+// ParseVMDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a SourceGuest.
 // The parsers open no files and know nothing about this host. Invariants:
 //   - Features that cannot be imported are listed in SourceGuest.Omitted for the user.
 //   - Parsing uses memory linear in the size of the description, which is limited.
@@ -32,7 +32,7 @@
 //
 // # Tuning
 //
-// TuneScript returns a script that runs inside an imported Linux guest and adapts it to its new
+// GuestTuningScript returns a script that runs inside an imported Linux guest and adapts it to its new
 // virtual hardware. The script is idempotent and keeps a copy of each file that it changes.
 //
 // # Export

@@ -13,14 +13,14 @@ import (
 	"vmctl/vm/parse"
 )
 
-// ErrBadDescription means that a VM description cannot be used.
-var ErrBadDescription = errors.New("not a usable guest description")
+// errBadDescription means that a VM description cannot be used.
+var errBadDescription = errors.New("not a usable guest description")
 
-// MaxDescriptionSize is the size in bytes of the largest description that is read.
-const MaxDescriptionSize = 2 << 20
+// maxDescriptionSize is the size in bytes of the largest description that is read.
+const maxDescriptionSize = 2 << 20
 
-// Guest is a virtual machine as another hypervisor describes it.
-type Guest struct {
+// SourceGuest is a virtual machine as another hypervisor describes it.
+type SourceGuest struct {
 	Kind     string // format of the description, for display
 	Name     string // original name; may be empty or contain any characters
 	UUID     string // empty if unspecified
@@ -43,7 +43,7 @@ type Guest struct {
 // many.
 const maxDevices = 256
 
-var errTooManyDevices = fmt.Errorf("%w: it has more than %d disks or NICs", ErrBadDescription, maxDevices)
+var errTooManyDevices = fmt.Errorf("%w: it has more than %d disks or NICs", errBadDescription, maxDevices)
 
 // Entries of SourceGuest.Omitted that several formats share.
 const (
@@ -70,8 +70,8 @@ type Disk struct {
 	Parents []string
 }
 
-// Files returns the filenames of the disk's backing chain, top layer first.
-func (d Disk) Files() []string {
+// BackingChain returns the filenames of the disk's backing chain, top layer first.
+func (d Disk) BackingChain() []string {
 	if d.File == "" {
 		return nil
 	}
@@ -93,33 +93,33 @@ func (n NIC) unplugged() NIC {
 	return NIC{MAC: n.MAC, Model: n.Model, Network: "unplugged", Isolated: true}
 }
 
-// ParseDescription parses the description of a single guest. The extension of the filename selects
+// ParseVMDescription parses the description of a single guest. The extension of the filename selects
 // the format.
-func ParseDescription(name string, data []byte) (Guest, error) {
-	return ParseNamedGuest(name, data, "")
+func ParseVMDescription(filename string, data []byte) (SourceGuest, error) {
+	return ParseSelectedGuest(filename, data, "")
 }
 
-// ParseNamedGuest is like ParseDescription, but selects one guest of a vApp by name or ID.
-func ParseNamedGuest(name string, data []byte, selector string) (g Guest, err error) {
-	if len(data) > MaxDescriptionSize {
-		return g, fmt.Errorf("%w: it has more than %d MiB", ErrBadDescription, MaxDescriptionSize>>20)
+// ParseSelectedGuest is like ParseVMDescription, but selects one guest of a vApp by name or ID.
+func ParseSelectedGuest(filename string, data []byte, nameOrID string) (g SourceGuest, err error) {
+	if len(data) > maxDescriptionSize {
+		return g, fmt.Errorf("%w: it has more than %d MiB", errBadDescription, maxDescriptionSize>>20)
 	}
 	data = parse.NormalizeText(data)
-	switch strings.ToLower(path.Ext(name)) {
+	switch strings.ToLower(path.Ext(filename)) {
 	case ".vmx":
 		g, err = parseVMX(data)
 	case ".conf":
 		g, err = parseProxmox(data)
 	default:
-		g, err = parseXML(data, selector)
+		g, err = parseXML(data, nameOrID)
 	}
 	switch {
 	case err != nil:
 		return g, err
 	case len(g.Disks) > maxDevices || len(g.NICs) > maxDevices:
 		return g, errTooManyDevices
-	case selector != "" && g.Kind != "OVF" && selector != g.Name:
-		return g, fmt.Errorf("%w: it has no guest %.80q, only %.80q: %w", ErrBadDescription, selector, g.Name, ErrSelectGuest)
+	case nameOrID != "" && g.Kind != "OVF" && nameOrID != g.Name:
+		return g, fmt.Errorf("%w: it has no guest %.80q, only %.80q: %w", errBadDescription, nameOrID, g.Name, ErrSelectGuest)
 	}
 	g.mergeBuses()
 	if g.Omitted = collapseDuplicates(g.Omitted); len(g.Omitted) > maxListed {
@@ -137,14 +137,14 @@ func ParseNamedGuest(name string, data []byte, selector string) (g Guest, err er
 	return g, nil
 }
 
-// HasVirtio reports whether the guest can be expected to have the driver to find the given disk on
+// CanUseVirtioDisk reports whether the guest can be expected to have the driver to find the given disk on
 // a virtio bus. format is the disk's image format. A Linux guest that comes from QEMU normally has
 // the driver. The initramfs of a guest from another hypervisor may hold only the drivers for the
 // old machine.
-func (g Guest) HasVirtio(disk int, format string) bool {
+func (g SourceGuest) CanUseVirtioDisk(diskIndex int, format string) bool {
 	bus := ""
-	if disk < len(g.Disks) {
-		bus = g.Disks[disk].Bus
+	if diskIndex < len(g.Disks) {
+		bus = g.Disks[diskIndex].Bus
 	}
 	if bus == "virtio" || g.IsWindows() {
 		return bus == "virtio"
@@ -153,16 +153,16 @@ func (g Guest) HasVirtio(disk int, format string) bool {
 }
 
 // IsWindows reports whether the guest runs Windows, which has no built-in virtio drivers.
-func (g Guest) IsWindows() bool {
+func (g SourceGuest) IsWindows() bool {
 	system := strings.ToLower(g.OS)
 	return strings.Contains(system, "win") && !strings.Contains(system, "darwin") || slices.Contains([]string{"wxp", "w2k", "w2k3", "w2k8", "wvista"}, system)
 }
 
 var invalidNameChars = regexp.MustCompile(`[^a-z0-9.-]+`)
 
-// SanitizeName converts a name from another hypervisor into a valid guest name. The result may be
+// SanitizeGuestName converts a name from another hypervisor into a valid guest name. The result may be
 // empty.
-func SanitizeName(name string) string {
+func SanitizeGuestName(name string) string {
 	name = strings.NewReplacer("ä", "ae", "ö", "oe", "ü", "ue", "ß", "ss", "é", "e", "è", "e", "..", ".").Replace(strings.ToLower(name))
 	name = strings.Trim(invalidNameChars.ReplaceAllString(name, "-"), "-.")
 	for strings.Contains(name, "..") {
@@ -214,7 +214,7 @@ func parseQuantity(quantity, unit string, defaultUnit int64) (int64, error) {
 	}
 	number, err := strconv.ParseFloat(quantity, 64)
 	if err != nil || number < 0 || math.IsNaN(number) {
-		return 0, fmt.Errorf("%w: %.40q is not a size", ErrBadDescription, quantity)
+		return 0, fmt.Errorf("%w: %.40q is not a size", errBadDescription, quantity)
 	}
 	factor := float64(defaultUnit)
 	unit = strings.ToLower(strings.TrimSpace(unit))
@@ -228,11 +228,11 @@ func parseQuantity(quantity, unit string, defaultUnit int64) (int64, error) {
 			"gigabytes": 1 << 30, "gb": 1 << 30, "gib": 1 << 30, "g": 1 << 30, "terabytes": 1 << 40, "tb": 1 << 40, "tib": 1 << 40, "t": 1 << 40,
 		}
 		if factor = known[unit]; factor == 0 {
-			return 0, fmt.Errorf("%w: %.40q is not a size unit", ErrBadDescription, unit)
+			return 0, fmt.Errorf("%w: %.40q is not a size unit", errBadDescription, unit)
 		}
 	}
 	if number*factor > 1<<60 {
-		return 0, fmt.Errorf("%w: a size of %.40s %.40s is out of range", ErrBadDescription, quantity, unit)
+		return 0, fmt.Errorf("%w: a size of %.40s %.40s is out of range", errBadDescription, quantity, unit)
 	}
 	return int64(number * factor), nil
 }

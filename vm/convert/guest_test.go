@@ -15,7 +15,7 @@ import (
 func TestParse(t *testing.T) {
 	const gib = 1 << 30
 	tpm, cd, floppy := "a TPM and the secrets sealed with it", "a CD-ROM drive", "a floppy drive"
-	for name, want := range map[string]Guest{
+	for name, want := range map[string]SourceGuest{
 		"vmware.ovf": {
 			Kind: "OVF", Name: "Web Server (prod)", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "debian11_64Guest",
 			Disks:   []Disk{{File: "web-disk1.vmdk", Size: 8 * gib, Bus: "scsi", Slot: "scsi0:0"}, {Size: gib, Bus: "sata", Slot: "sata0:1"}},
@@ -57,18 +57,18 @@ func TestParse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := ParseDescription(name, text)
+		got, err := ParseVMDescription(name, text)
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %v\n got %+v\nwant %+v", name, err, got, want)
 		}
 		if got.IsWindows() != (name == "esx.vmx") {
 			t.Errorf("%s: Windows is %v", name, got.IsWindows())
 		}
-		if again, err := ParseDescription(name, []byte(strings.ReplaceAll(string(text), "\n", "\r\n"))); err != nil || !reflect.DeepEqual(again, want) {
+		if again, err := ParseVMDescription(name, []byte(strings.ReplaceAll(string(text), "\n", "\r\n"))); err != nil || !reflect.DeepEqual(again, want) {
 			t.Errorf("%s with CRLF: %+v, %v", name, again, err)
 		}
 		for cut := 0; cut < len(text); cut += 37 { // truncated input must not panic
-			_, _ = ParseDescription(name, text[:cut])
+			_, _ = ParseVMDescription(name, text[:cut])
 		}
 	}
 }
@@ -89,7 +89,7 @@ func TestParseRefuses(t *testing.T) {
 	for _, test := range []struct{ name, text, want string }{
 		{"a.ovf", `<!DOCTYPE x [<!ENTITY a "aaaaaaaaaa"><!ENTITY b "&a;&a;&a;&a;">]><Envelope><VirtualSystem><Name>&b;&b;</Name></VirtualSystem></Envelope>`, "entity"},
 		{"a.ovf", "<Envelope>" + strings.Repeat("<a>", 500_000), "syntax error"},
-		{"a.ovf", strings.Repeat(" ", MaxDescriptionSize+1), "more than 2 MiB"},
+		{"a.ovf", strings.Repeat(" ", maxDescriptionSize+1), "more than 2 MiB"},
 		{"a.ovf", "", "empty"},
 		{"a.ovf", "<html></html>", "begins with <html>"},
 		{"a.ovf", "<Envelope></Envelope>", "0 guests"},
@@ -105,9 +105,9 @@ func TestParseRefuses(t *testing.T) {
 		{"a.xml", "<domain><devices><disk type='network'><source name='pool/web'/></disk></devices></domain>", "not in a file (pool/web)"},
 	} {
 		runtime.ReadMemStats(&before)
-		_, err := ParseDescription(test.name, []byte(test.text))
+		_, err := ParseVMDescription(test.name, []byte(test.text))
 		runtime.ReadMemStats(&after)
-		if !errors.Is(err, ErrBadDescription) || !strings.Contains(err.Error(), test.want) {
+		if !errors.Is(err, errBadDescription) || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%.60s: %v, want %q", test.text, err, test.want)
 		}
 		if took := after.TotalAlloc - before.TotalAlloc; took > 256<<20 {
@@ -120,7 +120,7 @@ func TestSanitizeName(t *testing.T) {
 	for name, want := range map[string]string{
 		"Web Server (prod)": "web-server-prod", "büro..alt": "buero.alt", "--": "", strings.Repeat("a", 70): strings.Repeat("a", 63), "../../etc": "etc", "Web_01.local": "web-01.local",
 	} {
-		if got := SanitizeName(name); got != want {
+		if got := SanitizeGuestName(name); got != want {
 			t.Errorf("%q: %q, want %q", name, got, want)
 		}
 	}

@@ -167,15 +167,15 @@ type libvirtNIC struct {
 	} `xml:"link"`
 }
 
-func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
+func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err error) {
 	var v libvirtDomain
 	if err := d.DecodeElement(&v, &root); err != nil {
 		return g, err
 	}
 	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
-		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", ErrBadDescription, arch)
+		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", errBadDescription, arch)
 	}
-	g = Guest{Kind: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), OS: v.System.ID, CPUs: parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
+	g = SourceGuest{Kind: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), OS: v.System.ID, CPUs: parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
 	if g.Memory, err = parseQuantity(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
 		return g, err
 	}
@@ -206,7 +206,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		}
 		file := firstNonEmpty(d.Source.File, d.Source.Dev, d.Source.Volume)
 		if file == "" {
-			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that", ErrBadDescription, d.Type, d.Source.Name)
+			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that", errBadDescription, d.Type, d.Source.Name)
 		}
 		if order := parseCount(d.Boot.Order); order > 0 && (first == 0 || order < first) {
 			g.BootDisk, first = len(g.Disks), order
@@ -215,7 +215,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 			g.Omitted = append(g.Omitted, "a disk's read-only flag")
 		}
 		if d.Encrypted != nil || d.Source.Encrypted != nil {
-			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", ErrBadDescription, file)
+			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", errBadDescription, file)
 		}
 		if d.Limits != nil {
 			g.Omitted = append(g.Omitted, "a disk I/O limit")

@@ -9,7 +9,7 @@ import (
 // mergeBuses orders the disks for a machine that has only virtio and SATA, so that as many as
 // possible keep their device names: virtio disks first (/dev/vda stays /dev/vda), then those on the
 // bus of the boot disk, then the other buses. Each bus keeps its order.
-func (g *Guest) mergeBuses() {
+func (g *SourceGuest) mergeBuses() {
 	if len(g.Disks) == 0 {
 		return
 	}
@@ -31,7 +31,7 @@ func (g *Guest) mergeBuses() {
 }
 
 // bootFrom selects the disk in the first occupied one of the given slots as the boot disk.
-func (g *Guest) bootFrom(slots ...string) {
+func (g *SourceGuest) bootFrom(slots ...string) {
 	index := map[string]int{}
 	for i, d := range g.Disks {
 		index[d.Slot] = i

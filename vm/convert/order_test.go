@@ -31,7 +31,7 @@ func TestBootDiskAndNetworks(t *testing.T) {
 			<VirtualSystem><VirtualHardwareSection>` + cpus("tiny", 1) + cpus("small", 2) + cpus("large", 8) + disk("d", 1) + disk("s", 0) +
 			`</VirtualHardwareSection></VirtualSystem></Envelope>`, "2 system []"},
 	} {
-		g, err := ParseDescription(name, []byte(test[0]))
+		g, err := ParseVMDescription(name, []byte(test[0]))
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		} else if got := fmt.Sprint(g.CPUs, " ", g.Disks[g.BootDisk].File, " ", g.NICs); got != test[1] {

@@ -44,12 +44,12 @@ func (m ovaMember) writeHeader(out io.WriterAt, now time.Time) error {
 
 // WriteOVA writes g as an OVA. Each of its disks must have File and Size set. writeDisk writes disk
 // i as a VMDK and returns the number of bytes written.
-func WriteOVA(out io.WriterAt, g Guest, writeDisk func(i int, to io.Writer) (written int64, err error)) error {
+func WriteOVA(out io.WriterAt, g SourceGuest, writeDisk func(i int, to io.Writer) (written int64, err error)) error {
 	now, lengths, sums := time.Now().Truncate(time.Second), make([]int64, len(g.Disks)), make([]hash.Hash, len(g.Disks)+1)
 	for i := range lengths {
 		lengths[i] = math.MaxInt64 // reserves room for the longest possible number
 	}
-	descriptorFile := ovaMember{name: g.Name + ".ovf", at: tarBlockSize, size: int64(len(BuildOVF(g, lengths)))}
+	descriptorFile := ovaMember{name: g.Name + ".ovf", at: tarBlockSize, size: int64(len(buildOVF(g, lengths)))}
 	manifest := ovaMember{name: g.Name + ".mf", at: descriptorFile.at + roundUpToTarBlock(descriptorFile.size) + tarBlockSize}
 	for i := range sums {
 		sums[i] = sha256.New()
@@ -72,7 +72,7 @@ func WriteOVA(out io.WriterAt, g Guest, writeDisk func(i int, to io.Writer) (wri
 		}
 		end = m.at + roundUpToTarBlock(size)
 	}
-	text := BuildOVF(g, lengths)
+	text := buildOVF(g, lengths)
 	text = append(text, bytes.Repeat([]byte{'\n'}, int(descriptorFile.size)-len(text))...)
 	_, _ = sums[0].Write(text)
 	for _, part := range []struct {
@@ -90,7 +90,7 @@ func WriteOVA(out io.WriterAt, g Guest, writeDisk func(i int, to io.Writer) (wri
 	return err
 }
 
-func buildManifest(descriptorName string, g Guest, sums []hash.Hash) []byte {
+func buildManifest(descriptorName string, g SourceGuest, sums []hash.Hash) []byte {
 	var out bytes.Buffer
 	fmt.Fprintf(&out, "SHA256(%s)= %s\n", descriptorName, hex.EncodeToString(sums[0].Sum(nil)))
 	for i, d := range g.Disks {

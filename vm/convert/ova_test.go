@@ -17,7 +17,7 @@ func TestWriteOVA(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := Guest{
+	want := SourceGuest{
 		Kind: "OVF", Name: "web", CPUs: 2, Memory: 2 << 30, Firmware: BIOS, OS: "otherGuest64",
 		Disks: []Disk{{File: "web-disk1.vmdk", Size: 1 << 30, Bus: "sata", Slot: "sata0:0"}, {File: "web-disk2.vmdk", Size: 1 << 20, Bus: "sata", Slot: "sata0:1"}},
 		NICs:  []NIC{{MAC: "52:54:00:12:34:56", Network: "a <b> & c", Model: "e1000"}},
@@ -36,15 +36,15 @@ func TestWriteOVA(t *testing.T) {
 	if out, err := exec.CommandContext(t.Context(), "tar", "-xOf", path, "web-disk1.vmdk").Output(); err != nil || !bytes.Equal(out, content[0]) {
 		t.Errorf("the first disk has %d bytes, %v", len(out), err)
 	}
-	set, err := OpenBundle(t.Context(), path, "")
+	set, err := OpenSourceBundle(t.Context(), path, "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	name, text, err := set.Description()
+	name, text, err := set.ReadVMDescription()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := ParseDescription(name, text); err != nil || !reflect.DeepEqual(got, want) {
+	if got, err := ParseVMDescription(name, text); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	if known, err := set.VerifyManifest(t.Context(), name, "web-disk1.vmdk", "web-disk2.vmdk"); err != nil || !known {

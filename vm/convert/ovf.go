@@ -121,7 +121,7 @@ const (
 	resourceOther                             = 1
 )
 
-func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g Guest, err error) {
+func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g SourceGuest, err error) {
 	var e ovfEnvelope
 	if err := d.DecodeElement(&e, &root); err != nil {
 		return g, err
@@ -147,12 +147,12 @@ func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g Guest, 
 			s.OS.Description = section.Description
 		}
 	}
-	g = Guest{Kind: "OVF", Name: s.name(), Omitted: omitted, OS: firstNonEmpty(s.OS.Type, s.OS.VirtualBox, s.OS.Description)}
+	g = SourceGuest{Kind: "OVF", Name: s.name(), Omitted: omitted, OS: firstNonEmpty(s.OS.Type, s.OS.VirtualBox, s.OS.Description)}
 	if len(s.Settings) > 0 {
 		g.Omitted = append(g.Omitted, "settings for its first start (vApp properties)")
 	}
 	if len(s.Hardware) == 0 {
-		return g, fmt.Errorf("%w: it does not describe the guest's hardware", ErrBadDescription)
+		return g, fmt.Errorf("%w: it does not describe the guest's hardware", errBadDescription)
 	}
 	for _, c := range s.Hardware[0].Config {
 		if strings.EqualFold(c.Key, "firmware") {
@@ -185,7 +185,7 @@ func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g Guest, 
 	return g, nil
 }
 
-func (e ovfEnvelope) addHardware(g *Guest, section ovfSection, boot []ovfBoot) (err error) {
+func (e ovfEnvelope) addHardware(g *SourceGuest, section ovfSection, boot []ovfBoot) (err error) {
 	items := e.defaultItems(slices.Concat(section.Items, section.Storage, section.Ethernet))
 	if err := e.addDisks(g, items, boot); err != nil {
 		return err
@@ -223,7 +223,7 @@ func (e ovfEnvelope) addHardware(g *Guest, section ovfSection, boot []ovfBoot) (
 
 // addDisks adds the disks to g, sorted by bus, controller and address. Without an explicit boot
 // order, the guest boots from the bus of the first disk in the OVF.
-func (e ovfEnvelope) addDisks(g *Guest, items []ovfItem, boot []ovfBoot) error {
+func (e ovfEnvelope) addDisks(g *SourceGuest, items []ovfItem, boot []ovfBoot) error {
 	type attached struct {
 		item                          ovfItem
 		bus                           string
@@ -360,7 +360,7 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 				continue
 			}
 			if candidate.Parent != "" {
-				return d, fmt.Errorf("%w: disk %.60q is a differencing disk: remove the guest's snapshots on the source, and export it again", ErrBadDescription, candidate.ID)
+				return d, fmt.Errorf("%w: disk %.60q is a differencing disk: remove the guest's snapshots on the source, and export it again", errBadDescription, candidate.ID)
 			}
 			if key, ok := strings.CutPrefix(candidate.Capacity, "${"); ok { // the capacity is a property that is set at deployment; an image file has its own size
 				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || candidate.File != "" {
@@ -374,7 +374,7 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 			break
 		}
 		if !found {
-			return d, fmt.Errorf("%w: the guest refers to a disk %.60q that is not defined", ErrBadDescription, resource)
+			return d, fmt.Errorf("%w: the guest refers to a disk %.60q that is not defined", errBadDescription, resource)
 		}
 		if file == "" {
 			return d, nil
@@ -385,12 +385,12 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 			continue
 		}
 		if n, _ := strconv.ParseInt(f.Chunk, 10, 64); n > 0 {
-			return d, fmt.Errorf("%w: disk %.60q is in several files: join them with cat, and remove chunkSize", ErrBadDescription, f.Name)
+			return d, fmt.Errorf("%w: disk %.60q is in several files: join them with cat, and remove chunkSize", errBadDescription, f.Name)
 		}
 		d.File = f.Name
 		return d, nil
 	}
-	return d, fmt.Errorf("%w: it does not say which file %.60q is", ErrBadDescription, file)
+	return d, fmt.Errorf("%w: it does not say which file %.60q is", errBadDescription, file)
 }
 
 func firstNonEmpty(list ...string) string {

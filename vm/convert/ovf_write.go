@@ -12,17 +12,17 @@ func escapeXML(text string) string {
 	return out.String()
 }
 
-// BuildOVF returns an OVF descriptor of g that VMware, VirtualBox and virt-v2v accept.
+// buildOVF returns an OVF descriptor of g that VMware, VirtualBox and virt-v2v accept.
 // diskFileSizes holds the size of each disk file. VMware requires the elements of an item in
 // alphabetical order.
-func BuildOVF(g Guest, lengths []int64) []byte {
+func buildOVF(g SourceGuest, diskFileSizes []int64) []byte {
 	var out stdbytes.Buffer
 	line := func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }
 	line(`<?xml version="1.0" encoding="UTF-8"?>`)
 	line(`<Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" xmlns:vmw="http://www.vmware.com/schema/ovf" xmlns:vssd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_VirtualSystemSettingData">`)
 	line(`  <References>`)
 	for i, d := range g.Disks {
-		line(`    <File ovf:href="%s" ovf:id="file%d" ovf:size="%d"/>`, escapeXML(d.File), i+1, lengths[i])
+		line(`    <File ovf:href="%s" ovf:id="file%d" ovf:size="%d"/>`, escapeXML(d.File), i+1, diskFileSizes[i])
 	}
 	line(`  </References>`)
 	line(`  <DiskSection>`)

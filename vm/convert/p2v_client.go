@@ -41,8 +41,8 @@ func (c *P2VClient) readResponse() (a p2vResponse, err error) {
 	return a, a.err()
 }
 
-// Describe returns the hardware and operating system of the remote machine.
-func (c *P2VClient) Describe() (PhysicalMachine, error) {
+// DescribeMachine returns the hardware and operating system of the remote machine.
+func (c *P2VClient) DescribeMachine() (PhysicalMachine, error) {
 	if err := c.sendRequest(p2vRequest{Do: opDescribe}, nil); err != nil {
 		return PhysicalMachine{}, err
 	}
@@ -56,11 +56,13 @@ func (c *P2VClient) Describe() (PhysicalMachine, error) {
 	return *a.Machine, nil
 }
 
-// Freeze freezes the file systems on a disk until ThawFileSystems is called.
-func (c *P2VClient) Freeze(disk string) error { return c.call(p2vRequest{Do: opFreeze, Disk: disk}) }
+// FreezeFileSystems freezes the file systems on a disk until ThawFileSystems is called.
+func (c *P2VClient) FreezeFileSystems(disk string) error {
+	return c.call(p2vRequest{Do: opFreeze, Disk: disk})
+}
 
-// Thaw thaws all frozen file systems.
-func (c *P2VClient) Thaw() error { return c.call(p2vRequest{Do: opThaw}) }
+// ThawFileSystems thaws all frozen file systems.
+func (c *P2VClient) ThawFileSystems() error { return c.call(p2vRequest{Do: opThaw}) }
 
 func (c *P2VClient) call(q p2vRequest) error {
 	if err := c.sendRequest(q, nil); err != nil {
@@ -70,27 +72,29 @@ func (c *P2VClient) call(q p2vRequest) error {
 	return err
 }
 
-// DiskCopy tracks the incremental copy of one physical disk.
-type DiskCopy struct {
+// IncrementalDiskCopy tracks the incremental copy of one physical disk.
+type IncrementalDiskCopy struct {
 	disk PhysicalDisk
 	to   io.WriterAt
 	sums []blockSum // checksums of the blocks copied so far; nil before the first pass
 }
 
-// NewDiskCopy prepares the incremental copy of disk to target, which must be of the same size and
+// NewIncrementalDiskCopy prepares the incremental copy of disk to target, which must be of the same size and
 // zeroed.
-func NewDiskCopy(disk PhysicalDisk, to io.WriterAt) *DiskCopy { return &DiskCopy{disk: disk, to: to} }
+func NewIncrementalDiskCopy(disk PhysicalDisk, target io.WriterAt) *IncrementalDiskCopy {
+	return &IncrementalDiskCopy{disk: disk, to: target}
+}
 
-// CopyPass copies the blocks that differ from the local copy, and returns the number of bytes
+// CopyChangedBlocks copies the blocks that differ from the local copy, and returns the number of bytes
 // copied. onProgress receives the approximate offset reached and the bytes copied so far.
-func (c *P2VClient) CopyPass(p *DiskCopy, onProgress func(at, bytes int64)) (bytes int64, err error) {
-	if err := c.sendRequest(p2vRequest{Do: opSend, Disk: p.disk.Path, Sums: len(p.sums)}, p.sums); err != nil {
+func (c *P2VClient) CopyChangedBlocks(diskCopy *IncrementalDiskCopy, onProgress func(at, bytes int64)) (bytes int64, err error) {
+	if err := c.sendRequest(p2vRequest{Do: opSend, Disk: diskCopy.disk.Path, Sums: len(diskCopy.sums)}, diskCopy.sums); err != nil {
 		return 0, err
 	}
-	if p.sums == nil {
-		p.sums = make([]blockSum, (p.disk.Size+p2vBlockSize-1)/p2vBlockSize)
-		for i := range p.sums {
-			p.sums[i] = blake3.Sum256(zeroBlock[:min(p2vBlockSize, p.disk.Size-int64(i)*p2vBlockSize)])
+	if diskCopy.sums == nil {
+		diskCopy.sums = make([]blockSum, (diskCopy.disk.Size+p2vBlockSize-1)/p2vBlockSize)
+		for i := range diskCopy.sums {
+			diskCopy.sums[i] = blake3.Sum256(zeroBlock[:min(p2vBlockSize, diskCopy.disk.Size-int64(i)*p2vBlockSize)])
 		}
 	}
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(4*p2vBlockSize), zstd.WithDecoderConcurrency(1))
@@ -107,7 +111,7 @@ func (c *P2VClient) CopyPass(p *DiskCopy, onProgress func(at, bytes int64)) (byt
 		if head.Offset < 0 {
 			break
 		}
-		if head.Offset%p2vBlockSize != 0 || head.Offset >= p.disk.Size || int64(head.Length) != min(p2vBlockSize, p.disk.Size-head.Offset) || head.EncodedLength > head.Length {
+		if head.Offset%p2vBlockSize != 0 || head.Offset >= diskCopy.disk.Size || int64(head.Length) != min(p2vBlockSize, diskCopy.disk.Size-head.Offset) || head.EncodedLength > head.Length {
 			return bytes, errors.New("the machine sent a block that does not fit its disk")
 		}
 		if _, err := io.ReadFull(c.in, compressed[:head.EncodedLength]); err != nil {
@@ -123,10 +127,10 @@ func (c *P2VClient) CopyPass(p *DiskCopy, onProgress func(at, bytes int64)) (byt
 				return bytes, errors.Join(errors.New("the machine sent a damaged block"), err)
 			}
 		}
-		if _, err := p.to.WriteAt(content, head.Offset); err != nil {
+		if _, err := diskCopy.to.WriteAt(content, head.Offset); err != nil {
 			return bytes, err
 		}
-		p.sums[head.Offset/p2vBlockSize] = blake3.Sum256(content)
+		diskCopy.sums[head.Offset/p2vBlockSize] = blake3.Sum256(content)
 		bytes += int64(head.Length)
 		onProgress(head.Offset, bytes)
 	}

@@ -48,14 +48,14 @@ func TestCopyPassIsIncremental(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer to.Close()
-	pass := NewDiskCopy(PhysicalDisk{Path: path, Size: size}, to)
+	pass := NewIncrementalDiskCopy(PhysicalDisk{Path: path, Size: size}, to)
 	for i, want := range []int64{2*p2vBlockSize + 4096, 0, 2 * p2vBlockSize} {
 		if i == 2 {
 			clear(data[p2vBlockSize : 2*p2vBlockSize])
 			copy(data[3*p2vBlockSize:], "new")
 			write()
 		}
-		copied, err := client.CopyPass(pass, func(int64, int64) {})
+		copied, err := client.CopyChangedBlocks(pass, func(int64, int64) {})
 		if err != nil || copied != want {
 			t.Fatalf("pass %d: %d bytes, want %d: %v", i, copied, want, err)
 		}
@@ -63,10 +63,10 @@ func TestCopyPassIsIncremental(t *testing.T) {
 			t.Errorf("pass %d: the copy is another one: %v", i, err)
 		}
 	}
-	if _, err := client.CopyPass(NewDiskCopy(PhysicalDisk{Path: path + "x", Size: size}, to), func(int64, int64) {}); err == nil || !strings.Contains(err.Error(), "no such file") {
+	if _, err := client.CopyChangedBlocks(NewIncrementalDiskCopy(PhysicalDisk{Path: path + "x", Size: size}, to), func(int64, int64) {}); err == nil || !strings.Contains(err.Error(), "no such file") {
 		t.Errorf("a disk that is not there: %v", err)
 	}
-	if m, err := client.Describe(); err != nil || m.CPUs < 1 || m.Memory < 1<<20 || m.Name == "" {
+	if m, err := client.DescribeMachine(); err != nil || m.CPUs < 1 || m.Memory < 1<<20 || m.Name == "" {
 		t.Errorf("the machine says %+v, %v", m, err)
 	}
 }
@@ -95,11 +95,11 @@ func TestFreeze(t *testing.T) {
 	written := make(chan error, 1)
 	t.Run("frozen", func(t *testing.T) {
 		client := startP2VServer(t)
-		if err := client.Freeze(loop); err != nil {
+		if err := client.FreezeFileSystems(loop); err != nil {
 			t.Fatal(err)
 		}
 		go func() { written <- os.WriteFile(filepath.Join(at, "file"), []byte("x"), 0o600) }()
-		if _, err := client.Describe(); err != nil { // the server still responds while frozen
+		if _, err := client.DescribeMachine(); err != nil { // the server still responds while frozen
 			t.Error(err)
 		}
 		select {

@@ -14,7 +14,7 @@ var (
 
 // parseProxmox parses the current configuration of a Proxmox VE guest. Snapshots follow it in
 // [name] sections, which are skipped.
-func parseProxmox(text []byte) (g Guest, err error) {
+func parseProxmox(text []byte) (g SourceGuest, err error) {
 	values, sections := map[string]string{}, map[string]bool{}
 	for line := range strings.Lines(string(text)) {
 		switch {
@@ -30,14 +30,14 @@ func parseProxmox(text []byte) (g Guest, err error) {
 		}
 	}
 	if values["memory"] == "" && values["cores"] == "" && values["boot"] == "" && values["ostype"] == "" && values["smbios1"] == "" && values["bootdisk"] == "" {
-		return g, fmt.Errorf("%w: it is not the .conf file of a Proxmox VE guest", ErrBadDescription)
+		return g, fmt.Errorf("%w: it is not the .conf file of a Proxmox VE guest", errBadDescription)
 	}
-	g = Guest{
+	g = SourceGuest{
 		Kind: "Proxmox VE", Name: values["name"], OS: values["ostype"], CPUs: max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
 		Firmware: firstNonEmpty(parseFirmware(values["bios"]), BIOS), LocalTime: values["localtime"] == "1",
 	}
 	if arch := values["arch"]; arch != "" && arch != "x86_64" {
-		return g, fmt.Errorf("%w: it is a container, or built for %.20s processors", ErrBadDescription, arch)
+		return g, fmt.Errorf("%w: it is a container, or built for %.20s processors", errBadDescription, arch)
 	}
 	if online := parseCount(values["vcpus"]); online > 0 {
 		g.CPUs = online

@@ -9,9 +9,9 @@ import (
 //go:embed tune.sh
 var tuneScript string
 
-// TuneScript returns the shell script that adapts an imported Linux guest. It must run as root in
+// GuestTuningScript returns the shell script that adapts an imported Linux guest. It must run as root in
 // the guest. With dryRun it changes nothing.
-func TuneScript(dryRun bool) string {
+func GuestTuningScript(dryRun bool) string {
 	if dryRun {
 		return "dry=1\n" + tuneScript
 	}
@@ -26,8 +26,8 @@ type Step struct {
 	Text  string `json:"text"`
 }
 
-// ParseTuneOutput extracts the step results from the output of the script that TuneScript returns.
-func ParseTuneOutput(output string) []Step {
+// ParseGuestTuningOutput extracts the step results from the output of the script that GuestTuningScript returns.
+func ParseGuestTuningOutput(output string) []Step {
 	steps := []Step{}
 	for line := range strings.Lines(output) {
 		line = strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), "")

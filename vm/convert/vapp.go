@@ -47,7 +47,7 @@ const maxListed = 50
 // omitted lists the parts of the vApps that are not imported.
 func (m vAppMembers) pick(selector string) (picked *ovfSystem, omitted []string, err error) {
 	if len(m.guests) == 0 {
-		return nil, nil, fmt.Errorf("%w: it has 0 guests", ErrBadDescription)
+		return nil, nil, fmt.Errorf("%w: it has 0 guests", errBadDescription)
 	}
 	// A guest is identified by its name, by its ID if the name is not unique, or else by its
 	// position.
@@ -76,9 +76,9 @@ func (m vAppMembers) pick(selector string) (picked *ovfSystem, omitted []string,
 	}
 	switch {
 	case picked == nil && selector == "":
-		return nil, nil, fmt.Errorf("%w: it has %d guests, %s: %w", ErrBadDescription, len(m.guests), strings.Join(names, ", "), ErrSelectGuest)
+		return nil, nil, fmt.Errorf("%w: it has %d guests, %s: %w", errBadDescription, len(m.guests), strings.Join(names, ", "), ErrSelectGuest)
 	case picked == nil:
-		return nil, nil, fmt.Errorf("%w: it has no guest %.80q, only %s: %w", ErrBadDescription, selector, strings.Join(names, ", "), ErrSelectGuest)
+		return nil, nil, fmt.Errorf("%w: it has no guest %.80q, only %s: %w", errBadDescription, selector, strings.Join(names, ", "), ErrSelectGuest)
 	case len(names) > 0:
 		omitted = append(omitted, "the other guests of the vApp ("+strings.Join(names, ", ")+")")
 	}

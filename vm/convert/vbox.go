@@ -114,7 +114,7 @@ func (m vboxMachine) nics() (result []NIC) {
 	return result
 }
 
-func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
+func parseVBox(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err error) {
 	var file struct {
 		Machine *vboxMachine `xml:"Machine"`
 		Sealed  *struct{}    `xml:"MachineEncrypted"`
@@ -128,15 +128,15 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		if file.Sealed != nil {
 			why = "it is encrypted: remove the encryption in VirtualBox first"
 		}
-		return g, fmt.Errorf("%w: %s", ErrBadDescription, why)
+		return g, fmt.Errorf("%w: %s", errBadDescription, why)
 	}
-	g = Guest{
+	g = SourceGuest{
 		Kind: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), OS: m.System,
 		CPUs: max(1, parseCount(m.Hardware.CPU.Count)), Memory: int64(parseCount(m.Hardware.Memory.MiB)) << 20,
 		Firmware: firstNonEmpty(parseFirmware(m.Hardware.Firmware.Type), BIOS), NICs: m.nics(),
 	}
 	if len(m.OldDisks) > 0 {
-		return g, fmt.Errorf("%w: it is from a VirtualBox older than 2.2: open it with a newer version first", ErrBadDescription)
+		return g, fmt.Errorf("%w: it is from a VirtualBox older than 2.2: open it with a newer version first", errBadDescription)
 	}
 	if g.Omitted = m.omitted(); len(m.Hardware.USB) > 0 {
 		g.Omitted = append(g.Omitted, "a USB controller")
@@ -173,7 +173,7 @@ func (m vboxMachine) omitted() (features []string) {
 }
 
 // addDisks adds the disks of the machine's current state to g.
-func (m vboxMachine) addDisks(g *Guest) error {
+func (m vboxMachine) addDisks(g *SourceGuest) error {
 	registry := vboxRegistry{}
 	registry.add(m.HardDisks, nil)
 	controllers := slices.Concat(m.Hardware.Controllers, m.Controllers)
@@ -232,20 +232,20 @@ func (r vboxRegistry) add(list []vboxMedium, parent *vboxImage) {
 }
 
 // disk returns the image with the given UUID together with its parents.
-func (r vboxRegistry) disk(g *Guest, uuid string) (d Disk, err error) {
+func (r vboxRegistry) disk(g *SourceGuest, uuid string) (d Disk, err error) {
 	top := r[strings.ToLower(uuid)]
 	if top == nil {
-		return d, fmt.Errorf("%w: the guest refers to a disk %.60q that is not defined; export a linked clone as an OVA", ErrBadDescription, uuid)
+		return d, fmt.Errorf("%w: the guest refers to a disk %.60q that is not defined; export a linked clone as an OVA", errBadDescription, uuid)
 	}
 	d.File = top.File
 	for image := top; image != nil; image = image.parent {
 		switch {
 		case image.encrypted:
-			return d, fmt.Errorf("%w: disk %.80q is encrypted: remove the encryption in VirtualBox first", ErrBadDescription, image.File)
+			return d, fmt.Errorf("%w: disk %.80q is encrypted: remove the encryption in VirtualBox first", errBadDescription, image.File)
 		case image.File == "" || strings.EqualFold(image.Format, "iSCSI"):
-			return d, fmt.Errorf("%w: disk %.60q is not in a file", ErrBadDescription, uuid)
+			return d, fmt.Errorf("%w: disk %.60q is not in a file", errBadDescription, uuid)
 		case len(d.Parents) == maxSnapshots:
-			return d, fmt.Errorf("%w: disk %.80q has more than %d snapshots: remove some in VirtualBox first", ErrBadDescription, d.File, maxSnapshots)
+			return d, fmt.Errorf("%w: disk %.80q has more than %d snapshots: remove some in VirtualBox first", errBadDescription, d.File, maxSnapshots)
 		case image != top:
 			d.Parents = append(d.Parents, image.File)
 		}

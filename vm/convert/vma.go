@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// ErrNotVMA means that a file is not a Proxmox VE backup.
-var ErrNotVMA = errors.New("it is not a Proxmox VE backup")
+// errNotVMA means that a file is not a Proxmox VE backup.
+var errNotVMA = errors.New("it is not a Proxmox VE backup")
 
 // errVMADamaged means that a backup is corrupt or truncated.
 var errVMADamaged = errors.New("the backup is damaged or truncated; copy it again")
@@ -52,7 +52,7 @@ type VMAReader struct {
 func NewVMAReader(in io.Reader) (*VMAReader, error) {
 	head := make([]byte, vmaFixedHeaderSize)
 	if n, err := io.ReadFull(in, head); n < 8 || !bytes.HasPrefix(head, []byte("VMA\x00\x00\x00\x00\x01")) {
-		return nil, ErrNotVMA
+		return nil, errNotVMA
 	} else if err != nil {
 		return nil, errVMADamaged
 	}
@@ -100,9 +100,9 @@ func hasValidMD5(head []byte, at int) bool {
 	return bytes.Equal(got[:], want)
 }
 
-// Restore writes the disks of the backup to zeroed targets. targetFor returns the target for a disk
+// RestoreDisks writes the disks of the backup to zeroed targets. targetFor returns the target for a disk
 // name, or nil to skip that disk. onProgress receives the total bytes written.
-func (b *VMAReader) Restore(ctx context.Context, targetFor func(name string) io.WriterAt, onProgress func(bytes int64)) error {
+func (b *VMAReader) RestoreDisks(ctx context.Context, targetFor func(name string) io.WriterAt, onProgress func(bytes int64)) error {
 	type target struct {
 		io.WriterAt
 		size int64

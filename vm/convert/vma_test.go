@@ -25,7 +25,7 @@ func TestVMARestore(t *testing.T) {
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(one[5*vmaBlockSize : 6*vmaClusterSize])
 	copy(one[len(one)-5:], "ended")
 	copy(two[vmaClusterSize:], "second")
-	file := vmatest.Build("name: web\n", []string{"drive-scsi0", "drive-virtio1"}, [][]byte{one, two})
+	file := vmatest.BuildBackup("name: web\n", []string{"drive-scsi0", "drive-virtio1"}, [][]byte{one, two})
 	restore := func(file []byte) (a, b fixedDisk, err error) {
 		a, b = make(fixedDisk, len(one)), make(fixedDisk, len(two))
 		backup, err := NewVMAReader(bytes.NewReader(file))
@@ -35,7 +35,7 @@ func TestVMARestore(t *testing.T) {
 		if len(backup.Disks) != 2 || backup.Disks[0].Size != int64(len(one)) || string(backup.Config) != "name: web\n" {
 			t.Errorf("it has %+v, %q", backup.Disks, backup.Config)
 		}
-		return a, b, backup.Restore(t.Context(), func(name string) io.WriterAt {
+		return a, b, backup.RestoreDisks(t.Context(), func(name string) io.WriterAt {
 			return map[string]io.WriterAt{"drive-scsi0": a, "drive-virtio1": b}[name]
 		}, func(int64) {})
 	}
@@ -54,7 +54,7 @@ func TestVMARestore(t *testing.T) {
 			t.Errorf("with another byte at %d: %v", at, err)
 		}
 	}
-	if _, _, err := restore([]byte("something else, which is no backup")); !errors.Is(err, ErrNotVMA) {
+	if _, _, err := restore([]byte("something else, which is no backup")); !errors.Is(err, errNotVMA) {
 		t.Error(err)
 	}
 }

@@ -16,9 +16,9 @@ import (
 // SparseReader is a disk that can report where its data is.
 type SparseReader interface {
 	io.ReaderAt
-	// Data returns the first range at or after from that may hold nonzero bytes, or io.EOF if there
+	// NextDataRange returns the first range at or after from that may hold nonzero bytes, or io.EOF if there
 	// is none.
-	Data(from int64) (start, end int64, err error)
+	NextDataRange(from int64) (start, end int64, err error)
 }
 
 const (
@@ -88,7 +88,7 @@ func (w *vmdkWriter) writeMarker(kind uint32, sectors uint64) error {
 
 // WriteVMDK writes a disk of size bytes as a streamOptimized VMDK with the given content ID (CID),
 // and returns the length of the file. onProgress receives the disk offset reached.
-func WriteVMDK(ctx context.Context, out io.Writer, d SparseReader, size int64, id uint32, onProgress func(done int64)) (written int64, err error) {
+func WriteVMDK(ctx context.Context, out io.Writer, source SparseReader, size int64, contentID uint32, onProgress func(done int64)) (written int64, err error) {
 	if size <= 0 || size%sectorSize != 0 {
 		return 0, fmt.Errorf("a disk of %d bytes is not a whole number of sectors", size)
 	}
@@ -97,13 +97,13 @@ func WriteVMDK(ctx context.Context, out io.Writer, d SparseReader, size int64, i
 		Magic: 0x564d444b, Version: 3, Flags: 1 | 1<<16 | 1<<17, Capacity: uint64(size / sectorSize), Grain: grainSize / sectorSize, Descriptor: 1, DescriptorSize: descriptorSectors,
 		PerTable: grainsPerTable, Directory: directoryAtEnd, Data: firstGrainOffset / sectorSize, Newlines: [4]byte{'\n', ' ', '\r', '\n'}, Compression: 1,
 	}
-	text := vmdkDescriptor(size, id)
+	text := vmdkDescriptor(size, contentID)
 	if err := errors.Join(w.writePadded(head), w.writePadded([]byte(text)), w.pad(firstGrainOffset)); err != nil {
 		return w.at, err
 	}
 	directory := make([]uint32, (size+grainsPerTable*grainSize-1)/(grainsPerTable*grainSize))
 	for next := int64(0); next < size; {
-		start, _, err := d.Data(next)
+		start, _, err := source.NextDataRange(next)
 		if errors.Is(err, io.EOF) || err == nil && start >= size {
 			break
 		}
@@ -113,7 +113,7 @@ func WriteVMDK(ctx context.Context, out io.Writer, d SparseReader, size int64, i
 		i := max(next, start) / (grainsPerTable * grainSize) // earlier tables are empty and are not written
 		from := i * grainsPerTable * grainSize
 		next = min(from+grainsPerTable*grainSize, size)
-		grainTable, err := writeGrains(ctx, w, d, from, next)
+		grainTable, err := writeGrains(ctx, w, source, from, next)
 		if err != nil {
 			return w.at, err
 		}
@@ -170,7 +170,7 @@ func writeGrains(ctx context.Context, w *vmdkWriter, d SparseReader, from, end i
 		if err := ctx.Err(); err != nil {
 			return nil, context.Cause(ctx)
 		}
-		start, stop, err := d.Data(at)
+		start, stop, err := d.NextDataRange(at)
 		if errors.Is(err, io.EOF) || err == nil && start >= end {
 			return grainTable, nil
 		}

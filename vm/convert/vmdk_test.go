@@ -16,7 +16,7 @@ type sparseDisk struct {
 	runs [][2]int64
 }
 
-func (s sparseDisk) Data(from int64) (start, end int64, err error) {
+func (s sparseDisk) NextDataRange(from int64) (start, end int64, err error) {
 	for _, r := range s.runs {
 		if from < r[1] {
 			return max(from, r[0]), r[1], nil
@@ -73,7 +73,7 @@ func (d lastGrain) ReadAt(p []byte, _ int64) (int, error) {
 	return len(p), nil
 }
 
-func (d lastGrain) Data(from int64) (start, end int64, err error) {
+func (d lastGrain) NextDataRange(from int64) (start, end int64, err error) {
 	*d.calls++
 	return max(from, d.size-grainSize), d.size, nil
 }

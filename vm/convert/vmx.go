@@ -30,10 +30,10 @@ var vmxOmitted = map[string]string{
 // vmxValues parses VMware's key = "value" lines in the code page that the file declares. Keys are
 // case-insensitive and are returned in lower case.
 func vmxValues(data []byte) (map[string]string, error) {
-	codePage := parse.VMwareCodePage(data)
-	data, err := parse.FromCodePage(codePage, data)
+	codePage := parse.DeclaredVMwareCodePage(data)
+	data, err := parse.CodePageToUTF8(codePage, data)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrBadDescription, err)
+		return nil, fmt.Errorf("%w: %w", errBadDescription, err)
 	}
 	values := map[string]string{}
 	for line := range strings.Lines(string(data)) {
@@ -46,7 +46,7 @@ func vmxValues(data []byte) (map[string]string, error) {
 			return string([]byte{byte(b)})
 		})
 		if !utf8.ValidString(value) { // escaped bytes are in the code page too
-			if decoded, err := parse.FromCodePage(codePage, []byte(value)); err == nil {
+			if decoded, err := parse.CodePageToUTF8(codePage, []byte(value)); err == nil {
 				value = string(decoded)
 			}
 		}
@@ -55,16 +55,16 @@ func vmxValues(data []byte) (map[string]string, error) {
 	return values, nil
 }
 
-func parseVMX(data []byte) (g Guest, err error) {
+func parseVMX(data []byte) (g SourceGuest, err error) {
 	values, err := vmxValues(data)
 	if err != nil {
 		return g, err
 	}
 	if values["virtualhw.version"] == "" && values["config.version"] == "" {
-		return g, fmt.Errorf("%w: it is not a VMware .vmx file, or it is encrypted", ErrBadDescription)
+		return g, fmt.Errorf("%w: it is not a VMware .vmx file, or it is encrypted", errBadDescription)
 	}
 	on := func(key string) bool { return strings.EqualFold(values[key], "true") }
-	g = Guest{
+	g = SourceGuest{
 		Kind: "VMware", Name: values["displayname"], OS: values["guestos"], CPUs: max(1, parseCount(values["numvcpus"])),
 		Memory: int64(parseCount(firstNonEmpty(values["memsize"], "256"))) << 20, Firmware: firstNonEmpty(parseFirmware(values["firmware"]), BIOS),
 	}
@@ -97,7 +97,7 @@ func parseVMX(data []byte) (g Guest, err error) {
 		case strings.Contains(kind, "cdrom") || values[key] == "auto detect" || strings.HasSuffix(strings.ToLower(values[key]), ".iso"):
 			g.Omitted = append(g.Omitted, "a CD-ROM drive")
 		case kind == "rawdisk":
-			return g, fmt.Errorf("%w: %s is a raw disk of the source host", ErrBadDescription, device)
+			return g, fmt.Errorf("%w: %s is a raw disk of the source host", errBadDescription, device)
 		default:
 			g.Disks = append(g.Disks, Disk{File: values[key], Bus: m[1], Slot: device})
 			snapshots = snapshots || vmxDelta.MatchString(values[key])

@@ -17,7 +17,7 @@ func newXMLDecoder(data []byte) *xml.Decoder {
 	d.CharsetReader = func(charset string, in io.Reader) (io.Reader, error) {
 		all, err := io.ReadAll(in)
 		if err == nil {
-			all, err = parse.FromCodePage(charset, all)
+			all, err = parse.CodePageToUTF8(charset, all)
 		}
 		d.CharsetReader = nil // a second declaration would copy the text again
 		return stdbytes.NewReader(all), err
@@ -26,15 +26,15 @@ func newXMLDecoder(data []byte) *xml.Decoder {
 }
 
 // parseXML selects the format by the root element.
-func parseXML(data []byte, selector string) (g Guest, err error) {
+func parseXML(data []byte, selector string) (g SourceGuest, err error) {
 	d := newXMLDecoder(data)
 	for {
 		token, err := d.Token()
 		if errors.Is(err, io.EOF) {
-			return g, fmt.Errorf("%w: it is empty", ErrBadDescription)
+			return g, fmt.Errorf("%w: it is empty", errBadDescription)
 		}
 		if err != nil {
-			return g, fmt.Errorf("%w: %w", ErrBadDescription, err)
+			return g, fmt.Errorf("%w: %w", errBadDescription, err)
 		}
 		root, ok := token.(xml.StartElement)
 		if !ok {
@@ -48,10 +48,10 @@ func parseXML(data []byte, selector string) (g Guest, err error) {
 		case "VirtualBox":
 			g, err = parseVBox(d, root)
 		default:
-			return g, fmt.Errorf("%w: it begins with <%.40s>; expected Envelope (OVF), domain (libvirt) or VirtualBox", ErrBadDescription, root.Name.Local)
+			return g, fmt.Errorf("%w: it begins with <%.40s>; expected Envelope (OVF), domain (libvirt) or VirtualBox", errBadDescription, root.Name.Local)
 		}
-		if err != nil && !errors.Is(err, ErrBadDescription) {
-			err = fmt.Errorf("%w: %w", ErrBadDescription, err)
+		if err != nil && !errors.Is(err, errBadDescription) {
+			err = fmt.Errorf("%w: %w", errBadDescription, err)
 		}
 		return g, err
 	}

@@ -2,8 +2,8 @@ package disk
 
 import "io"
 
-// BackingFormat returns the format that a qcow2 image declares for its backing file, or "".
-func BackingFormat(image io.Reader) (string, error) {
+// qcow2BackingFormat returns the format that a qcow2 image declares for its backing file, or "".
+func qcow2BackingFormat(image io.Reader) (string, error) {
 	header, err := io.ReadAll(io.LimitReader(image, maxQcow2Header))
 	return parseQcow2Refs(header).backingFormat, err
 }

@@ -8,13 +8,13 @@ import (
 	"path/filepath"
 )
 
-// ReadAll returns the guest-visible contents of a small disk, which must not be written meanwhile.
+// ReadContents returns the guest-visible contents of a small disk, which must not be written meanwhile.
 // scratchDir is a directory private to the caller.
-func (t Tool) ReadAll(ctx context.Context, path, format, scratch string) ([]byte, error) {
+func (t QEMUImg) ReadContents(ctx context.Context, path, format, scratchDir string) ([]byte, error) {
 	if format == "raw" {
 		return os.ReadFile(path)
 	}
-	raw := filepath.Join(scratch, "content.raw")
+	raw := filepath.Join(scratchDir, "content.raw")
 	if _, _, err := t.run(ctx, "convert", "-U", "-f", format, "-O", "raw", path, raw); err != nil {
 		return nil, fmt.Errorf("read disk %s: %w", path, err)
 	}

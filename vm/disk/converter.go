@@ -32,8 +32,8 @@ type Converter struct {
 	Path string // path of the program; empty means "qemu-img"
 }
 
-// SourceInfo holds the measured sizes of a SourceImage.
-type SourceInfo struct {
+// SourceSizes holds the measured sizes of a SourceImage.
+type SourceSizes struct {
 	Size     int64 // virtual size in bytes
 	DataSize int64 // estimated size of a sparse copy in bytes
 }
@@ -64,7 +64,7 @@ const sourceArgument = "SOURCE"
 
 // runLimited runs qemu-img with a memory limit on the untrusted image s, which may be nil. The
 // process is killed when ctx is done.
-func (t Converter) runLimited(ctx context.Context, s *Source, stdout io.Writer, args ...string) (code int, err error) {
+func (t Converter) runLimited(ctx context.Context, s *SourceImage, stdout io.Writer, args ...string) (code int, err error) {
 	g, memoryLimit := &graph{}, uint64(maxMemory)
 	if s != nil {
 		if g, err = openGraph(*s); err != nil {
@@ -116,28 +116,28 @@ func (t Converter) runLimited(ctx context.Context, s *Source, stdout io.Writer, 
 	return code, fmt.Errorf("qemu-img %s: %w: %.300s", args[0], err, g.restorePaths(strings.TrimPrefix(first, "qemu-img: ")))
 }
 
-// Examine measures an image and checks that every layer contains all the data it refers to.
-func (t Converter) Examine(ctx context.Context, s Source) (image SourceInfo, err error) {
+// CheckAndMeasure measures an image and checks that every layer contains all the data it refers to.
+func (t Converter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes SourceSizes, err error) {
 	if s.isDifferencing() {
-		if image, err = t.Examine(ctx, *s.Backing); err != nil {
-			return image, err
+		if sizes, err = t.CheckAndMeasure(ctx, *s.Backing); err != nil {
+			return sizes, err
 		}
-		return examineDifferencing(ctx, s, image)
+		return examineDifferencing(ctx, s, sizes)
 	}
 	for layer := &s; layer != nil; layer = layer.Backing {
 		if layer.isDifferencing() {
-			return image, fmt.Errorf("%s is a differencing image below one of another format: remove the guest's snapshots first", layer.Path)
+			return sizes, fmt.Errorf("%s is a differencing image below one of another format: remove the guest's snapshots first", layer.Path)
 		}
 	}
-	if image, err = t.checkLayer(ctx, s); err != nil {
-		return image, err
+	if sizes, err = t.checkLayer(ctx, s); err != nil {
+		return sizes, err
 	}
 	for layer := s.Backing; layer != nil; layer = layer.Backing {
 		if _, err := t.checkLayer(ctx, *layer); err != nil {
-			return image, fmt.Errorf("it is based on a file that cannot be used: %s: %w", layer.Path, err)
+			return sizes, fmt.Errorf("it is based on a file that cannot be used: %s: %w", layer.Path, err)
 		}
 	}
-	ctx, cancel := scanContext(ctx, image.Size)
+	ctx, cancel := scanContext(ctx, sizes.Size)
 	defer cancel()
 	windows, _ := s.windows(ctx)
 	required := int64(0)
@@ -146,19 +146,19 @@ func (t Converter) Examine(ctx context.Context, s Source) (image SourceInfo, err
 			Required int64 `json:"required"`
 		}
 		if _, err := t.runJSON(ctx, s, &measured, "measure", "-U", "--output=json", "-O", "qcow2", sourceArgument); err != nil {
-			return image, err
+			return sizes, err
 		}
 		required += measured.Required
 	}
 	if s.Format == "vhdx" { // qemu-img does not see VHDX holes
-		required = min(required, image.DataSize)
+		required = min(required, sizes.DataSize)
 	}
-	return SourceInfo{Size: image.Size, DataSize: required}, nil
+	return SourceSizes{Size: sizes.Size, DataSize: required}, nil
 }
 
 // checkLayer checks the top layer of an image. DataSize in the result is the space allocated to the
 // file.
-func (t Converter) checkLayer(ctx context.Context, s Source) (image SourceInfo, err error) {
+func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceSizes, err error) {
 	s.Backing = nil
 	var info struct {
 		Size   int64 `json:"virtual-size"`
@@ -184,7 +184,7 @@ func (t Converter) checkLayer(ctx context.Context, s Source) (image SourceInfo, 
 	case info.Detail.Data.Corrupt:
 		err = errors.New(`it is marked as damaged, try "qemu-img check -r all" on a copy`)
 	case s.Format == "vdi": // qemu-img does not notice missing blocks
-		_, err = examineDifferencing(ctx, s, SourceInfo{})
+		_, err = examineDifferencing(ctx, s, SourceSizes{})
 	case slices.Contains([]string{"qcow2", "qed", "vmdk", "vhdx"}, s.Format):
 		var found struct {
 			Corruptions int64 `json:"corruptions"`
@@ -196,11 +196,11 @@ func (t Converter) checkLayer(ctx context.Context, s Source) (image SourceInfo, 
 			err = errors.Join(errDamaged, checkErr)
 		}
 	}
-	return SourceInfo{Size: info.Size, DataSize: info.Taken}, err
+	return SourceSizes{Size: info.Size, DataSize: info.Taken}, err
 }
 
 // runJSON runs qemu-img and decodes its JSON output, which qemu-img may also print when it fails.
-func (t Converter) runJSON(ctx context.Context, s Source, result any, args ...string) (code int, err error) {
+func (t Converter) runJSON(ctx context.Context, s SourceImage, result any, args ...string) (code int, err error) {
 	var out bytes.Buffer
 	code, err = t.runLimited(ctx, &s, &out, args...)
 	if json.Unmarshal(out.Bytes(), result) == nil {
@@ -213,29 +213,29 @@ func (t Converter) runJSON(ctx context.Context, s Source, result any, args ...st
 
 // CopyToRaw copies an image to a zeroed raw disk of the same size and syncs it. onProgress receives
 // the fraction completed.
-func (t Converter) CopyToRaw(ctx context.Context, s Source, path string, onProgress func(fraction float64)) (err error) {
+func (t Converter) CopyToRaw(ctx context.Context, s SourceImage, targetPath string, onProgress func(fraction float64)) (err error) {
 	if !s.isDifferencing() {
-		err = t.Convert(ctx, s, path, "raw", onProgress)
-	} else if err = t.CopyToRaw(ctx, *s.Backing, path, onProgress); err == nil {
-		err = applyDifferencing(ctx, s, path)
+		err = t.Convert(ctx, s, targetPath, "raw", onProgress)
+	} else if err = t.CopyToRaw(ctx, *s.Backing, targetPath, onProgress); err == nil {
+		err = applyDifferencing(ctx, s, targetPath)
 	}
 	if err != nil {
 		return err
 	}
-	return Sync(path)
+	return Sync(targetPath)
 }
 
 // Convert copies an image that QEMU can read to a blank disk that is large enough. It stops before
 // the file system is full, whatever size the image claims to have.
-func (t Converter) Convert(ctx context.Context, s Source, path, format string, onProgress func(fraction float64)) error {
-	return WithReserve(ctx, filepath.Dir(path), func(ctx context.Context) error {
+func (t Converter) Convert(ctx context.Context, s SourceImage, targetPath, targetFormat string, onProgress func(fraction float64)) error {
+	return withFreeSpaceReserve(ctx, filepath.Dir(targetPath), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
-		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot represent a path that is not UTF-8
-			return t.convert(ctx, s, path, format, onProgress)
+		if len(windows) == 1 || !utf8.ValidString(targetPath) { // JSON cannot represent a path that is not UTF-8
+			return t.convert(ctx, s, targetPath, targetFormat, onProgress)
 		}
 		done := int64(0)
 		for _, s.window = range windows {
-			node := map[string]any{"driver": format, "file": map[string]string{"driver": "file", "filename": path}}
+			node := map[string]any{"driver": targetFormat, "file": map[string]string{"driver": "file", "filename": targetPath}}
 			target, _ := json.Marshal(s.window.options(node)) // strings and numbers cannot fail to marshal
 			length := cmp.Or(s.window.length, total-done)
 			report := func(fraction float64) { onProgress((float64(done) + fraction*float64(length)) / float64(total)) }
@@ -248,7 +248,7 @@ func (t Converter) Convert(ctx context.Context, s Source, path, format string, o
 	})
 }
 
-func (t Converter) convert(ctx context.Context, s Source, target, format string, onProgress func(fraction float64)) error {
+func (t Converter) convert(ctx context.Context, s SourceImage, target, format string, onProgress func(fraction float64)) error {
 	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, target)
 	return err
 }
@@ -279,11 +279,11 @@ func (p *progressParser) Write(output []byte) (int, error) {
 
 // CopyFromNBD writes the contents of the NBD export at socket to a new image at targetPath,
 // replacing any existing file.
-func (t Converter) CopyFromNBD(ctx context.Context, socket, format, path string, onProgress func(fraction float64)) error {
+func (t Converter) CopyFromNBD(ctx context.Context, socket, targetFormat, targetPath string, onProgress func(fraction float64)) error {
 	name, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}})
 	if err != nil {
 		return err
 	}
-	_, err = t.runLimited(ctx, nil, &progressParser{onProgress: onProgress}, "convert", "-p", "-O", format, "json:"+string(name), path)
+	_, err = t.runLimited(ctx, nil, &progressParser{onProgress: onProgress}, "convert", "-p", "-O", targetFormat, "json:"+string(name), targetPath)
 	return err
 }

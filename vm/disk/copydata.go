@@ -11,17 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CopyData copies the first size bytes of a raw image to an empty file, skipping holes. It refuses
+// CopySparse copies the first size bytes of a raw image to an empty file, skipping holes. It refuses
 // a copy that would leave less than 2% of the target file system free.
-func CopyData(ctx context.Context, from string, to *os.File, size int64, progress func(done, total int64)) error {
-	total, err := AllocatedBytes(from)
+func CopySparse(ctx context.Context, sourcePath string, target *os.File, size int64, progress func(done, total int64)) error {
+	total, err := AllocatedBytes(sourcePath)
 	if err != nil {
 		return err
 	}
-	if free, capacity, err := Space(filepath.Dir(to.Name())); err == nil && free-capacity/50 < total {
+	if free, capacity, err := FileSystemSpace(filepath.Dir(target.Name())); err == nil && free-capacity/50 < total {
 		return fmt.Errorf("the copy needs %d MiB, and %d MiB are free: %w", total>>20, free>>20, unix.ENOSPC)
 	}
-	source, err := os.Open(from)
+	source, err := os.Open(sourcePath)
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func CopyData(ctx context.Context, from string, to *os.File, size int64, progres
 		for end = min(end, size); at < end && err == nil; {
 			part := buf[:min(int64(len(buf)), end-at)]
 			if _, err = source.ReadAt(part, at); err == nil || err == io.EOF {
-				_, err = to.WriteAt(part, at)
+				_, err = target.WriteAt(part, at)
 			}
 			at, done, err = at+int64(len(part)), done+int64(len(part)), errors.Join(err, context.Cause(ctx))
 			progress(min(done, total), total)

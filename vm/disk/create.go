@@ -36,34 +36,34 @@ type CreateOptions struct {
 
 // Create creates a disk atomically: on error no file is left behind. The file has mode 0600 and is
 // on stable storage when Create returns.
-func (t Tool) Create(ctx context.Context, r CreateOptions) (err error) {
+func (t QEMUImg) Create(ctx context.Context, options CreateOptions) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("create disk %s: %w", r.Path, err)
+			err = fmt.Errorf("create disk %s: %w", options.Path, err)
 		}
 	}()
-	if err := checkFormat(r.Format); err != nil {
+	if err := checkFormat(options.Format); err != nil {
 		return err
 	}
-	if _, err := os.Lstat(r.Path); err == nil {
+	if _, err := os.Lstat(options.Path); err == nil {
 		return errExists
 	}
-	if r.Size < 0 || r.Size%512 != 0 || r.Size == 0 && r.Image == "" {
-		return fmt.Errorf("size %d is not a positive multiple of 512", r.Size)
+	if options.Size < 0 || options.Size%512 != 0 || options.Size == 0 && options.Image == "" {
+		return fmt.Errorf("size %d is not a positive multiple of 512", options.Size)
 	}
-	file, err := os.CreateTemp(filepath.Dir(r.Path), partialPrefix(r.Path)+"*"+partialSuffix)
+	file, err := os.CreateTemp(filepath.Dir(options.Path), partialPrefix(options.Path)+"*"+partialSuffix)
 	if err != nil {
 		return err
 	}
 	defer os.Remove(file.Name()) // a no-op after the rename
 	defer file.Close()
-	if r.Image != "" {
-		err = t.copyImage(ctx, r, file)
+	if options.Image != "" {
+		err = t.copyImage(ctx, options, file)
 	} else {
-		err = t.createBlank(ctx, r, file)
+		err = t.createBlank(ctx, options, file)
 	}
-	if err == nil && r.Fill != nil {
-		err = r.Fill(ctx, file.Name())
+	if err == nil && options.Fill != nil {
+		err = options.Fill(ctx, file.Name())
 	}
 	if err != nil {
 		return err
@@ -71,10 +71,10 @@ func (t Tool) Create(ctx context.Context, r CreateOptions) (err error) {
 	if err := file.Sync(); err != nil {
 		return err
 	}
-	if err := renameNoReplace(file.Name(), r.Path); err != nil {
+	if err := renameNoReplace(file.Name(), options.Path); err != nil {
 		return err
 	}
-	return SyncDirectory(filepath.Dir(r.Path))
+	return SyncDirectory(filepath.Dir(options.Path))
 }
 
 // partialPrefix returns the start of the temporary name of a disk that is being created.
@@ -93,8 +93,8 @@ func partialFiles(path string) (list []string, err error) {
 	return list, err
 }
 
-// PartialBytes returns how many bytes have been allocated so far for a disk that is being created.
-func PartialBytes(path string) (bytes int64) {
+// CreationProgressBytes returns how many bytes have been allocated so far for a disk that is being created.
+func CreationProgressBytes(path string) (bytes int64) {
 	list, _ := partialFiles(path)
 	for _, part := range list {
 		var stat unix.Stat_t
@@ -123,7 +123,7 @@ func Remove(path string) error {
 	return nil
 }
 
-func (t Tool) createBlank(ctx context.Context, r CreateOptions, file *os.File) error {
+func (t QEMUImg) createBlank(ctx context.Context, r CreateOptions, file *os.File) error {
 	if r.Format == "qcow2" {
 		preallocation := "off"
 		if r.Preallocate {
@@ -151,7 +151,7 @@ func resizeRaw(r CreateOptions, file *os.File) error {
 	return nil
 }
 
-func (t Tool) copyImage(ctx context.Context, r CreateOptions, file *os.File) error {
+func (t QEMUImg) copyImage(ctx context.Context, r CreateOptions, file *os.File) error {
 	source, err := t.InfoWithFormat(ctx, r.Image, r.ImageFormat)
 	if err != nil {
 		return err

@@ -70,50 +70,50 @@ func parseQcow2Refs(header []byte) (n qcow2Refs) {
 	return n
 }
 
-// ErrForbiddenReference means that a disk image refers to a file that its guest may not access.
-var ErrForbiddenReference = errors.New("it refers to a file that the guest may not access")
+// errForbiddenReference means that a disk image refers to a file that its guest may not access.
+var errForbiddenReference = errors.New("it refers to a file that the guest may not access")
 
-// CheckStandalone fails if a disk created by vmctl refers to another file. The only backing file
+// CheckSelfContained fails if a disk created by vmctl refers to another file. The only backing file
 // allowed is the given NBD export, as set by SetNBDBacking.
-func CheckStandalone(path, format, socket, export string) error {
+func CheckSelfContained(path, format, allowedNBDSocket, allowedExport string) error {
 	if format == "raw" {
 		return nil
 	}
 	n, err := readQcow2Refs(path)
-	if err != nil || n.dataFile == "" && (n.backing == "" || n.backing == nbdBackingName(socket, export)) {
+	if err != nil || n.dataFile == "" && (n.backing == "" || n.backing == nbdBackingName(allowedNBDSocket, allowedExport)) {
 		return err
 	}
-	return fmt.Errorf("disk %s: %w, %.200q; if you did not add this reference, the guest's QEMU did: restore a snapshot", path, ErrForbiddenReference, n.backing+n.dataFile)
+	return fmt.Errorf("disk %s: %w, %.200q; if you did not add this reference, the guest's QEMU did: restore a snapshot", path, errForbiddenReference, n.backing+n.dataFile)
 }
 
-// Dependencies lists the other files that a user-supplied disk needs.
-type Dependencies struct {
+// ReferencedFiles lists the other files that a user-supplied disk needs.
+type ReferencedFiles struct {
 	ReadOnly []string // opened read-only: backing files and their data files
 	Writable []string // opened read-write: the disk's external data file
 }
 
-// ResolveDependencies walks the backing chain of the disk at diskPath and returns the files that
+// ResolveReferencedFiles walks the backing chain of the disk at diskPath and returns the files that
 // the disk needs. Each file must be in the disk's directory, or be world-readable and opened
 // read-only. No file may be listed in otherDisks. A missing file ends the chain without an error;
 // opening the disk reports it later.
-func ResolveDependencies(disk, format string, otherDisks []string) (deps Dependencies, err error) {
-	for path := disk; format != "raw" && path != ""; {
+func ResolveReferencedFiles(diskPath, format string, otherDisks []string) (deps ReferencedFiles, err error) {
+	for path := diskPath; format != "raw" && path != ""; {
 		n, err := readQcow2Refs(path)
 		if errors.Is(err, os.ErrNotExist) {
 			break
 		}
 		if err == nil && len(deps.ReadOnly) == maxBackingFiles {
-			err = fmt.Errorf("disk %s has more than %d backing files", disk, maxBackingFiles)
+			err = fmt.Errorf("disk %s has more than %d backing files", diskPath, maxBackingFiles)
 		}
 		if err != nil {
 			return deps, err
 		}
-		base, err := resolveReference(disk, path, n.backing, true, otherDisks)
-		data, dataErr := resolveReference(disk, path, n.dataFile, path != disk, otherDisks)
+		base, err := resolveReference(diskPath, path, n.backing, true, otherDisks)
+		data, dataErr := resolveReference(diskPath, path, n.dataFile, path != diskPath, otherDisks)
 		if err := errors.Join(err, dataErr); err != nil {
 			return deps, err
 		}
-		if data != "" && path == disk {
+		if data != "" && path == diskPath {
 			deps.Writable = append(deps.Writable, data)
 		} else if data != "" {
 			deps.ReadOnly = append(deps.ReadOnly, data)
@@ -133,7 +133,7 @@ func resolveReference(disk, image, name string, readOnly bool, otherDisks []stri
 		return "", nil
 	}
 	refuse := func(remedy string) error {
-		return fmt.Errorf("disk %s: %w, %.200q: %s", disk, ErrForbiddenReference, path, remedy)
+		return fmt.Errorf("disk %s: %w, %.200q: %s", disk, errForbiddenReference, path, remedy)
 	}
 	if protocol, _, found := strings.Cut(name, ":"); found && !strings.Contains(protocol, "/") {
 		return "", refuse("point it at a regular file with `qemu-img rebase`")

@@ -42,8 +42,8 @@ func TestResolveDependencies(t *testing.T) {
 			}
 			return paths
 		}
-		got, err := ResolveDependencies(dir+"/d/top", "qcow2", []string{dir + "/d/other"})
-		if refused := test.bases == nil && test.data == nil; refused != errors.Is(err, ErrForbiddenReference) ||
+		got, err := ResolveReferencedFiles(dir+"/d/top", "qcow2", []string{dir + "/d/other"})
+		if refused := test.bases == nil && test.data == nil; refused != errors.Is(err, errForbiddenReference) ||
 			!refused && (err != nil || !slices.Equal(got.ReadOnly, absolute(test.bases)) || !slices.Equal(got.Writable, absolute(test.data))) {
 			t.Errorf("%s: %+v, %v", test.made, got, err)
 		}
@@ -53,15 +53,15 @@ func TestResolveDependencies(t *testing.T) {
 func TestCheckStandalone(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, dir, "q plain; q filled; q -b plain -F qcow2 based; q -o data_file=data apart")
-	if err := (Tool{}).SetNBDBacking(t.Context(), dir+"/filled", "/run/a.sock", "disk0"); err != nil {
+	if err := (QEMUImg{}).SetNBDBacking(t.Context(), dir+"/filled", "/run/a.sock", "disk0"); err != nil {
 		t.Fatal(err)
 	}
 	for name, refused := range map[string]bool{"plain": false, "filled": false, "based": true, "apart": true} {
-		if err := CheckStandalone(filepath.Join(dir, name), "qcow2", "/run/a.sock", "disk0"); (err != nil) != refused {
+		if err := CheckSelfContained(filepath.Join(dir, name), "qcow2", "/run/a.sock", "disk0"); (err != nil) != refused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if CheckStandalone(dir+"/filled", "qcow2", "/run/b.sock", "disk0") == nil {
+	if CheckSelfContained(dir+"/filled", "qcow2", "/run/b.sock", "disk0") == nil {
 		t.Error("it may read another guest's backup")
 	}
 }
@@ -71,10 +71,10 @@ func TestCheckStandalone(t *testing.T) {
 func TestRawIsNotProbed(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, dir, "q disk; truncate -s 8M disk")
-	if info, err := (Tool{}).InfoWithFormat(t.Context(), dir+"/disk", "raw"); err != nil || info.VirtualSize != 8<<20 {
+	if info, err := (QEMUImg{}).InfoWithFormat(t.Context(), dir+"/disk", "raw"); err != nil || info.VirtualSize != 8<<20 {
 		t.Errorf("%+v, %v", info, err)
 	}
-	if err := (Tool{}).Grow(t.Context(), dir+"/disk", "raw", 4<<20, false); !errors.Is(err, ErrShrink) {
+	if err := (QEMUImg{}).Grow(t.Context(), dir+"/disk", "raw", 4<<20, false); !errors.Is(err, ErrShrink) {
 		t.Error(err)
 	}
 }

@@ -24,8 +24,8 @@ var (
 // mountPathUnescaper decodes the octal escapes that the kernel uses in mount paths.
 var mountPathUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
 
-// Device is a block device of this host, opened exclusively for writing.
-type Device struct {
+// HostBlockDevice is a block device of this host, opened exclusively for writing.
+type HostBlockDevice struct {
 	Path     string // path under /dev, with symlinks resolved
 	Name     string // vendor and model, for display
 	Serial   string
@@ -34,9 +34,9 @@ type Device struct {
 	file     *os.File
 }
 
-// OpenDevice opens an unused whole disk exclusively. Until Close, the kernel lets nobody else mount
+// OpenHostBlockDevice opens an unused whole disk exclusively. Until Close, the kernel lets nobody else mount
 // it, swap to it or stack another device on it.
-func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
+func OpenHostBlockDevice(ctx context.Context, path string) (d *HostBlockDevice, err error) {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return nil, err
@@ -76,7 +76,7 @@ func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
 	if err != nil {
 		return nil, err
 	}
-	d = &Device{Path: real, Name: strings.TrimSpace(attribute("device/vendor") + " " + attribute("device/model")), Serial: attribute("device/serial"), file: file}
+	d = &HostBlockDevice{Path: real, Name: strings.TrimSpace(attribute("device/vendor") + " " + attribute("device/model")), Serial: attribute("device/serial"), file: file}
 	if backing := attribute("loop/backing_file"); backing != "" {
 		d.Name = "loop device of " + backing
 	}
@@ -159,19 +159,19 @@ func describeContents(ctx context.Context, path, sysfsDir string) (lines []strin
 }
 
 // Close asks the kernel to reread the partition table and releases the device.
-func (d *Device) Close() error {
+func (d *HostBlockDevice) Close() error {
 	_ = unix.IoctlSetInt(int(d.file.Fd()), unix.BLKRRPART, 0) // not every device supports partitions
 	return d.file.Close()
 }
 
 // WriteAt implements io.WriterAt.
-func (d *Device) WriteAt(p []byte, off int64) (int, error) { return d.file.WriteAt(p, off) }
+func (d *HostBlockDevice) WriteAt(p []byte, off int64) (int, error) { return d.file.WriteAt(p, off) }
 
 // Sync flushes the written data to stable storage.
-func (d *Device) Sync() error { return d.file.Sync() }
+func (d *HostBlockDevice) Sync() error { return d.file.Sync() }
 
 // Zero zeroes the bytes in [from, end).
-func (d *Device) Zero(from, end int64) error {
+func (d *HostBlockDevice) Zero(from, end int64) error {
 	const step = 1 << 30
 	zeroes := []byte(nil)
 	for from < end {

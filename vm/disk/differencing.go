@@ -17,7 +17,7 @@ import (
 // neither, so this file applies them to a copy of their base image.
 
 // isDifferencing reports whether the top layer of s is a differencing VDI or VHD.
-func (s Source) isDifferencing() bool {
+func (s SourceImage) isDifferencing() bool {
 	return s.Backing != nil && (s.Format == "vdi" || s.Format == "vpc")
 }
 
@@ -140,9 +140,9 @@ func walkVHD(r *io.SectionReader, visit func(diffRange) error) (int64, error) {
 }
 
 // examineDifferencing validates a differencing image and adds its sizes to those of its base.
-func examineDifferencing(ctx context.Context, s Source, base SourceInfo) (image SourceInfo, err error) {
+func examineDifferencing(ctx context.Context, s SourceImage, base SourceSizes) (image SourceSizes, err error) {
 	image.DataSize = base.DataSize
-	err = s.Read(func(r *io.SectionReader) (err error) {
+	err = s.WithReader(func(r *io.SectionReader) (err error) {
 		image.Size, err = walkDifferencing(ctx, s.Format, r, func(span diffRange) error {
 			if span.from != zeroed {
 				image.DataSize += span.length
@@ -160,14 +160,14 @@ func examineDifferencing(ctx context.Context, s Source, base SourceInfo) (image 
 }
 
 // applyDifferencing writes a differencing image over the raw copy of its base at path.
-func applyDifferencing(ctx context.Context, s Source, path string) (err error) {
+func applyDifferencing(ctx context.Context, s SourceImage, path string) (err error) {
 	target, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, target.Close()) }()
 	buffer, zeroes := make([]byte, 1<<20), make([]byte, 1<<20)
-	return s.Read(func(r *io.SectionReader) error {
+	return s.WithReader(func(r *io.SectionReader) error {
 		_, err := walkDifferencing(ctx, s.Format, r, func(span diffRange) error {
 			for done := int64(0); done < span.length; done += int64(len(buffer)) {
 				length := min(int64(len(buffer)), span.length-done)
@@ -182,7 +182,7 @@ func applyDifferencing(ctx context.Context, s Source, path string) (err error) {
 				if bytes.Equal(part, zeroes[:length]) && unix.Fallocate(int(target.Fd()), punch, span.to+done, length) == nil {
 					continue
 				}
-				if err := CheckReserve(path, length); err != nil {
+				if err := CheckFreeSpaceReserve(path, length); err != nil {
 					return err
 				}
 				if _, err := target.WriteAt(part, span.to+done); err != nil {

@@ -70,11 +70,11 @@ func TestCreate(t *testing.T) {
 	for name, test := range tests {
 		dir := t.TempDir()
 		test.request.Path = filepath.Join(dir, "disk")
-		if err := (Tool{}).Create(t.Context(), test.request); err != nil {
+		if err := (QEMUImg{}).Create(t.Context(), test.request); err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		info, err := (Tool{}).Info(t.Context(), test.request.Path)
+		info, err := (QEMUImg{}).Info(t.Context(), test.request.Path)
 		if err != nil || info.Format != test.request.Format || info.VirtualSize != test.size || info.Backing != "" {
 			t.Errorf("%s: %+v, %v", name, info, err)
 		}
@@ -126,7 +126,7 @@ func TestCreateFails(t *testing.T) {
 		"too large":        {t.Context(), CreateOptions{Path: dir + "/new", Format: "qcow2", Size: 1 << 62}, nil},
 	}
 	for name, test := range tests {
-		err := (Tool{}).Create(test.ctx, test.request)
+		err := (QEMUImg{}).Create(test.ctx, test.request)
 		if err == nil || test.is != nil && !errors.Is(err, test.is) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -151,7 +151,7 @@ func TestCreateCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
-		done <- Tool{Path: slow}.Create(ctx, CreateOptions{Path: dir + "/new", Format: "raw", Image: image, ImageFormat: "raw"})
+		done <- QEMUImg{Path: slow}.Create(ctx, CreateOptions{Path: dir + "/new", Format: "raw", Image: image, ImageFormat: "raw"})
 	}()
 	for {
 		if _, err := os.Stat(slow + ".begun"); err == nil {
@@ -173,19 +173,19 @@ func TestCreateCanceled(t *testing.T) {
 func TestGrow(t *testing.T) {
 	for _, format := range []string{"raw", "qcow2"} {
 		path := filepath.Join(t.TempDir(), "disk")
-		if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: format, Size: 2 * mib}); err != nil {
+		if err := (QEMUImg{}).Create(t.Context(), CreateOptions{Path: path, Format: format, Size: 2 * mib}); err != nil {
 			t.Fatal(err)
 		}
-		if err := (Tool{}).Grow(t.Context(), path, format, 4*mib, false); err != nil {
+		if err := (QEMUImg{}).Grow(t.Context(), path, format, 4*mib, false); err != nil {
 			t.Error(err)
 		}
-		if err := (Tool{}).Grow(t.Context(), path, format, 4*mib, false); err != nil {
+		if err := (QEMUImg{}).Grow(t.Context(), path, format, 4*mib, false); err != nil {
 			t.Errorf("to the present size: %v", err)
 		}
-		if err := (Tool{}).Grow(t.Context(), path, format, mib, false); !errors.Is(err, ErrShrink) {
+		if err := (QEMUImg{}).Grow(t.Context(), path, format, mib, false); !errors.Is(err, ErrShrink) {
 			t.Errorf("shrink: %v", err)
 		}
-		if info, err := (Tool{}).Info(t.Context(), path); err != nil || info.VirtualSize != 4*mib {
+		if info, err := (QEMUImg{}).Info(t.Context(), path); err != nil || info.VirtualSize != 4*mib {
 			t.Errorf("%s: %+v, %v", format, info, err)
 		}
 	}
@@ -196,24 +196,24 @@ func TestGrow(t *testing.T) {
 func TestGrowPreallocates(t *testing.T) {
 	for _, format := range []string{"raw", "qcow2"} {
 		path := filepath.Join(t.TempDir(), "disk")
-		if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: format, Size: 2 * mib}); err != nil {
+		if err := (QEMUImg{}).Create(t.Context(), CreateOptions{Path: path, Format: format, Size: 2 * mib}); err != nil {
 			t.Fatal(err)
 		}
-		if err := (Tool{}).Grow(t.Context(), path, format, 8*mib, true); err != nil {
+		if err := (QEMUImg{}).Grow(t.Context(), path, format, 8*mib, true); err != nil {
 			t.Error(err)
 		}
-		if info, err := (Tool{}).Info(t.Context(), path); err != nil || info.VirtualSize != 8*mib || info.ActualSize < 6*mib {
+		if info, err := (QEMUImg{}).Info(t.Context(), path); err != nil || info.VirtualSize != 8*mib || info.ActualSize < 6*mib {
 			t.Errorf("%s: %+v, %v", format, info, err)
 		}
 	}
 	path := filepath.Join(t.TempDir(), "disk")
-	if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: "raw", Size: 2 * mib}); err != nil {
+	if err := (QEMUImg{}).Create(t.Context(), CreateOptions{Path: path, Format: "raw", Size: 2 * mib}); err != nil {
 		t.Fatal(err)
 	}
 	if err := Preallocate(path, 2*mib, 8*mib); err != nil {
 		t.Fatal(err)
 	}
-	if info, err := (Tool{}).Info(t.Context(), path); err != nil || info.VirtualSize != 2*mib || info.ActualSize < 6*mib {
+	if info, err := (QEMUImg{}).Info(t.Context(), path); err != nil || info.VirtualSize != 2*mib || info.ActualSize < 6*mib {
 		t.Errorf("reserved: %+v, %v", info, err)
 	}
 	if err := Preallocate(path, 2*mib, 1<<60); !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EFBIG) {
@@ -229,7 +229,7 @@ func TestGrowPreallocates(t *testing.T) {
 
 func TestGrowOfDiskInUse(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
-	if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: "qcow2", Size: mib}); err != nil {
+	if err := (QEMUImg{}).Create(t.Context(), CreateOptions{Path: path, Format: "qcow2", Size: mib}); err != nil {
 		t.Fatal(err)
 	}
 	// Take the lock that QEMU holds on an image it writes: byte 201 of the file.
@@ -243,10 +243,10 @@ func TestGrowOfDiskInUse(t *testing.T) {
 	if err := syscall.FcntlFlock(file.Fd(), ofdSetLock, &lock); err != nil {
 		t.Fatal(err)
 	}
-	if err := (Tool{}).Grow(t.Context(), path, "qcow2", 2*mib, false); !errors.Is(err, errInUse) {
+	if err := (QEMUImg{}).Grow(t.Context(), path, "qcow2", 2*mib, false); !errors.Is(err, errInUse) {
 		t.Errorf("grow of a disk in use: %v", err)
 	}
-	if _, err := (Tool{}).Info(t.Context(), path); err != nil {
+	if _, err := (QEMUImg{}).Info(t.Context(), path); err != nil {
 		t.Errorf("info of a disk in use: %v", err)
 	}
 }

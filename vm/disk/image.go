@@ -21,11 +21,11 @@ type Image struct {
 	// copy is flattened and needs none of them.
 	Chain []string
 
-	source Source
+	source SourceImage
 }
 
-// Inspect validates an image on this host and every file that it refers to.
-func Inspect(ctx context.Context, tool Tool, path string) (Image, error) {
+// InspectImage validates an image on this host and every file that it refers to.
+func InspectImage(ctx context.Context, tool QEMUImg, path string) (Image, error) {
 	image, err := inspect(ctx, tool, path)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, errBadImage) {
 		err = fmt.Errorf("%w: %w", errBadImage, err)
@@ -36,7 +36,7 @@ func Inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 	return image, nil
 }
 
-func inspect(ctx context.Context, tool Tool, path string) (Image, error) {
+func inspect(ctx context.Context, tool QEMUImg, path string) (Image, error) {
 	if !filepath.IsAbs(path) {
 		return Image{}, errors.New("the path must be absolute")
 	}
@@ -44,14 +44,14 @@ func inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 	if err != nil {
 		return Image{}, err
 	}
-	source, err := Resolve(file, "", nil, hostFiles{})
+	source, err := ResolveSource(file, "", nil, hostFiles{})
 	if err != nil {
 		return Image{}, err
 	}
 	if err := rejectImportOnlyFormats(source); err != nil {
 		return Image{}, err
 	}
-	found, err := Converter(tool).Examine(ctx, source)
+	found, err := Converter(tool).CheckAndMeasure(ctx, source)
 	if err != nil {
 		return Image{}, err
 	}
@@ -72,35 +72,35 @@ func realPaths(paths []string) (real []string, err error) {
 
 // CopyTo creates the disk described by options with the contents of the image. The zero Image
 // creates a blank disk. The copy fails rather than fill the file system.
-func (i Image) CopyTo(ctx context.Context, tool Tool, r CreateOptions) error {
+func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) error {
 	if i.Path == "" {
-		return tool.Create(ctx, r)
+		return tool.Create(ctx, options)
 	}
-	if r.Size != 0 && r.Size < i.Size {
-		return fmt.Errorf("create disk %s: %w: image %s has %d bytes, the disk would have %d", r.Path, ErrShrink, i.Path, i.Size, r.Size)
+	if options.Size != 0 && options.Size < i.Size {
+		return fmt.Errorf("create disk %s: %w: image %s has %d bytes, the disk would have %d", options.Path, ErrShrink, i.Path, i.Size, options.Size)
 	}
-	r.Size = max(r.Size, i.Size)
-	r.Fill = func(ctx context.Context, path string) error {
-		return Converter(tool).Convert(ctx, i.source, path, r.Format, func(float64) {})
+	options.Size = max(options.Size, i.Size)
+	options.Fill = func(ctx context.Context, path string) error {
+		return Converter(tool).Convert(ctx, i.source, path, options.Format, func(float64) {})
 	}
-	return tool.Create(ctx, r)
+	return tool.Create(ctx, options)
 }
 
 // hostFiles is a ReferenceFinder that lets a local image refer to any regular file on this host, but not to
 // a protocol.
 type hostFiles struct{}
 
-func (hostFiles) Extent(referrer File, name string) (File, error) {
+func (hostFiles) FindExtent(referrer File, name string) (File, error) {
 	if !filepath.IsAbs(name) {
 		name = filepath.Dir(referrer.Path) + "/" + name // not cleaned: symlinks resolve before ".."
 	}
 	return Stat(name)
 }
 
-func (h hostFiles) Backing(referrer File, name string) (File, error) {
+func (h hostFiles) FindBacking(referrer File, name string) (File, error) {
 	name, isFile := strings.CutPrefix(name, "file:")
 	if protocol, _, found := strings.Cut(name, ":"); found && !isFile && !strings.Contains(protocol, "/") {
 		return File{}, fmt.Errorf("%.200q is not a path on this host: point the image at a regular file with `qemu-img rebase -u`", name)
 	}
-	return h.Extent(referrer, name)
+	return h.FindExtent(referrer, name)
 }

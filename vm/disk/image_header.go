@@ -108,7 +108,7 @@ func parseQcow2Header(r io.ReaderAt, start []byte) (h header, err error) {
 	if h.backing, err = readBackingName(r, at, length); err != nil {
 		return h, err
 	}
-	h.backingFormat, err = BackingFormat(io.NewSectionReader(r, 0, max(int64(at), 512)))
+	h.backingFormat, err = qcow2BackingFormat(io.NewSectionReader(r, 0, max(int64(at), 512)))
 	return h, err
 }
 

@@ -27,7 +27,7 @@ func TestInspectRefusesIncomplete(t *testing.T) {
 		}
 		imageQemuImg(t, append(args, raw, path)...)
 		check := func() error {
-			_, err := Inspect(t.Context(), Tool{}, path)
+			_, err := InspectImage(t.Context(), QEMUImg{}, path)
 			return err
 		}
 		if err := check(); err != nil {

@@ -7,17 +7,17 @@ import (
 	"slices"
 )
 
-// InspectInPlace measures an existing disk that a guest will use directly, without a copy. It fails
+// InspectExistingDisk measures an existing disk that a guest will use directly, without a copy. It fails
 // only for a downloaded image that refers to other files, or an overlay of such an image. Any other
 // problem is reported when the guest starts.
-func InspectInPlace(ctx context.Context, tool Tool, path, format string) (Image, error) {
+func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string) (Image, error) {
 	image := Image{Path: path, Format: format}
 	if _, err := Stat(path); err != nil {
 		return image, nil
 	}
-	deps, err := ResolveDependencies(path, format, nil)
+	deps, err := ResolveReferencedFiles(path, format, nil)
 	referenced := slices.Concat(deps.Writable, deps.ReadOnly)
-	if (err != nil || len(referenced) > 0) && IsDownloaded(path) {
+	if (err != nil || len(referenced) > 0) && IsLibraryDownload(path) {
 		return Image{}, fmt.Errorf("disk %s: %w", path, ErrDownloadedReference)
 	}
 	if err != nil {
@@ -37,7 +37,7 @@ func InspectInPlace(ctx context.Context, tool Tool, path, format string) (Image,
 	}
 	image.Size, image.DataSize = info.VirtualSize, info.ActualSize
 	if len(deps.ReadOnly) == 0 {
-		image.DataSize, _ = tool.Measure(ctx, path, info)
+		image.DataSize, _ = tool.MeasureCopyBytes(ctx, path, info)
 	}
 	return image, nil
 }

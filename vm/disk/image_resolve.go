@@ -12,42 +12,42 @@ var ErrDownloadedReference = errors.New("a downloaded image may not refer to oth
 // maxChainDepth limits the length of a backing chain.
 const maxChainDepth = 64
 
-// Finder maps the filenames in an image header to files, and rejects those that may not be read.
-type Finder interface {
-	Extent(of File, name string) (File, error)
-	Backing(of File, name string) (File, error)
+// ReferenceFinder maps the filenames in an image header to files, and rejects those that may not be read.
+type ReferenceFinder interface {
+	FindExtent(of File, name string) (File, error)
+	FindBacking(of File, name string) (File, error)
 }
 
-// Resolve finds every file of an image by parsing headers; it runs no external program. Pass format
+// ResolveSource finds every file of an image by parsing headers; it runs no external program. Pass format
 // "raw" for a file that must not be probed because its guest may have written anything to it. If a
 // VM description defines the backing chain instead of the image, pass the chain as parents, nearest
 // first.
-func Resolve(file File, format string, parents []File, find Finder) (Source, error) {
-	source, _, err := resolve(file, format, parents, find, 0)
+func ResolveSource(file File, format string, parents []File, finder ReferenceFinder) (SourceImage, error) {
+	source, _, err := resolve(file, format, parents, finder, 0)
 	if err == nil && len(source.Extents) == 1 && source.Backing == nil {
 		if e := source.Extents[0]; e.InArchive() { // only a flat extent can be in an archive
-			source = Source{File: e.File, Format: "raw"}
+			source = SourceImage{File: e.File, Format: "raw"}
 			source.Offset, source.Size = e.Offset+e.Start*512, e.Sectors*512
 		}
 	}
 	return source, err
 }
 
-func resolve(file File, format string, parents []File, find Finder, depth int) (s Source, h header, err error) {
+func resolve(file File, format string, parents []File, find ReferenceFinder, depth int) (s SourceImage, h header, err error) {
 	if depth > maxChainDepth {
 		return s, h, fmt.Errorf("%w: it is based on itself, or its backing chain is too long", errBadImage)
 	}
-	err = file.Read(func(r *io.SectionReader) (err error) {
+	err = file.WithReader(func(r *io.SectionReader) (err error) {
 		h, err = readHeader(r, format)
 		return err
 	})
 	if err != nil {
 		return s, h, err
 	}
-	if reference := h.firstReference(); reference != "" && !file.InArchive() && IsDownloaded(file.Path) {
+	if reference := h.firstReference(); reference != "" && !file.InArchive() && IsLibraryDownload(file.Path) {
 		return s, h, fmt.Errorf("%w, and this one refers to %.200q; ask its publisher for a self-contained image", ErrDownloadedReference, reference)
 	}
-	s = Source{File: file, Format: h.format}
+	s = SourceImage{File: file, Format: h.format}
 	if s.Extents, err = resolveExtents(file, h, find); err != nil {
 		return s, h, err
 	}
@@ -58,7 +58,7 @@ func resolve(file File, format string, parents []File, find Finder, depth int) (
 	case len(parents) > 0:
 		parentFile, parents = parents[0], parents[1:]
 	case h.backing.decoded != "":
-		if parentFile, err = h.backing.find(file, find.Backing); err != nil {
+		if parentFile, err = h.backing.find(file, find.FindBacking); err != nil {
 			return s, h, &backingError{err}
 		}
 	case h.differencing:
@@ -96,12 +96,12 @@ var errInArchive = fmt.Errorf("%w: it is in several files: unpack the archive fi
 
 // ensureExtents gives a layer of a VMDK chain at least one extent, so that graph.descriptor
 // generates a descriptor for it.
-func ensureExtents(s *Source) error {
+func ensureExtents(s *SourceImage) error {
 	if s.Format != "vmdk" {
 		return fmt.Errorf("%w: %s is the parent of a VMDK but is not a VMDK itself", errBadImage, s.Path)
 	}
 	if len(s.Extents) == 0 { // QEMU takes the size of a sparse extent from its header
-		s.Extents = []Extent{{File: s.File, Type: "SPARSE", Sectors: 1}}
+		s.Extents = []VMDKExtent{{File: s.File, Type: "SPARSE", Sectors: 1}}
 	}
 	if s.Extents[0].InArchive() {
 		return errInArchive
@@ -109,17 +109,17 @@ func ensureExtents(s *Source) error {
 	return nil
 }
 
-func resolveExtents(file File, h header, find Finder) (list []Extent, err error) {
+func resolveExtents(file File, h header, find ReferenceFinder) (list []VMDKExtent, err error) {
 	for _, line := range h.extents {
-		e := Extent{Type: line.kind, Sectors: line.sectors, Start: line.start}
-		if e.File, err = line.name.find(file, find.Extent); err != nil {
+		e := VMDKExtent{Type: line.kind, Sectors: line.sectors, Start: line.start}
+		if e.File, err = line.name.find(file, find.FindExtent); err != nil {
 			return nil, fmt.Errorf("its data is in another file: %w", err)
 		}
 		switch minSize := (e.Start + e.Sectors) * 512; {
 		case e.InArchive() && (len(h.extents) > 1 || e.Type != "FLAT"):
 			return nil, errInArchive
 		case e.Type != "FLAT":
-			if err := e.Read(checkSparseExtent); err != nil {
+			if err := e.WithReader(checkSparseExtent); err != nil {
 				return nil, fmt.Errorf("extent %s: %w", e.Path, err)
 			}
 		case e.Size < minSize:

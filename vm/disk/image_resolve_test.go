@@ -29,7 +29,7 @@ func imageShell(t *testing.T, dir, commands string) {
 func copyToRaw(t *testing.T, image Image) ([]byte, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "disk.raw")
-	if err := image.CopyTo(t.Context(), Tool{}, CreateOptions{Path: path, Format: "raw"}); err != nil {
+	if err := image.CopyTo(t.Context(), QEMUImg{}, CreateOptions{Path: path, Format: "raw"}); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(path)
@@ -78,7 +78,7 @@ func TestReferencedFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		imageShell(t, dir, "H="+host+"; "+test.make)
-		image, err := Inspect(t.Context(), Tool{}, dir+"/a")
+		image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 		if err != nil || !slices.Equal(image.Chain, []string{host + "/" + test.reads}) {
 			t.Errorf("%s, local: reads %q, %v", name, image.Chain, err)
 			continue
@@ -89,7 +89,7 @@ func TestReferencedFiles(t *testing.T) {
 		other := t.TempDir()
 		imageShell(t, other, fmt.Sprintf("echo {} >%[1]s/.entry.json; ln -s %[1]s/a link; qemu-img create -q -u -f qcow2 -F qcow2 -b %[1]s/a overlay 1M", dir))
 		for _, path := range []string{dir + "/a", other + "/link", other + "/overlay"} {
-			if _, err := Inspect(t.Context(), Tool{}, path); !errors.Is(err, ErrDownloadedReference) {
+			if _, err := InspectImage(t.Context(), QEMUImg{}, path); !errors.Is(err, ErrDownloadedReference) {
 				t.Errorf("%s, fetched, as %s: %v", name, filepath.Base(path), err)
 			}
 		}
@@ -117,7 +117,7 @@ func TestForbiddenReferences(t *testing.T) {
 			t.Fatal(err)
 		}
 		imageShell(t, dir, "H="+host+"; "+test.make)
-		if _, err := Inspect(t.Context(), Tool{}, dir+"/a"); !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), test.want) {
+		if _, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a"); !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: %v, want %q", name, err, test.want)
 		}
 	}
@@ -128,7 +128,7 @@ func TestForbiddenReferences(t *testing.T) {
 func TestRawBackingIsNotProbed(t *testing.T) {
 	dir := hostDir(t)
 	imageShell(t, dir, "qemu-img create -q -f qcow2 -F raw -b f guest.raw; truncate -s 1M guest.raw; qemu-img create -q -f qcow2 -F raw -b guest.raw a")
-	image, err := Inspect(t.Context(), Tool{}, dir+"/a")
+	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil || !slices.Equal(image.Chain, []string{dir + "/guest.raw"}) {
 		t.Fatalf("reads %q, %v", image.Chain, err)
 	}
@@ -142,7 +142,7 @@ func TestRawBackingIsNotProbed(t *testing.T) {
 func TestReplacedImage(t *testing.T) {
 	dir := hostDir(t)
 	imageShell(t, dir, "qemu-img create -q -f vmdk a 1M")
-	image, err := Inspect(t.Context(), Tool{}, dir+"/a")
+	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -160,7 +160,7 @@ func TestDescriptorCodePage(t *testing.T) {
 		printf '# Disk DescriptorFile\r\nencoding="windows-1252"\r\nCID=12\r\nRW 2048 FLAT "B\374ro\200-f001.vmdk" 0\r\nRW 2048 FLAT "B\374ro\200-f001.vmdk" 0\r\n' >表.vmdk
 		qemu-img create -q -f vmdk 日本-s001.vmdk 2M; qemu-io -c 'write -P 65 1M 64k' 日本-s001.vmdk
 		printf '# Disk DescriptorFile\nencoding="Shift_JIS"\nparentCID=00000012\nparentFileNameHint="\225\134.vmdk"\nRW 4096 SPARSE "\223\372\226\173-s001.vmdk"\n' >a`)
-	image, err := Inspect(t.Context(), Tool{}, dir+"/a")
+	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -178,11 +178,11 @@ func TestCopyKeepsTheReserve(t *testing.T) {
 	}
 	defer func() { _ = unix.Unmount(small, unix.MNT_DETACH) }()
 	imageShell(t, dir, "qemu-img create -q -f qcow2 a 8M; qemu-io -c 'write -c -P 1 0 8M' a; head -c 4150000 /dev/zero >"+small+"/guest")
-	image, err := Inspect(t.Context(), Tool{}, dir+"/a")
+	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = image.CopyTo(t.Context(), Tool{}, CreateOptions{Path: small + "/disk", Format: "raw"})
+	err = image.CopyTo(t.Context(), QEMUImg{}, CreateOptions{Path: small + "/disk", Format: "raw"})
 	if left, _ := os.ReadDir(small); !errors.Is(err, ErrReserve) || len(left) != 1 {
 		t.Errorf("got %v, and the files %v", err, left)
 	}
@@ -206,7 +206,7 @@ func TestInspectInPlaceRejectsOverlayOfDownload(t *testing.T) {
 	host, fetched, own := hostDir(t), t.TempDir(), t.TempDir()
 	imageShell(t, fetched, "echo {} >.entry.json; qemu-img create -q -f qcow2 -F raw -b "+host+"/f a")
 	imageShell(t, own, "qemu-img create -q -f qcow2 -F qcow2 -b "+fetched+"/a overlay")
-	if image, err := InspectInPlace(t.Context(), Tool{}, own+"/overlay", "qcow2"); !errors.Is(err, ErrDownloadedReference) {
+	if image, err := InspectExistingDisk(t.Context(), QEMUImg{}, own+"/overlay", "qcow2"); !errors.Is(err, ErrDownloadedReference) {
 		t.Errorf("the guest would read %q: %v", image.Chain, err)
 	}
 }

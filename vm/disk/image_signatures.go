@@ -54,8 +54,8 @@ func isText(start []byte) bool {
 // rejectImportOnlyFormats rejects two kinds of image that only `vmctl import` accepts: a fixed-size
 // VHD and a LUKS volume. A LUKS volume is ambiguous, because QEMU sees an encrypted image where a
 // guest sees a raw disk.
-func rejectImportOnlyFormats(s Source) error {
-	return s.Read(func(r *io.SectionReader) error {
+func rejectImportOnlyFormats(s SourceImage) error {
+	return s.WithReader(func(r *io.SectionReader) error {
 		start := make([]byte, len(vhdFooterMagic))
 		_, _ = r.ReadAt(start, 0) // a file too short to read is neither a VHD nor a LUKS volume
 		switch {

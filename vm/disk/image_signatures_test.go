@@ -44,7 +44,7 @@ func TestInspectRejectsNonImages(t *testing.T) {
 			if file == "disk.raw" {
 				continue
 			}
-			if _, err := Inspect(t.Context(), Tool{}, filepath.Join(dir, file)); !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), name) {
+			if _, err := InspectImage(t.Context(), QEMUImg{}, filepath.Join(dir, file)); !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), name) {
 				t.Errorf("%s: %v, want %q", file, err, name)
 			}
 			if err := os.Remove(file); err != nil {
@@ -52,7 +52,7 @@ func TestInspectRejectsNonImages(t *testing.T) {
 			}
 		}
 	}
-	if _, err := Inspect(t.Context(), Tool{}, filepath.Join(dir, "disk.raw")); err != nil {
+	if _, err := InspectImage(t.Context(), QEMUImg{}, filepath.Join(dir, "disk.raw")); err != nil {
 		t.Error(err)
 	}
 }

@@ -38,7 +38,7 @@ func TestInspect(t *testing.T) {
 		{Path: top, Format: "qcow2", Size: 3 * imageMib, Chain: []string{middle, base}},
 	}
 	for _, want := range tests {
-		got, err := Inspect(t.Context(), Tool{}, want.Path)
+		got, err := InspectImage(t.Context(), QEMUImg{}, want.Path)
 		if err != nil || got.Format != want.Format || got.Size != want.Size || !slices.Equal(got.Chain, want.Chain) {
 			t.Errorf("got %+v, %v, want %+v", got, err, want)
 		}
@@ -68,7 +68,7 @@ func TestInspectRefuses(t *testing.T) {
 		data:          "its data is in another file",
 	}
 	for path, want := range tests {
-		_, err := Inspect(t.Context(), Tool{}, path)
+		_, err := InspectImage(t.Context(), QEMUImg{}, path)
 		if !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", filepath.Base(path), err, want)
 		}
@@ -82,7 +82,7 @@ func TestInspectCanceled(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := Inspect(ctx, Tool{}, path); !errors.Is(err, context.Canceled) || errors.Is(err, errBadImage) {
+	if _, err := InspectImage(ctx, QEMUImg{}, path); !errors.Is(err, context.Canceled) || errors.Is(err, errBadImage) {
 		t.Errorf("error: %v", err)
 	}
 }

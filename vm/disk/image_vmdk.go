@@ -62,9 +62,9 @@ func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h head
 		return h, err
 	}
 	data, _, _ = bytes.Cut(data[:n], []byte{0})
-	codePage := parse.VMwareCodePage(data)
+	codePage := parse.DeclaredVMwareCodePage(data)
 	decode := func(written string) fileRef {
-		if decoded, err := parse.FromCodePage(codePage, []byte(written)); err == nil {
+		if decoded, err := parse.CodePageToUTF8(codePage, []byte(written)); err == nil {
 			return fileRef{string(decoded), written}
 		}
 		return fileRef{written, written}

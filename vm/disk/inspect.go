@@ -25,13 +25,13 @@ type Info struct {
 
 // Info probes the format of an image and returns its metadata. It also works while a guest has the
 // image open.
-func (t Tool) Info(ctx context.Context, path string) (Info, error) {
+func (t QEMUImg) Info(ctx context.Context, path string) (Info, error) {
 	return t.InfoWithFormat(ctx, path, "")
 }
 
 // InfoWithFormat is like Info but does not probe. Use it for guest disks, because a guest may have
 // written something that looks like another format's header.
-func (t Tool) InfoWithFormat(ctx context.Context, path, format string) (Info, error) {
+func (t QEMUImg) InfoWithFormat(ctx context.Context, path, format string) (Info, error) {
 	// The "file:" prefix keeps a name with a colon from being parsed as a protocol.
 	args := []string{"info", "-U", "--output=json", "file:" + path}
 	if format != "" {
@@ -88,7 +88,7 @@ func parseInfo(output []byte) (Info, error) {
 // Grow enlarges a disk and syncs it. With preallocate, the added space is allocated now. Growing to
 // the current size does nothing. The disk of a running guest is refused, because only its QEMU may
 // resize it.
-func (t Tool) Grow(ctx context.Context, path, format string, size int64, preallocate bool) error {
+func (t QEMUImg) Grow(ctx context.Context, path, format string, size int64, preallocate bool) error {
 	if err := checkFormat(format); err != nil {
 		return fmt.Errorf("grow %s: %w", path, err)
 	}
@@ -110,7 +110,7 @@ func (t Tool) Grow(ctx context.Context, path, format string, size int64, preallo
 	return Sync(path)
 }
 
-func (t Tool) grow(ctx context.Context, path, format string, size int64, preallocate bool) error {
+func (t QEMUImg) grow(ctx context.Context, path, format string, size int64, preallocate bool) error {
 	args := []string{"resize", "-q", "-f", format}
 	if preallocate {
 		args = append(args, "--preallocation=falloc")
@@ -122,12 +122,12 @@ func (t Tool) grow(ctx context.Context, path, format string, size int64, preallo
 // FindSameFile returns the entry of candidates that is the same file as path, following symlinks
 // and hard links, or "" if there is none. A guest must not start if one of its disks is also
 // another guest's disk.
-func FindSameFile(path string, used []string) (string, error) {
+func FindSameFile(path string, candidates []string) (string, error) {
 	pathInfo, err := os.Stat(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", fmt.Errorf("compare disks: %w", err)
 	}
-	for _, other := range used {
+	for _, other := range candidates {
 		if filepath.Clean(other) == filepath.Clean(path) {
 			return other, nil
 		}

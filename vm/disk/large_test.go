@@ -38,13 +38,13 @@ func TestExceedsMaxFileSize(t *testing.T) {
 		"qcow2 with its space": {Format: "qcow2", Size: 2 * tib, Preallocate: true},
 	} {
 		request.Path = filepath.Join(dir, "disk")
-		if err := (Tool{}).Create(t.Context(), request); !errors.Is(err, ErrTooLarge) {
+		if err := (QEMUImg{}).Create(t.Context(), request); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("%s: %v", what, err)
 		}
 		assertOnlyFiles(t, dir)
 	}
 	writeSizedFile(t, filepath.Join(dir, "disk"), []byte("x"), mib)
-	if err := (Tool{}).Grow(t.Context(), filepath.Join(dir, "disk"), "raw", 2*tib, false); !errors.Is(err, ErrTooLarge) {
+	if err := (QEMUImg{}).Grow(t.Context(), filepath.Join(dir, "disk"), "raw", 2*tib, false); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("one that grows: %v", err)
 	}
 	for size, want := range map[int64]error{tib: nil, 2 * tib: ErrTooLarge} { // the check made before QEMU grows a disk

@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// Library is a directory of downloaded images. It is safe for concurrent use within one process.
-type Library struct {
+// ImageLibrary is a directory of downloaded images. It is safe for concurrent use within one process.
+type ImageLibrary struct {
 	Dir    string
 	Client *http.Client // nil means http.DefaultClient
 
@@ -65,13 +65,13 @@ func parseImageURL(text string) (*url.URL, error) {
 }
 
 // imageDir returns the directory that holds the download of u.
-func (l *Library) imageDir(u *url.URL) string {
+func (l *ImageLibrary) imageDir(u *url.URL) string {
 	sum := sha256.Sum256([]byte(u.String()))
 	return filepath.Join(l.Dir, hex.EncodeToString(sum[:8]))
 }
 
 // lockImage waits for exclusive access to the image in dir.
-func (l *Library) lockImage(ctx context.Context, dir string) (release func(), err error) {
+func (l *ImageLibrary) lockImage(ctx context.Context, dir string) (release func(), err error) {
 	for {
 		l.mu.Lock()
 		other, taken := l.busy[dir]
@@ -126,7 +126,7 @@ func writeJSON(path string, value any) error {
 }
 
 // List returns the downloaded images, sorted by name.
-func (l *Library) List() (list []LibraryEntry, err error) {
+func (l *ImageLibrary) List() (list []LibraryEntry, err error) {
 	dirs, err := os.ReadDir(l.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -142,7 +142,7 @@ func (l *Library) List() (list []LibraryEntry, err error) {
 
 // Remove deletes the images with the given name or URL. Given a URL, it also deletes an incomplete
 // download.
-func (l *Library) Remove(ctx context.Context, name string) error {
+func (l *ImageLibrary) Remove(ctx context.Context, name string) error {
 	list, err := l.List()
 	if err != nil {
 		return err
@@ -181,7 +181,7 @@ const libraryReserve = 5 << 30
 // spaceAboveReserve returns how many bytes the library may still write to dir without using the
 // free space that is reserved for guests.
 func spaceAboveReserve(dir string) (int64, error) {
-	free, total, err := Space(dir)
+	free, total, err := FileSystemSpace(dir)
 	return free - min(libraryReserve, total/20), err
 }
 

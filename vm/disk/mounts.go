@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// MissingMount returns the mount point that /etc/fstab lists for path, if that file system is not
+// MissingFstabMount returns the mount point that /etc/fstab lists for path, if that file system is not
 // mounted. Otherwise it returns "".
-func MissingMount(path string) string {
+func MissingFstabMount(path string) string {
 	fstab, err := os.ReadFile("/etc/fstab")
 	if err != nil {
 		return ""

@@ -20,7 +20,7 @@ const (
 
 // SetNBDBacking makes an NBD export the backing file of a new, empty qcow2 image. The server does
 // not have to be running yet.
-func (t Tool) SetNBDBacking(ctx context.Context, path, socket, export string) error {
+func (t QEMUImg) SetNBDBacking(ctx context.Context, path, socket, export string) error {
 	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", nbdBackingName(socket, export), path); err != nil {
 		return fmt.Errorf("set an NBD export as the backing file of %s: %w", path, err)
 	}
@@ -41,7 +41,7 @@ const maxZeroWrite = 1 << 30
 // ZeroRanges marks ranges of a new qcow2 image as zero, so that they are never read from its
 // backing file. Each range is an offset and a length, and must be cluster-aligned except at the end
 // of the disk.
-func (t Tool) ZeroRanges(ctx context.Context, path string, ranges [][2]int64) error {
+func (t QEMUImg) ZeroRanges(ctx context.Context, path string, ranges [][2]int64) error {
 	file, err := json.Marshal(map[string]any{"driver": "qcow2", "backing": nil, "file": map[string]string{"driver": "file", "filename": path}})
 	if err != nil || len(ranges) == 0 {
 		return err

@@ -16,7 +16,7 @@ import (
 // connects. If allowWriters is set, the image is not locked, so another process may start writing
 // to it. qemu-nbd exits when the client disconnects, when ctx is done, or when this process dies.
 // The exited channel then yields nil after a clean exit, and an error otherwise.
-func (t Tool) ServeNBD(ctx context.Context, path, format, socket string, shared bool) (exited <-chan error, err error) {
+func (t QEMUImg) ServeNBD(ctx context.Context, path, format, socket string, allowWriters bool) (exited <-chan error, err error) {
 	if err := checkFormat(format); err != nil {
 		return nil, fmt.Errorf("export %s over NBD: %w", path, err)
 	}
@@ -26,7 +26,7 @@ func (t Tool) ServeNBD(ctx context.Context, path, format, socket string, shared 
 	}
 	var stderr bytes.Buffer
 	image := []string{"--format=" + format, "file:" + path}
-	if shared {
+	if allowWriters {
 		image = []string{"--image-opts", "driver=" + format + ",file.driver=file,file.locking=off,file.filename=" + strings.ReplaceAll(path, ",", ",,")}
 	}
 	command := exec.CommandContext(ctx, program, append([]string{"--read-only", "--socket=" + socket}, image...)...)

@@ -21,10 +21,10 @@ func TestServeNBD(t *testing.T) {
 	if err := os.WriteFile(raw, data, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (Tool{}).Create(t.Context(), CreateOptions{Path: image, Format: "qcow2", Image: raw, ImageFormat: "raw"}); err != nil {
+	if err := (QEMUImg{}).Create(t.Context(), CreateOptions{Path: image, Format: "qcow2", Image: raw, ImageFormat: "raw"}); err != nil {
 		t.Fatal(err)
 	}
-	exited, err := Tool{}.ServeNBD(t.Context(), image, "qcow2", socket, false)
+	exited, err := QEMUImg{}.ServeNBD(t.Context(), image, "qcow2", socket, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,20 +40,20 @@ func TestServeNBD(t *testing.T) {
 		t.Error(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	if exited, err = (Tool{}).ServeNBD(ctx, image, "qcow2", socket, false); err != nil {
+	if exited, err = (QEMUImg{}).ServeNBD(ctx, image, "qcow2", socket, false); err != nil {
 		t.Fatal(err)
 	}
 	cancel()
 	if <-exited == nil {
 		t.Error("it was ended, and says that a client has left")
 	}
-	if exited, err = (Tool{}).ServeNBD(t.Context(), filepath.Join(dir, "none"), "raw", socket, false); err != nil {
+	if exited, err = (QEMUImg{}).ServeNBD(t.Context(), filepath.Join(dir, "none"), "raw", socket, false); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-exited; err == nil || !strings.Contains(err.Error(), "No such file") {
 		t.Errorf("a disk that is not there: %v", err)
 	}
-	if _, err := (Tool{Path: filepath.Join(dir, "qemu-img")}).ServeNBD(t.Context(), image, "qcow2", socket, false); err == nil {
+	if _, err := (QEMUImg{Path: filepath.Join(dir, "qemu-img")}).ServeNBD(t.Context(), image, "qcow2", socket, false); err == nil {
 		t.Error("a program that is not there shows a disk")
 	}
 }

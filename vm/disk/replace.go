@@ -17,9 +17,9 @@ import (
 // maxLinks limits a chain of symbolic links, which also stops loops.
 const maxLinks = 40
 
-// LinkTarget follows symbolic links from path and returns the final path, even if that file is
+// FollowSymlinks follows symbolic links from path and returns the final path, even if that file is
 // missing. Replacing the target instead of path keeps a user's symbolic link intact.
-func LinkTarget(path string) string {
+func FollowSymlinks(path string) string {
 	for range maxLinks {
 		next, err := os.Readlink(path)
 		if err != nil {
@@ -37,10 +37,10 @@ func LinkTarget(path string) string {
 	return path
 }
 
-// Fingerprint returns a file's size and modification time as a string, which changes when the file
-// is written, or "" if stat fails. Unlike ChangeStamp, the string survives renames, new hard links
+// SizeAndMtimeStamp returns a file's size and modification time as a string, which changes when the file
+// is written, or "" if stat fails. Unlike InodeChangeStamp, the string survives renames, new hard links
 // and permission changes.
-func Fingerprint(path string) string {
+func SizeAndMtimeStamp(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {
 		return ""
@@ -65,9 +65,9 @@ func UnusedPath(path string) string {
 	}
 }
 
-// Rename atomically and durably renames a file or directory. It fails with os.ErrExist if the new
+// DurableRenameNoReplace atomically and durably renames a file or directory. It fails with os.ErrExist if the new
 // name is taken.
-func Rename(from, to string) error {
+func DurableRenameNoReplace(from, to string) error {
 	switch err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE); {
 	case errors.Is(err, unix.EEXIST):
 		return &os.LinkError{Op: "rename", Old: from, New: to, Err: os.ErrExist}
@@ -92,10 +92,10 @@ func renameIfAbsent(from, to string) error {
 	return &os.LinkError{Op: "rename", Old: from, New: to, Err: cmp.Or(err, os.ErrExist)}
 }
 
-// Replace durably renames the file at stagedPath over path. It can be repeated after a crash.
-func Replace(staged, path string) error {
-	if !IsMissing(staged) || IsMissing(path) {
-		if err := os.Rename(staged, path); err != nil {
+// DurableReplace durably renames the file at stagedPath over path. It can be repeated after a crash.
+func DurableReplace(stagedPath, path string) error {
+	if !IsMissing(stagedPath) || IsMissing(path) {
+		if err := os.Rename(stagedPath, path); err != nil {
 			return fmt.Errorf("replace disk %s: %w", path, err)
 		}
 	}
@@ -158,8 +158,8 @@ func readQcow2Prefix(path string) []byte {
 	return header
 }
 
-// HasSnapshots reports whether an image has internal snapshots, which no copy of it includes.
-func HasSnapshots(path, format string) bool {
+// HasInternalSnapshots reports whether an image has internal snapshots, which no copy of it includes.
+func HasInternalSnapshots(path, format string) bool {
 	if format == "raw" {
 		return false
 	}
@@ -167,8 +167,8 @@ func HasSnapshots(path, format string) bool {
 	return header != nil && binary.BigEndian.Uint32(header[qcow2SnapshotCountOffset:]) > 0
 }
 
-// ReferencedFile returns the backing file or external data file that an image refers to, or "".
-func ReferencedFile(path, format string) string {
+// BackingOrDataFile returns the backing file or external data file that an image refers to, or "".
+func BackingOrDataFile(path, format string) string {
 	if format == "raw" {
 		return ""
 	}

@@ -18,14 +18,14 @@ func TestReplaceCanBeRepeated(t *testing.T) {
 	if err := os.Symlink("disk", link); err != nil {
 		t.Fatal(err)
 	}
-	if err := Replace(staged, LinkTarget(link)); err == nil {
+	if err := DurableReplace(staged, FollowSymlinks(link)); err == nil {
 		t.Error("a disk counts as replaced although both files are missing")
 	}
 	if err := os.WriteFile(staged, []byte("new"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
-		if err := Replace(staged, LinkTarget(link)); err != nil {
+		if err := DurableReplace(staged, FollowSymlinks(link)); err != nil {
 			t.Fatal(err)
 		}
 		for _, name := range []string{path, link} {
@@ -39,7 +39,7 @@ func TestReplaceCanBeRepeated(t *testing.T) {
 // TestRenameRefusesATakenName checks that DurableRenameNoReplace and its fallback replace neither a file, nor a
 // dangling link, nor an empty directory.
 func TestRenameRefusesATakenName(t *testing.T) {
-	for name, rename := range map[string]func(from, to string) error{"Rename": Rename, "fallback": renameIfAbsent} {
+	for name, rename := range map[string]func(from, to string) error{"Rename": DurableRenameNoReplace, "fallback": renameIfAbsent} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
 			if err := errors.Join(os.WriteFile("new", []byte("new"), 0o600), os.WriteFile("file", []byte("old"), 0o600),
@@ -81,7 +81,7 @@ func TestConcurrentRenames(t *testing.T) {
 			}
 			renames.Go(func() {
 				<-start
-				if err := Rename(from, to); err == nil {
+				if err := DurableRenameNoReplace(from, to); err == nil {
 					succeeded.Add(1)
 				} else if !errors.Is(err, os.ErrExist) {
 					t.Error(err)

@@ -10,11 +10,11 @@ import (
 // ErrReserve means that writing more would take the free space that running guests need.
 var ErrReserve = errors.New("not enough free space")
 
-// CheckReserve fails if writing the given number of bytes at path would use the free space that is
+// CheckFreeSpaceReserve fails if writing the given number of bytes at path would use the free space that is
 // reserved for running guests. The reserve is 2 GiB or 2% of the file system, whichever is smaller.
-func CheckReserve(path string, bytes int64) error {
-	free, total, err := Space(path)
-	if reserve := min(total/50, 2<<30); err == nil && free-bytes < reserve {
+func CheckFreeSpaceReserve(path string, bytesToWrite int64) error {
+	free, total, err := FileSystemSpace(path)
+	if reserve := min(total/50, 2<<30); err == nil && free-bytesToWrite < reserve {
 		return fmt.Errorf("%w: %d MiB are free at %s, and guests need the last %d MiB; free some space", ErrReserve, free>>20, path, reserve>>20)
 	}
 	return err
@@ -24,9 +24,9 @@ func CheckReserve(path string, bytes int64) error {
 // fast disk uses up only a small part of the guests' reserve in between.
 const reservePollInterval = 10 * time.Millisecond
 
-// WithReserve runs write, and cancels it when the free space at path falls below what is reserved
+// withFreeSpaceReserve runs write, and cancels it when the free space at path falls below what is reserved
 // for running guests.
-func WithReserve(ctx context.Context, path string, write func(context.Context) error) error {
+func withFreeSpaceReserve(ctx context.Context, path string, write func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -34,7 +34,7 @@ func WithReserve(ctx context.Context, path string, write func(context.Context) e
 		poll := time.NewTicker(reservePollInterval)
 		defer poll.Stop()
 		for ctx.Err() == nil {
-			if err := CheckReserve(path, 0); errors.Is(err, ErrReserve) {
+			if err := CheckFreeSpaceReserve(path, 0); errors.Is(err, ErrReserve) {
 				cancel(err)
 			}
 			select {

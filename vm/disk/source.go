@@ -52,8 +52,8 @@ func (f File) open() (*os.File, error) {
 	return file, nil
 }
 
-// Read calls read with the content of the file.
-func (f File) Read(read func(*io.SectionReader) error) error {
+// WithReader calls read with the content of the file.
+func (f File) WithReader(read func(*io.SectionReader) error) error {
 	file, err := f.open()
 	if err != nil {
 		return err
@@ -62,30 +62,30 @@ func (f File) Read(read func(*io.SectionReader) error) error {
 	return read(io.NewSectionReader(file, f.Offset, f.Size))
 }
 
-// Extent is one file of a VMDK.
-type Extent struct {
+// VMDKExtent is one file of a VMDK.
+type VMDKExtent struct {
 	File
 	Type           string // FLAT, SPARSE, VMFSSPARSE or SESPARSE
 	Sectors, Start int64  // Start is the first sector in a FLAT file
 }
 
-// Source is an untrusted image together with every file it consists of. qemu-img is given all the
+// SourceImage is an untrusted image together with every file it consists of. qemu-img is given all the
 // files and their formats explicitly, so it probes nothing and follows no filename found in an
 // image.
-type Source struct {
+type SourceImage struct {
 	File
 	Format string
 	// Extents hold the data of a VMDK. qemu-img reads a descriptor generated from them instead of
 	// File.
-	Extents []Extent
+	Extents []VMDKExtent
 	// Backing is the backing image, or nil.
-	Backing *Source
+	Backing *SourceImage
 
 	window window // the byte range of the disk that qemu-img sees
 }
 
 // Files returns the paths of all files that a copy reads, the image itself first.
-func (s Source) Files() (paths []string) {
+func (s SourceImage) Files() (paths []string) {
 	seen := map[string]bool{}
 	add := func(f File) {
 		if !seen[f.Path] {
@@ -109,7 +109,7 @@ type graph struct {
 	paths []string // paths of files, for error messages
 }
 
-func openGraph(s Source) (*graph, error) {
+func openGraph(s SourceImage) (*graph, error) {
 	g := &graph{}
 	options, err := g.options(s)
 	if err != nil {
@@ -144,7 +144,7 @@ func (g *graph) restorePaths(message string) string {
 	return strings.NewReplacer(pairs...).Replace(message)
 }
 
-func (g *graph) options(s Source) (map[string]any, error) {
+func (g *graph) options(s SourceImage) (map[string]any, error) {
 	open := s.open
 	if len(s.Extents) > 0 {
 		open = func() (*os.File, error) { return g.descriptor(s.Extents) }
@@ -177,7 +177,7 @@ const maxInherited = 100
 // descriptor generates a VMDK descriptor in a memfd. All descriptors get the same content ID (CID),
 // because QEMU requires an overlay's parent CID to match its base. ResolveSource has already
 // compared the real CIDs.
-func (g *graph) descriptor(extents []Extent) (*os.File, error) {
+func (g *graph) descriptor(extents []VMDKExtent) (*os.File, error) {
 	text := []byte("# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=1\ncreateType=\"twoGbMaxExtentSparse\"\n")
 	for _, e := range extents {
 		name := e.Path

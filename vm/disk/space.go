@@ -69,12 +69,12 @@ func TmpfsSize(path string) (int64, error) {
 
 // FreeSpace returns the free bytes on the file system of path.
 func FreeSpace(path string) (int64, error) {
-	free, _, err := Space(path)
+	free, _, err := FileSystemSpace(path)
 	return free, err
 }
 
-// Space returns the free and total bytes of the file system of path.
-func Space(path string) (free, total int64, err error) {
+// FileSystemSpace returns the free and total bytes of the file system of path.
+func FileSystemSpace(path string) (free, total int64, err error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
 		return 0, 0, fmt.Errorf("get the free space for %s: %w", path, err)
@@ -98,9 +98,9 @@ func AllocatedBytes(path string) (int64, error) {
 	return stat.Blocks * 512, nil
 }
 
-// OnePerFileSystem returns the first of dirs on each distinct file system. Missing directories are
+// OneDirPerFileSystem returns the first of dirs on each distinct file system. Missing directories are
 // skipped.
-func OnePerFileSystem(dirs []string) (first []string) {
+func OneDirPerFileSystem(dirs []string) (first []string) {
 	seen := map[uint64]bool{}
 	for _, dir := range dirs {
 		var stat unix.Stat_t

@@ -11,9 +11,9 @@ import (
 // timestamps are coarse, so two changes within one tick look like one.
 const minStampAge = 2 * time.Second
 
-// ChangeStamp returns a string that differs after every change to a file. It returns "" if that
+// InodeChangeStamp returns a string that differs after every change to a file. It returns "" if that
 // cannot be guaranteed, because the file changed too recently or stat failed.
-func ChangeStamp(path string) string { return changeStampAt(path, time.Now()) }
+func InodeChangeStamp(path string) string { return changeStampAt(path, time.Now()) }
 
 func changeStampAt(path string, now time.Time) string {
 	info, err := os.Stat(path)

@@ -11,13 +11,13 @@ import (
 // reset.
 func TestChangeStamp(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
-	if ChangeStamp(path) != "" {
+	if InodeChangeStamp(path) != "" {
 		t.Error("a file that is not there has a stamp")
 	}
 	if err := os.WriteFile(path, []byte("some"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if now := ChangeStamp(path); now != "" {
+	if now := InodeChangeStamp(path); now != "" {
 		t.Errorf("a file that was changed just now has the stamp %q", now)
 	}
 	later := time.Now().Add(minStampAge + time.Minute)

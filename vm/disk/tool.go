@@ -25,14 +25,14 @@ var (
 	errFormat = errors.New("unknown disk format")
 )
 
-// Tool runs qemu-img on trusted disks. The zero value finds qemu-img in $PATH.
-type Tool struct {
+// QEMUImg runs qemu-img on trusted disks. The zero value finds qemu-img in $PATH.
+type QEMUImg struct {
 	Path string // path of the program; empty means "qemu-img"
 }
 
 // run executes qemu-img, and kills it when ctx is done. It returns the exit code for subcommands
 // that give it a meaning; a nonzero code is also returned as an error.
-func (t Tool) run(ctx context.Context, args ...string) (output []byte, code int, err error) {
+func (t QEMUImg) run(ctx context.Context, args ...string) (output []byte, code int, err error) {
 	program := t.Path
 	if program == "" {
 		program = "qemu-img"

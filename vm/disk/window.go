@@ -48,12 +48,12 @@ type allocationTable struct {
 // windows returns the byte ranges of the disk that together hold all of the image's data, and their
 // total length. For an image that it cannot parse it returns the whole disk, leaving qemu-img to
 // report any error.
-func (s Source) windows(ctx context.Context) (found []window, total int64) {
+func (s SourceImage) windows(ctx context.Context) (found []window, total int64) {
 	open := map[string]func(*io.SectionReader) (allocationTable, bool){"vmdk": grainDirectory, "vhdx": blockAllocationTable}[s.Format]
 	if open == nil || s.Backing != nil || len(s.Extents) > 0 {
 		return []window{{}}, 0
 	}
-	err := s.Read(func(r *io.SectionReader) error {
+	err := s.WithReader(func(r *io.SectionReader) error {
 		table, ok := open(r)
 		if !ok || table.size <= 0 || table.size > maxMapped {
 			return errDamaged

@@ -43,11 +43,11 @@ func TestConvertSkipsLargeHoles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		source := Source{File: file, Format: c.format}
+		source := SourceImage{File: file, Format: c.format}
 		if windows, total := source.windows(t.Context()); len(windows) != 4 || total > 300<<20 {
 			t.Fatalf("%v: the windows are %v, with %d bytes", c, windows, total)
 		}
-		if found, err := (Converter{}).Examine(t.Context(), source); err != nil || found.Size != size || found.DataSize < piece*int64(len(offsets)) {
+		if found, err := (Converter{}).CheckAndMeasure(t.Context(), source); err != nil || found.Size != size || found.DataSize < piece*int64(len(offsets)) {
 			t.Errorf("%v: Examine returns %+v, %v", c, found, err)
 		}
 		qemu(t, "qemu-img", "create", "-f", c.target, target, fmt.Sprint(size))
@@ -76,7 +76,7 @@ func TestDamagedTablesYieldTheWholeDisk(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if windows, _ := (Source{File: file, Format: format}).windows(t.Context()); !slices.Equal(windows, []window{{}}) {
+			if windows, _ := (SourceImage{File: file, Format: format}).windows(t.Context()); !slices.Equal(windows, []window{{}}) {
 				t.Errorf("a %s of %d bytes has the windows %v", format, length, windows)
 			}
 		}

@@ -30,7 +30,7 @@ func fakeAgent() error {
 	}
 	fmt.Println("ready")
 	for {
-		deadline := Now() + int64(300*time.Millisecond)
+		deadline := BoottimeNS() + int64(300*time.Millisecond)
 		if err := c.Renew(ctx, c.Launch().Epoch, deadline); err == nil {
 			b.Deadline.Store(deadline)
 		}
@@ -50,7 +50,7 @@ func fakeStarter() error {
 		return err
 	}
 	defer hold.Close()
-	c, err := Start(context.Background(), os.Args[0], l, &SessionLauncher{})
+	c, err := Start(context.Background(), os.Args[0], l, &SetsidLauncher{})
 	if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func TestNothingOutlivesAKilledTest(t *testing.T) {
 	b.waitUntil("guard and QEMU are gone", func() bool { return !isAlive(guardPID) && !isAlive(qemuPID) })
 }
 
-func withID(l Launch) Launch {
+func withID(l LaunchConfig) LaunchConfig {
 	l.ID = "test"
 	return l
 }

@@ -98,8 +98,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 // Renew extends the lease for epoch to deadline (CLOCK_BOOTTIME ns, or Forever) and thaws the guest
 // if it is frozen. The deadline never moves earlier, unless it was Forever. Renew fails with
 // errStaleEpoch, errUnknownEpoch, errPastDeadline or ErrGone, and with errUnclaimed for a standby.
-func (c *Client) Renew(ctx context.Context, epoch uint64, deadline int64) error {
-	_, err := c.call(ctx, verbRenew, epoch, uint64(max(deadline, 0)))
+func (c *Client) Renew(ctx context.Context, epoch uint64, deadlineBoottimeNS int64) error {
+	_, err := c.call(ctx, verbRenew, epoch, uint64(max(deadlineBoottimeNS, 0)))
 	return err
 }
 
@@ -107,17 +107,17 @@ func (c *Client) Renew(ctx context.Context, epoch uint64, deadline int64) error 
 // given epoch and deadline. From then on that QEMU is the running guest. The epoch must not be
 // lower than the one that the guard was started with, and Claim succeeds only once. It fails with
 // errNotStandby, errStaleEpoch, errPastDeadline or ErrGone.
-func (c *Client) Claim(ctx context.Context, epoch uint64, deadline int64) error {
-	_, err := c.call(ctx, verbClaim, epoch, uint64(max(deadline, 0)))
+func (c *Client) Claim(ctx context.Context, epoch uint64, deadlineBoottimeNS int64) error {
+	_, err := c.call(ctx, verbClaim, epoch, uint64(max(deadlineBoottimeNS, 0)))
 	return err
 }
 
 // SetIsolation sets whether the guard freezes or kills the guest when the lease expires. It fails
 // with errMalformed if the guard is from a release that lacks this request.
-func (c *Client) SetIsolation(ctx context.Context, i Isolation) error {
-	n, ok := i.wireNumber()
+func (c *Client) SetIsolation(ctx context.Context, policy IsolationPolicy) error {
+	n, ok := policy.wireNumber()
 	if !ok {
-		return fmt.Errorf("%w: isolation %q", errMalformed, i)
+		return fmt.Errorf("%w: isolation %q", errMalformed, policy)
 	}
 	_, err := c.call(ctx, verbIsolation, n)
 	return err

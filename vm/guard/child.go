@@ -29,7 +29,7 @@ type child struct {
 
 // spawn starts QEMU. The caller must be locked to an OS thread that lives as long as QEMU, because
 // the parent-death signal fires when that thread exits.
-func spawn(l *Launch) (*child, error) {
+func spawn(l *LaunchConfig) (*child, error) {
 	program, err := exec.LookPath(l.Argv[0])
 	if err != nil {
 		return nil, fmt.Errorf("find QEMU: %w; install it or specify its full path", err)
@@ -57,7 +57,7 @@ func spawn(l *Launch) (*child, error) {
 	}
 	if l.Jail == nil {
 		err = start()
-	} else if err = l.Jail.Run(attr.Sys, start); errors.Is(err, ErrJailUnsupported) {
+	} else if err = l.Jail.StartProcess(attr.Sys, start); errors.Is(err, ErrJailUnsupported) {
 		fmt.Fprintf(log, "vmctl: QEMU runs as the agent's user: %v\n", err)
 		err = start()
 	}

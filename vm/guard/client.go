@@ -20,7 +20,7 @@ const (
 // Client is the agent's connection to a guard. It is safe for concurrent use. Client also holds a
 // pidfd for QEMU, so KillNow works without the guard's help.
 type Client struct {
-	launch    Launch
+	launch    LaunchConfig
 	conn      *net.UnixConn
 	process   *process
 	pid       int
@@ -43,7 +43,7 @@ type Client struct {
 }
 
 // dial connects to the guard's socket. The caller verifies the other end with identify.
-func dial(ctx context.Context, l Launch) (*Client, error) {
+func dial(ctx context.Context, l LaunchConfig) (*Client, error) {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unixpacket", l.Socket)
 	if err != nil {
@@ -195,7 +195,7 @@ func (c *Client) Exit() (record ExitRecord, known bool) {
 func (c *Client) PID() int { return c.pid }
 
 // Launch returns the configuration that the guard was started with.
-func (c *Client) Launch() Launch { return c.launch }
+func (c *Client) Launch() LaunchConfig { return c.launch }
 
 // InitialStatus returns the status that the guard reported when this client connected.
 func (c *Client) InitialStatus() Status { return c.initial }

@@ -17,8 +17,8 @@ const resumePollInterval = 20 * time.Millisecond
 //
 // BeginPause fails with errPauseUsed, ErrGone or errPauseBusy. Retry after errPauseBusy: another
 // pause is open, or the guard is still resuming the guest.
-func (c *Client) BeginPause(ctx context.Context, id uint64, timeout time.Duration) error {
-	_, err := c.call(ctx, verbPauseBegin, id, uint64(max(timeout, 0)))
+func (c *Client) BeginPause(ctx context.Context, pauseID uint64, timeout time.Duration) error {
+	_, err := c.call(ctx, verbPauseBegin, pauseID, uint64(max(timeout, 0)))
 	return err
 }
 
@@ -28,8 +28,8 @@ func (c *Client) BeginPause(ctx context.Context, id uint64, timeout time.Duratio
 //
 // After an abort, EndPause waits until no `cont` from the guard is in flight, so that none can undo
 // a later stop. If ctx expires during that wait, EndPause returns true and errPauseBusy.
-func (c *Client) EndPause(ctx context.Context, id uint64) (aborted bool, err error) {
-	fields, err := c.call(ctx, verbPauseEnd, id)
+func (c *Client) EndPause(ctx context.Context, pauseID uint64) (aborted bool, err error) {
+	fields, err := c.call(ctx, verbPauseEnd, pauseID)
 	if err != nil {
 		return false, err
 	}

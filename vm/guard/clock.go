@@ -9,9 +9,9 @@ import (
 // Forever is the deadline of a guest that needs no lease.
 const Forever int64 = math.MaxInt64
 
-// Now returns the time on the lease clock: CLOCK_BOOTTIME in nanoseconds. The clock advances during
+// BoottimeNS returns the time on the lease clock: CLOCK_BOOTTIME in nanoseconds. The clock advances during
 // suspend and never goes backwards. Its values are meaningless on another host.
-func Now() int64 {
+func BoottimeNS() int64 {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
 		// The clock has existed since Linux 2.6.39, so the call cannot fail in practice. If it

@@ -83,9 +83,9 @@
 //
 // # systemd units
 //
-// [UnitLauncher] starts each guard as a transient systemd unit, outside the cgroup of the agent's
+// [SystemdLauncher] starts each guard as a transient systemd unit, outside the cgroup of the agent's
 // service. `systemctl restart vmctl` therefore leaves guests running, and `systemctl status
-// vmctl-guest-...` shows them. Hosts without systemd use [SessionLauncher].
+// vmctl-guest-...` shows them. Hosts without systemd use [SetsidLauncher].
 //
 // The unit has Type=notify: it counts as started once QEMU has been spawned, and a failed start
 // leaves nothing behind. Stopping the unit, including at host shutdown, sends SIGTERM to the guard,

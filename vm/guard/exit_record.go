@@ -10,32 +10,32 @@ import (
 	"time"
 )
 
-// Reason states why QEMU exited or never started.
-type Reason string
+// ExitReason states why QEMU exited or never started.
+type ExitReason string
 
 // Values of ExitRecord.Reason.
 const (
-	ReasonExited     Reason = "exited"     // exited on its own or by a signal from outside the guard
-	ReasonRevoked    Reason = "revoked"    // killed because its epoch was revoked
-	ReasonKilled     Reason = "killed"     // killed on request
-	ReasonIsolated   Reason = "isolated"   // killed because its lease expired and its isolation policy is Stop
-	ReasonTerminated Reason = "terminated" // terminated by Terminate or by a signal to the guard
-	ReasonExpired    Reason = "expired"    // not started because the deadline had passed
-	ReasonFailed     Reason = "failed"     // not started; see ExitRecord.Message
+	ReasonExited     ExitReason = "exited"     // exited on its own or by a signal from outside the guard
+	ReasonRevoked    ExitReason = "revoked"    // killed because its epoch was revoked
+	ReasonKilled     ExitReason = "killed"     // killed on request
+	ReasonIsolated   ExitReason = "isolated"   // killed because its lease expired and its isolation policy is Stop
+	ReasonTerminated ExitReason = "terminated" // terminated by Terminate or by a signal to the guard
+	ReasonExpired    ExitReason = "expired"    // not started because the deadline had passed
+	ReasonFailed     ExitReason = "failed"     // not started; see ExitRecord.Message
 )
 
 // ExitRecord describes how QEMU exited. The guard writes it to the file LaunchConfig.ExitPath.
 type ExitRecord struct {
-	LaunchID string    `json:"launch_id"`
-	Guest    Guest     `json:"guest"`
-	Epoch    uint64    `json:"epoch"`
-	PID      int       `json:"pid"`
-	Code     int       `json:"code"`   // exit status, or -1 if QEMU was killed by a signal
-	Signal   int       `json:"signal"` // 0 if QEMU exited normally
-	Time     time.Time `json:"time"`
-	Reason   Reason    `json:"reason"`
-	Message  string    `json:"message,omitempty"` // why QEMU could not be started
-	Output   string    `json:"output,omitempty"`  // last lines of QEMU's output
+	LaunchID string        `json:"launch_id"`
+	Guest    GuestIdentity `json:"guest"`
+	Epoch    uint64        `json:"epoch"`
+	PID      int           `json:"pid"`
+	Code     int           `json:"code"`   // exit status, or -1 if QEMU was killed by a signal
+	Signal   int           `json:"signal"` // 0 if QEMU exited normally
+	Time     time.Time     `json:"time"`
+	Reason   ExitReason    `json:"reason"`
+	Message  string        `json:"message,omitempty"` // why QEMU could not be started
+	Output   string        `json:"output,omitempty"`  // last lines of QEMU's output
 }
 
 func (r *ExitRecord) String() string {

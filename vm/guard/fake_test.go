@@ -82,7 +82,7 @@ func fakeQEMU() error {
 			runtime.LockOSThread()
 			for {
 				if b.Paused.Load() == 0 {
-					b.Last[i].Store(Now())
+					b.Last[i].Store(BoottimeNS())
 					b.Count[i].Add(1)
 				}
 				if gap > 0 {

@@ -53,7 +53,7 @@ func prefaultFreezeCode(text, end uintptr) error {
 	for _, code := range [][]uintptr{
 		{text, entry(time.Now)},
 		{entry(unix.EpollWait), entry(unix.PidfdSendSignal), entry(unix.Tgkill), entry(unix.Waitid), entry(unix.TimerfdSettime)},
-		{entry((*child).signalAllThreads), entry((*child).isStopped), entry((*eventLoop).run), entry((*eventLoop).applyDeadline), entry((*eventLoop).kill), entry(Now), entry(timerFD.set)},
+		{entry((*child).signalAllThreads), entry((*child).isStopped), entry((*eventLoop).run), entry((*eventLoop).applyDeadline), entry((*eventLoop).kill), entry(BoottimeNS), entry(timerFD.set)},
 	} {
 		low, high := end, text
 		for _, at := range code {

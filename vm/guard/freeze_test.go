@@ -59,7 +59,7 @@ func TestRenewRefusals(t *testing.T) {
 	}{
 		{"stale", 6, Forever, errStaleEpoch},
 		{"unknown", 8, Forever, errUnknownEpoch},
-		{"past", 7, Now(), errPastDeadline},
+		{"past", 7, BoottimeNS(), errPastDeadline},
 		{"negative", 7, -5, errPastDeadline},
 	} {
 		if err := b.client.Renew(ctx, c.epoch, c.at); !errors.Is(err, c.want) {
@@ -83,7 +83,7 @@ func TestRenewRefusals(t *testing.T) {
 			_ = b.client.Renew(ctx, epoch, Forever)
 		}
 	}
-	_ = b.client.Renew(ctx, b.launch.Epoch, Now()-1)
+	_ = b.client.Renew(ctx, b.launch.Epoch, BoottimeNS()-1)
 	b.assertFrozen()
 }
 
@@ -92,7 +92,7 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		end  func(b *fixture) error
-		want Reason
+		want ExitReason
 		sig  syscall.Signal
 		env  string
 	}{

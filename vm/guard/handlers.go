@@ -29,7 +29,7 @@ func (g *eventLoop) receive(p *clientConn, events uint32) {
 	if err == nil {
 		// The deadline may have passed since the loop woke up, and a missed deadline must be
 		// enforced before the request takes effect.
-		g.enforceLease(Now())
+		g.enforceLease(BoottimeNS())
 		out, err = g.handleRequest(appendOK(out, r.tag), p, &r)
 	}
 	if err == errDeferred {
@@ -50,7 +50,7 @@ func (g *eventLoop) drop(p *clientConn) {
 	p.close()
 	if g.userfault.agentSerial == serial {
 		g.unprotectMemory()
-		g.userfault.supervised = uffd.Range{}
+		g.userfault.supervised = uffd.AddressRange{}
 	}
 	if g.pause.drop(serial) {
 		g.resume("the agent disconnected during a checkpoint pause: guest resumed")
@@ -59,7 +59,7 @@ func (g *eventLoop) drop(p *clientConn) {
 
 // handleRequest executes one request and appends the reply fields that follow "ok".
 func (g *eventLoop) handleRequest(out []byte, p *clientConn, r *request) ([]byte, error) {
-	now := Now()
+	now := BoottimeNS()
 	switch r.verb {
 	case verbStatus:
 		s := g.currentStatus()
@@ -109,7 +109,7 @@ func (g *eventLoop) handleRequest(out []byte, p *clientConn, r *request) ([]byte
 		if r.verb == verbUffd {
 			return appendNumber(appendNumber(out, uint64(g.userfault.fd)), g.userfault.mode), nil
 		}
-		g.userfault.supervised, g.userfault.agentSerial = uffd.Range{Start: r.args[0], Length: r.args[1]}, p.serial
+		g.userfault.supervised, g.userfault.agentSerial = uffd.AddressRange{Start: r.args[0], Length: r.args[1]}, p.serial
 		g.userfault.stallAt = now + int64(agentStallTimeout)
 		return out, nil
 	case verbPauseBegin:

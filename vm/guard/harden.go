@@ -57,10 +57,10 @@ func harden() (hardening, error) {
 	return h, errors.Join(errs...)
 }
 
-// Harden locks the current process in memory, gives it real-time priority and shields it from the
+// ProtectFromStarvation locks the current process in memory, gives it real-time priority and shields it from the
 // OOM killer, as a guard does for itself. The error lists the protections that failed; the others
 // remain in effect.
-func Harden() error {
+func ProtectFromStarvation() error {
 	_, err := harden()
 	return err
 }
@@ -108,7 +108,7 @@ func setSchedAttr(attr *unix.SchedAttr) error {
 }
 
 // applyLimits applies l to QEMU. It must run right after spawn, before QEMU creates more threads.
-func (c *child) applyLimits(l Limits) error {
+func (c *child) applyLimits(l ProcessPriorities) error {
 	var errs []error
 	if l.OOMScoreAdj != nil { // containers deny this, so permission errors are ignored
 		if err := writeProc(strconv.Itoa(c.pid), "oom_score_adj", *l.OOMScoreAdj); !errors.Is(err, fs.ErrPermission) {

@@ -119,7 +119,7 @@ func TestEveryThreadGetsSIGSTOP(t *testing.T) {
 func TestDeadlineBeforeRenewal(t *testing.T) {
 	runtime.LockOSThread() // spawn ties the child to this thread
 	dir := t.TempDir()
-	l := Launch{Argv: []string{"sleep", "60"}, LogPath: dir + "/log", Epoch: 7, DeadlineNS: deadlineIn(20 * time.Millisecond)}
+	l := LaunchConfig{Argv: []string{"sleep", "60"}, LogPath: dir + "/log", Epoch: 7, DeadlineNS: deadlineIn(20 * time.Millisecond)}
 	g, send := newTestLoop(t, &l)
 	var err error
 	if g.child, err = spawn(&l); err != nil {
@@ -127,7 +127,7 @@ func TestDeadlineBeforeRenewal(t *testing.T) {
 	}
 	defer g.waitAndReap()
 	defer g.kill(ReasonKilled)
-	for Now() < l.DeadlineNS {
+	for BoottimeNS() < l.DeadlineNS {
 		runtime.Gosched()
 	}
 	if got := send("1 1 renew 7 " + strconv.FormatInt(Forever, 10)); !strings.Contains(got, " ok ") {

@@ -87,11 +87,11 @@ func exitWithLifeline() {
 type fixture struct {
 	testing.TB
 	exe      string // binary for the guard and the agent
-	launch   Launch
+	launch   LaunchConfig
 	shared   *sharedState
 	client   *Client
 	clients  []*Client
-	launcher SessionLauncher
+	launcher SetsidLauncher
 }
 
 func newFixture(t testing.TB, env ...string) *fixture {
@@ -101,8 +101,8 @@ func newFixture(t testing.TB, env ...string) *fixture {
 		t.Fatal(err)
 	}
 	path := func(name string) string { return filepath.Join(dir, name) }
-	b := &fixture{TB: t, exe: os.Args[0], launch: Launch{
-		Guest: Guest{Name: "web", UUID: "8f2e7f70-0000-4000-8000-000000000001"},
+	b := &fixture{TB: t, exe: os.Args[0], launch: LaunchConfig{
+		Guest: GuestIdentity{Name: "web", UUID: "8f2e7f70-0000-4000-8000-000000000001"},
 		Argv:  []string{os.Args[0]},
 		Env: append([]string{
 			"GUARD_TEST_ROLE=qemu", "FAKE_GAP_US=400", "FAKE_BOARD=" + path("board"), "FAKE_QMP=" + path("qmp"),
@@ -118,7 +118,7 @@ func newFixture(t testing.TB, env ...string) *fixture {
 			_ = c.KillNow()
 			_ = c.Close()
 		}
-		b.launcher.Wait()
+		b.launcher.WaitForChildren()
 		if t.Failed() {
 			t.Logf("log of the guest:\n%s", tail(b.launch.LogPath, 0))
 		}
@@ -196,7 +196,7 @@ func (b *fixture) expireIn(d time.Duration) (deadline int64) {
 		if err == nil {
 			return deadline
 		}
-		if !errors.Is(err, errPastDeadline) || Now() < deadline {
+		if !errors.Is(err, errPastDeadline) || BoottimeNS() < deadline {
 			b.Fatal(err)
 		}
 	}
@@ -264,7 +264,7 @@ func isAlive(pid int) bool {
 	return err == nil && !strings.HasPrefix(rest, "Z")
 }
 
-func deadlineIn(d time.Duration) int64 { return Now() + int64(d) }
+func deadlineIn(d time.Duration) int64 { return BoottimeNS() + int64(d) }
 
 const (
 	stopSignal = syscall.SIGSTOP

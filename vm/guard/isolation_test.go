@@ -11,8 +11,8 @@ func TestIsolation(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
-		launch  Isolation
-		set     Isolation // the policy to set while the guest runs; empty sets none
+		launch  IsolationPolicy
+		set     IsolationPolicy // the policy to set while the guest runs; empty sets none
 		stopped bool
 	}{
 		{"default", "", "", false},
@@ -44,7 +44,7 @@ func TestIsolation(t *testing.T) {
 			if r.Reason != ReasonIsolated || r.Signal != int(syscall.SIGKILL) || r.PID != pid {
 				t.Errorf("record %+v", r)
 			}
-			if at := r.Time.Sub(time.Now().Add(time.Duration(deadline - Now()))); at < -time.Millisecond {
+			if at := r.Time.Sub(time.Now().Add(time.Duration(deadline - BoottimeNS()))); at < -time.Millisecond {
 				t.Errorf("ended %v before the deadline", -at)
 			}
 			if err := b.client.Renew(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {

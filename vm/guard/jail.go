@@ -33,9 +33,9 @@ type Jail struct {
 
 // AddExternalDisk gives the jail access to a user-supplied disk image and to its data and backing
 // files, without changing their owner.
-func (j *Jail) AddExternalDisk(path string, needs disk.Dependencies) {
-	j.Lent = append(append(j.Lent, path), needs.Writable...)
-	for _, base := range needs.ReadOnly {
+func (j *Jail) AddExternalDisk(path string, dependencies disk.ReferencedFiles) {
+	j.Lent = append(append(j.Lent, path), dependencies.Writable...)
+	for _, base := range dependencies.ReadOnly {
 		if isMountable(base) && (!disk.InSameDirectory(base, path) || grantACL(base, j.User, permRead) == nil) {
 			j.Shown = append(j.Shown, base)
 		}
@@ -57,9 +57,9 @@ const (
 
 // JailUID returns the UID of the jail for the guest with this UUID. The UID is the same on every
 // host.
-func JailUID(uuid string) int {
+func JailUID(guestUUID string) int {
 	hash := fnv.New64a()
-	hash.Write([]byte(uuid))
+	hash.Write([]byte(guestUUID))
 	return firstJailUID + int(hash.Sum64()%numJailUIDs)
 }
 
@@ -74,10 +74,10 @@ func JailUIDOfProcess(pid int) int {
 	return user
 }
 
-// Run builds the jail, adds its credentials and capabilities to attr, and calls start, which must
+// StartProcess builds the jail, adds its credentials and capabilities to attr, and calls start, which must
 // spawn the process with attr. The caller must stay locked to its OS thread permanently, because
 // the thread keeps the seccomp filter. If the error is ErrJailUnsupported, start was not called.
-func (j *Jail) Run(attr *syscall.SysProcAttr, start func() error) (err error) {
+func (j *Jail) StartProcess(attr *syscall.SysProcAttr, start func() error) (err error) {
 	if err := j.grantAccess(); err != nil {
 		return jailSetupError(err)
 	}

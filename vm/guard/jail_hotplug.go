@@ -17,8 +17,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Executor runs QMP commands.
-type Executor interface {
+// QMPExecutor runs QMP commands.
+type QMPExecutor interface {
 	Execute(ctx context.Context, command string, args, reply any) error
 }
 
@@ -28,14 +28,14 @@ type JailMounter struct {
 	PID int
 	// Lent reports whether path is a user-supplied disk that must keep its owner, and returns the
 	// disk's data and backing files.
-	Lent func(path string) (needs disk.Dependencies, lent bool, err error)
+	Lent func(path string) (needs disk.ReferencedFiles, lent bool, err error)
 
 	mu sync.Mutex // keeps unmountClosed from removing a file before QEMU opens it
 }
 
-// Execute runs a QMP command and mounts or unmounts files as the command requires. For a QEMU
+// ExecuteQMP runs a QMP command and mounts or unmounts files as the command requires. For a QEMU
 // without a jail it only runs the command.
-func (m *JailMounter) Execute(ctx context.Context, qemu Executor, command string, args, reply any) error {
+func (m *JailMounter) ExecuteQMP(ctx context.Context, qemu QMPExecutor, command string, args, reply any) error {
 	user := 0
 	if slices.Contains([]string{"blockdev-add", "blockdev-change-medium", "blockdev-del", "eject"}, command) {
 		user = JailUIDOfProcess(m.PID)
@@ -180,13 +180,13 @@ func runInMountNamespace(mounts, root *os.File, f func() error) (err error) {
 	return f()
 }
 
-// ExposeFile returns a path without spaces from which process pid can read a small file. The path
+// ExposeFileToProcess returns a path without spaces from which process pid can read a small file. The path
 // is valid while file stays open. A jailed process cannot reach file, so content is copied into its
 // jail instead.
-func ExposeFile(pid int, file *os.File, content []byte) (name string, err error) {
+func ExposeFileToProcess(pid int, file *os.File, fileContent []byte) (name string, err error) {
 	if JailUIDOfProcess(pid) == 0 {
 		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd()), nil
 	}
 	path := fmt.Sprintf("/proc/%d/root/passed", pid)
-	return "/passed", cmp.Or(os.WriteFile(path, content, 0o644), os.Chmod(path, 0o644))
+	return "/passed", cmp.Or(os.WriteFile(path, fileContent, 0o644), os.Chmod(path, 0o644))
 }

@@ -36,8 +36,8 @@ func enterMountNamespace(mounts, root *os.File) error {
 	return cmp.Or(unix.Setns(int(mounts.Fd()), unix.CLONE_NEWNS), root.Chdir(), unix.Chroot("."))
 }
 
-// InstallPaths returns the directories that a jail needs for a program installed outside /usr.
-func InstallPaths(program string) (paths []string) {
+// JailPathsForProgram returns the directories that a jail needs for a program installed outside /usr.
+func JailPathsForProgram(program string) (paths []string) {
 	if strings.HasPrefix(program, "/usr/") {
 		return nil
 	}

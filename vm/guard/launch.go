@@ -13,24 +13,24 @@ import (
 // maxSocketPath is the kernel's limit on the length of a unix socket path, excluding the NUL.
 const maxSocketPath = 107
 
-// Guest identifies the guest in messages and in the name of its systemd unit.
-type Guest struct {
+// GuestIdentity identifies the guest in messages and in the name of its systemd unit.
+type GuestIdentity struct {
 	Name string `json:"name"`
 	UUID string `json:"uuid"`
 }
 
-// Limits are process settings that the guard applies to QEMU. A nil field keeps the inherited
+// ProcessPriorities are process settings that the guard applies to QEMU. A nil field keeps the inherited
 // value.
-type Limits struct {
+type ProcessPriorities struct {
 	OOMScoreAdj *int `json:"oom_score_adj,omitempty"` // -1000 to 1000
 	Nice        *int `json:"nice,omitempty"`          // -20 to 19
 }
 
-// Launch is the configuration of a guard. It is stored in a file with mode 0600, because arguments
+// LaunchConfig is the configuration of a guard. It is stored in a file with mode 0600, because arguments
 // may contain secrets. A restarted agent reads the file to reattach to the guard.
-type Launch struct {
-	ID    string `json:"id"` // unique per start; Start generates one if empty
-	Guest Guest  `json:"guest"`
+type LaunchConfig struct {
+	ID    string        `json:"id"` // unique per start; Start generates one if empty
+	Guest GuestIdentity `json:"guest"`
 
 	Argv []string `json:"argv"` // QEMU's command line
 	Env  []string `json:"env"`  // nil inherits the guard's environment
@@ -50,19 +50,19 @@ type Launch struct {
 
 	// Isolation selects whether the guest is frozen (the default) or killed when its lease expires.
 	// A standby QEMU has no lease until Client.Claim is called.
-	Isolation Isolation `json:"isolation,omitempty"`
+	Isolation IsolationPolicy `json:"isolation,omitempty"`
 
-	Sentinel *Sentinel `json:"sentinel,omitempty"`
+	Sentinel *ActivityLogSentinel `json:"sentinel,omitempty"`
 
-	Limits Limits `json:"limits"`
-	Jail   *Jail  `json:"jail,omitempty"` // nil runs QEMU as the guard's user, without a sandbox
+	Limits ProcessPriorities `json:"limits"`
+	Jail   *Jail             `json:"jail,omitempty"` // nil runs QEMU as the guard's user, without a sandbox
 	// StopTimeout is the time between SIGTERM and SIGKILL for QEMU when the guard itself receives a
 	// termination signal. Zero means 10 s.
 	StopTimeout time.Duration `json:"stop_timeout_ns,omitempty"`
 }
 
 // Validate returns an error that lists every invalid field.
-func (l *Launch) Validate() error {
+func (l *LaunchConfig) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	for _, p := range []struct{ name, path string }{
@@ -96,7 +96,7 @@ func (l *Launch) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (l *Launch) effectiveStopTimeout() time.Duration {
+func (l *LaunchConfig) effectiveStopTimeout() time.Duration {
 	if l.StopTimeout == 0 {
 		return 10 * time.Second
 	}
@@ -111,7 +111,7 @@ func isSafeToken(s string) bool {
 }
 
 // writeLaunch atomically writes l to l.ConfigPath with mode 0600.
-func writeLaunch(l Launch) error {
+func writeLaunch(l LaunchConfig) error {
 	data, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return fmt.Errorf("write guard configuration: %w", err)
@@ -123,21 +123,21 @@ func writeLaunch(l Launch) error {
 }
 
 // readLaunch reads and validates a guard configuration file.
-func readLaunch(path string) (Launch, error) {
+func readLaunch(path string) (LaunchConfig, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return Launch{}, fmt.Errorf("read guard configuration: %w", err)
+		return LaunchConfig{}, fmt.Errorf("read guard configuration: %w", err)
 	}
 	return decodeLaunch(path, data)
 }
 
-func decodeLaunch(path string, data []byte) (Launch, error) {
-	var l Launch
+func decodeLaunch(path string, data []byte) (LaunchConfig, error) {
+	var l LaunchConfig
 	if err := json.Unmarshal(data, &l); err != nil {
-		return Launch{}, fmt.Errorf("read guard configuration %s: %w", path, err)
+		return LaunchConfig{}, fmt.Errorf("read guard configuration %s: %w", path, err)
 	}
 	if err := l.Validate(); err != nil {
-		return Launch{}, fmt.Errorf("guard configuration %s: %w", path, err)
+		return LaunchConfig{}, fmt.Errorf("guard configuration %s: %w", path, err)
 	}
 	return l, nil
 }

@@ -9,13 +9,13 @@ import (
 // detectTimeout limits how long an unresponsive D-Bus can delay the agent's start.
 const detectTimeout = 2 * time.Second
 
-// DetectLauncher returns a UnitLauncher if the host runs systemd, systemd responds and the caller
-// is root. Otherwise it returns a SessionLauncher.
+// DetectLauncher returns a SystemdLauncher if the host runs systemd, systemd responds and the caller
+// is root. Otherwise it returns a SetsidLauncher.
 func DetectLauncher(ctx context.Context) Launcher {
 	ctx, cancel := context.WithTimeout(ctx, detectTimeout)
 	defer cancel()
-	if l, err := newUnitLauncher(ctx); err == nil && os.Geteuid() == 0 {
+	if l, err := newSystemdLauncher(ctx); err == nil && os.Geteuid() == 0 {
 		return l
 	}
-	return &SessionLauncher{}
+	return &SetsidLauncher{}
 }

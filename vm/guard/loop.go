@@ -20,12 +20,12 @@ const scanMargin = 500 * time.Millisecond
 // eventLoop owns all state of a running guard. Its methods run on one thread and block only in
 // epoll_wait.
 type eventLoop struct {
-	launch *Launch
+	launch *LaunchConfig
 	child  *child
 	server *server
 	lease  lease
 	// isolation is the current policy for lease expiry.
-	isolation  Isolation
+	isolation  IsolationPolicy
 	pause      pauseTracker
 	userfault  userfault
 	background *background
@@ -45,13 +45,13 @@ type eventLoop struct {
 
 	auxTimerAt int64 // current setting of auxTimer
 
-	exitReason Reason // empty unless QEMU is being terminated
-	killAt     int64  // when to send SIGKILL, or Forever
+	exitReason ExitReason // empty unless QEMU is being terminated
+	killAt     int64      // when to send SIGKILL, or Forever
 	status     syscall.WaitStatus
 	reaped     bool
 }
 
-func newEventLoop(l *Launch, p *server, s *background) (*eventLoop, error) {
+func newEventLoop(l *LaunchConfig, p *server, s *background) (*eventLoop, error) {
 	g := &eventLoop{
 		launch: l, server: p, background: s, pause: newPauseTracker(), killAt: Forever, auxTimerAt: Forever, epoll: -1,
 		lease:     lease{epoch: l.Epoch, deadline: l.DeadlineNS, standby: l.Standby},
@@ -96,14 +96,14 @@ func (g *eventLoop) run() error {
 	}
 	for !g.reaped {
 		n, err := unix.EpollWait(g.epoll, g.events[:], -1)
-		g.enforceLease(Now()) // must precede reading any message
+		g.enforceLease(BoottimeNS()) // must precede reading any message
 		if err != nil && err != unix.EINTR {
 			return fmt.Errorf("wait for events: %w", err)
 		}
 		for i := range max(n, 0) {
 			g.dispatch(int(g.events[i].Fd), g.events[i].Events)
 		}
-		g.handleTimeouts(Now())
+		g.handleTimeouts(BoottimeNS())
 	}
 	return nil
 }
@@ -154,7 +154,7 @@ func (g *eventLoop) enforceLease(now int64) {
 	}
 	g.frozen = true
 	g.freezes++
-	g.freezeNS = Now() - g.lease.deadline
+	g.freezeNS = BoottimeNS() - g.lease.deadline
 	g.unprotectMemory()
 	switch {
 	case g.exitReason != "":
@@ -185,7 +185,7 @@ func (g *eventLoop) warmFreezePath() {
 //go:noinline
 func growStack() byte {
 	var pad [8 << 10]byte
-	return pad[int(Now())&(len(pad)-1)]
+	return pad[int(BoottimeNS())&(len(pad)-1)]
 }
 
 // applyDeadline thaws the guest if necessary and arms the timer for the new deadline.
@@ -195,7 +195,7 @@ func (g *eventLoop) applyDeadline() {
 		_ = g.child.signal(unix.SIGCONT)
 		g.background.logAsync(slog.LevelInfo, "lease renewed: guest thawed", 0)
 	}
-	if g.lease.deadline != Forever && g.lease.deadline-Now() > int64(scanMargin) {
+	if g.lease.deadline != Forever && g.lease.deadline-BoottimeNS() > int64(scanMargin) {
 		g.child.scanThreads() // cache the thread IDs while the deadline is still far off
 	}
 	if err := g.armLeaseTimer(); err != nil {
@@ -228,7 +228,7 @@ func (g *eventLoop) handleTimeouts(now int64) {
 }
 
 // kill sends SIGKILL to QEMU. An exit reason that was set earlier takes precedence.
-func (g *eventLoop) kill(reason Reason) {
+func (g *eventLoop) kill(reason ExitReason) {
 	if g.exitReason == "" {
 		g.exitReason = reason
 	}
@@ -246,7 +246,7 @@ func (g *eventLoop) terminate(timeout int64) {
 		g.kill(g.exitReason)
 		return
 	}
-	now := Now()
+	now := BoottimeNS()
 	g.killAt = min(g.killAt, now+min(timeout, Forever-1-now))
 	_ = g.child.signal(unix.SIGTERM)
 }

@@ -69,7 +69,7 @@ func redirectOutput(path string) error {
 }
 
 // startGuest checks the lease, spawns QEMU and hardens the guard.
-func startGuest(ctx context.Context, l *Launch, p *server, log *slog.Logger) (*eventLoop, error) {
+func startGuest(ctx context.Context, l *LaunchConfig, p *server, log *slog.Logger) (*eventLoop, error) {
 	bg, err := newBackground(log)
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func startGuest(ctx context.Context, l *Launch, p *server, log *slog.Logger) (*e
 	if err != nil {
 		return nil, err
 	}
-	if g.lease.isExpired(Now()) {
+	if g.lease.isExpired(BoottimeNS()) {
 		return nil, fmt.Errorf("start QEMU of %s: %w", l.Guest.Name, errPastDeadline)
 	}
 	sentinel, err := l.Sentinel.listen()
@@ -133,11 +133,11 @@ func (g *eventLoop) waitAndReap() (syscall.WaitStatus, bool) {
 	}
 }
 
-func newExitRecord(l *Launch) ExitRecord {
+func newExitRecord(l *LaunchConfig) ExitRecord {
 	return ExitRecord{LaunchID: l.ID, Guest: l.Guest, Epoch: l.Epoch, Time: time.Now().Truncate(time.Millisecond)}
 }
 
-func startFailureRecord(l *Launch, err error) *ExitRecord {
+func startFailureRecord(l *LaunchConfig, err error) *ExitRecord {
 	r := newExitRecord(l)
 	r.Code, r.Reason, r.Message = -1, ReasonFailed, err.Error()
 	if errors.Is(err, errPastDeadline) {

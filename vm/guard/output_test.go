@@ -8,10 +8,10 @@ import (
 )
 
 // noLogLauncher starts guards without redirecting their output to the guest's log, as systemd does.
-type noLogLauncher struct{ *SessionLauncher }
+type noLogLauncher struct{ *SetsidLauncher }
 
-func (w noLogLauncher) Launch(_ context.Context, exe, config string, _ Launch) (<-chan struct{}, error) {
-	return w.Run(os.DevNull, exe, "guard", config)
+func (w noLogLauncher) Launch(_ context.Context, exe, config string, _ LaunchConfig) (<-chan struct{}, error) {
+	return w.StartDetached(os.DevNull, exe, "guard", config)
 }
 
 func TestGuardOpensItsLog(t *testing.T) {

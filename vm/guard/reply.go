@@ -65,6 +65,6 @@ func decodeExit(fields []string) (ExitRecord, error) {
 	}
 	return ExitRecord{
 		PID: int(n[0]), Code: int(n[1]), Signal: int(n[2]),
-		Time: time.Unix(0, n[3]), Reason: Reason(fields[5]),
+		Time: time.Unix(0, n[3]), Reason: ExitReason(fields[5]),
 	}, nil
 }

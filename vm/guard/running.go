@@ -10,7 +10,7 @@ import (
 
 // ListRunning returns the configurations of all guards that run on this host as the current user,
 // regardless of which agent started them. It skips guards whose configuration is unreadable.
-func ListRunning() (launches []Launch) {
+func ListRunning() (configs []LaunchConfig) {
 	lines, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is valid
 	for _, path := range lines {
 		line, _ := os.ReadFile(path) // the process may have exited
@@ -22,10 +22,10 @@ func ListRunning() (launches []Launch) {
 			continue
 		}
 		if launch, err := readLaunch(args[2]); err == nil {
-			launches = append(launches, launch)
+			configs = append(configs, launch)
 		}
 	}
-	return launches
+	return configs
 }
 
 // isOwnProcess reports whether a /proc/PID directory belongs to the current user. The check keeps

@@ -104,7 +104,7 @@ func TestManyClientsAtOnce(t *testing.T) {
 
 // newTestLoop returns an event loop without a child process, and a function that sends the loop one
 // packet and returns the reply.
-func newTestLoop(t *testing.T, l *Launch) (*eventLoop, func(packet string) string) {
+func newTestLoop(t *testing.T, l *LaunchConfig) (*eventLoop, func(packet string) string) {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -140,7 +140,7 @@ func newTestLoop(t *testing.T, l *Launch) (*eventLoop, func(packet string) strin
 
 // A guard runs without garbage collection, so any allocation per message would be a leak.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
-	l := Launch{Epoch: 7, DeadlineNS: deadlineIn(time.Hour), Guest: Guest{UUID: "u"}, QMPSocket: "/q"}
+	l := LaunchConfig{Epoch: 7, DeadlineNS: deadlineIn(time.Hour), Guest: GuestIdentity{UUID: "u"}, QMPSocket: "/q"}
 	g, send := newTestLoop(t, &l)
 	g.child = &child{pid: os.Getpid(), pidfd: -1, taskDirFD: -1}
 	work := []request{
@@ -163,12 +163,12 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			g.enforceLease(Now())
+			g.enforceLease(BoottimeNS())
 			out, err := g.handleRequest(appendOK(g.out[:0], r.tag), p, &r)
 			if err != nil || len(out) == 0 {
 				t.Error(err)
 			}
-			g.handleTimeouts(Now())
+			g.handleTimeouts(BoottimeNS())
 		}
 	})
 	if allocs != 0 {

@@ -17,19 +17,19 @@ func isGuardGone(err error) bool {
 		errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist)
 }
 
-// SessionLauncher is the Launcher for hosts without systemd. It starts the guard in a new session,
+// SetsidLauncher is the Launcher for hosts without systemd. It starts the guard in a new session,
 // so signals for the agent's process group or terminal do not reach the guard. The zero value is
 // ready to use.
-type SessionLauncher struct{ children sync.WaitGroup }
+type SetsidLauncher struct{ children sync.WaitGroup }
 
 // Launch implements Launcher. The guard's output goes to the guest's log.
-func (s *SessionLauncher) Launch(_ context.Context, exe, config string, l Launch) (gone <-chan struct{}, err error) {
-	return s.Run(l.LogPath, exe, "guard", config)
+func (s *SetsidLauncher) Launch(_ context.Context, exe, configPath string, launch LaunchConfig) (gone <-chan struct{}, err error) {
+	return s.StartDetached(launch.LogPath, exe, "guard", configPath)
 }
 
-// Run starts exe in a new session and appends its output to logPath. gone is closed when the
+// StartDetached starts exe in a new session and appends its output to logPath. gone is closed when the
 // process has exited.
-func (s *SessionLauncher) Run(logPath, exe string, args ...string) (gone <-chan struct{}, err error) {
+func (s *SetsidLauncher) StartDetached(logPath, exe string, args ...string) (gone <-chan struct{}, err error) {
 	log, err := os.OpenFile(logPath, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open the log of %s: %w", args[0], err)
@@ -57,6 +57,6 @@ func (s *SessionLauncher) Run(logPath, exe string, args ...string) (gone <-chan 
 	return exited, nil
 }
 
-// Wait blocks until all guards started by s, and therefore their guests, have exited. An agent that
+// WaitForChildren blocks until all guards started by s, and therefore their guests, have exited. An agent that
 // leaves its guests running must not call it.
-func (s *SessionLauncher) Wait() { s.children.Wait() }
+func (s *SetsidLauncher) WaitForChildren() { s.children.Wait() }

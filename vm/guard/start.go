@@ -22,41 +22,41 @@ const (
 type Launcher interface {
 	// Launch returns once the process has started. gone is closed when the process exits, and is
 	// nil if the launcher does not track that.
-	Launch(ctx context.Context, exe, config string, l Launch) (gone <-chan struct{}, err error)
+	Launch(ctx context.Context, exe, config string, l LaunchConfig) (gone <-chan struct{}, err error)
 }
 
 // Start writes the configuration, launches a guard and waits until the guard responds. exe is the
 // vmctl binary. If QEMU cannot start or exits immediately, the error includes QEMU's last output.
 // Start fails with errPastDeadline if the lease expired first, and with ErrRunning if the guest
 // already has a guard; use Attach in that case.
-func Start(ctx context.Context, exe string, l Launch, launcher Launcher) (*Client, error) {
-	if l.ID == "" {
-		l.ID = rand.Text()
+func Start(ctx context.Context, exe string, config LaunchConfig, launcher Launcher) (*Client, error) {
+	if config.ID == "" {
+		config.ID = rand.Text()
 	}
 	fail := func(err error) (*Client, error) {
-		return nil, fmt.Errorf("start guest %s: %w", l.Guest.Name, err)
+		return nil, fmt.Errorf("start guest %s: %w", config.Guest.Name, err)
 	}
-	if err := l.Validate(); err != nil {
+	if err := config.Validate(); err != nil {
 		return fail(err)
 	}
-	if isGuardPresent(ctx, l) {
-		return fail(fmt.Errorf("%w (socket %s)", ErrRunning, l.Socket))
+	if isGuardPresent(ctx, config) {
+		return fail(fmt.Errorf("%w (socket %s)", ErrRunning, config.Socket))
 	}
-	if err := writeLaunch(l); err != nil {
+	if err := writeLaunch(config); err != nil {
 		return fail(err)
 	}
-	logOffset := fileSize(l.LogPath)
-	gone, err := launcher.Launch(ctx, exe, l.ConfigPath, l)
+	logOffset := fileSize(config.LogPath)
+	gone, err := launcher.Launch(ctx, exe, config.ConfigPath, config)
 	if err != nil {
-		if r, ok := launchExitRecord(l); ok {
+		if r, ok := launchExitRecord(config); ok {
 			err = startError(r) // the exit record is more specific than the launcher's error
 		}
 		return fail(err)
 	}
-	c, err := waitForGuard(ctx, l, gone, logOffset)
+	c, err := waitForGuard(ctx, config, gone, logOffset)
 	if err != nil {
 		if ctx.Err() != nil {
-			abortStart(ctx, l)
+			abortStart(ctx, config)
 		}
 		return fail(err)
 	}
@@ -65,7 +65,7 @@ func Start(ctx context.Context, exe string, l Launch, launcher Launcher) (*Clien
 
 // isGuardPresent reports whether a guard, even a stopped one, is listening on the socket. An
 // exiting guard may still accept a connection but then hangs up, so that case is retried.
-func isGuardPresent(ctx context.Context, l Launch) bool {
+func isGuardPresent(ctx context.Context, l LaunchConfig) bool {
 	ctx, cancel := context.WithTimeout(ctx, earlyExitTimeout)
 	defer cancel()
 	for {
@@ -87,7 +87,7 @@ func isGuardPresent(ctx context.Context, l Launch) bool {
 }
 
 // waitForGuard polls until the new guard responds and returns a client for it.
-func waitForGuard(ctx context.Context, l Launch, gone <-chan struct{}, logOffset int64) (*Client, error) {
+func waitForGuard(ctx context.Context, l LaunchConfig, gone <-chan struct{}, logOffset int64) (*Client, error) {
 	for {
 		c, err := dial(ctx, l)
 		if err == nil {
@@ -117,7 +117,7 @@ func waitForGuard(ctx context.Context, l Launch, gone <-chan struct{}, logOffset
 // abortStart kills whatever a canceled Start has launched. Otherwise a guest whose deadline is
 // Forever would keep running, although Start's caller believes that it is not. abortStart also
 // removes the configuration file, so a guard that has not read it yet cannot start.
-func abortStart(ctx context.Context, l Launch) {
+func abortStart(ctx context.Context, l LaunchConfig) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortStartTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
@@ -144,7 +144,7 @@ func abortStart(ctx context.Context, l Launch) {
 
 // verifyStart identifies the guard and briefly waits for an early QEMU failure. It closes c on
 // error.
-func verifyStart(ctx context.Context, c *Client, l Launch) (*Client, error) {
+func verifyStart(ctx context.Context, c *Client, l LaunchConfig) (*Client, error) {
 	s, err := c.identify(ctx)
 	if err == nil && s.LaunchID != l.ID {
 		err = fmt.Errorf("%w (pid %d)", ErrRunning, s.GuardPID)
@@ -174,7 +174,7 @@ func verifyStart(ctx context.Context, c *Client, l Launch) (*Client, error) {
 }
 
 // launchExitRecord returns the exit record of this launch and ignores records of earlier launches.
-func launchExitRecord(l Launch) (*ExitRecord, bool) {
+func launchExitRecord(l LaunchConfig) (*ExitRecord, bool) {
 	r, err := readExitRecord(l.ExitPath)
 	if err != nil || r.LaunchID != l.ID {
 		return nil, false

@@ -18,18 +18,18 @@ func TestStartFailures(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name     string
-		change   func(l *Launch)
+		change   func(l *LaunchConfig)
 		want     error
 		wantText string
-		reason   Reason
+		reason   ExitReason
 	}{
-		{"expired", func(l *Launch) { l.DeadlineNS = Now() - 1 }, errPastDeadline, "get a new one and start again", ReasonExpired},
-		{"no program", func(l *Launch) { l.Argv = []string{"qemu-system-none"} }, nil, "qemu-system-none", ReasonFailed},
-		{"QEMU fails", func(l *Launch) { l.Env = append(l.Env, "FAKE_EXIT=1") }, ErrGone, "cannot open disk", ReasonExited},
-		{"no log", func(l *Launch) { l.LogPath = "/nonexistent/log" }, nil, "/nonexistent/log", ""},
-		{"relative", func(l *Launch) { l.Socket = "guard.sock" }, nil, "absolute", ""},
-		{"long socket", func(l *Launch) { l.Socket = "/" + strings.Repeat("x", 120) }, nil, "longer than 107", ""},
-		{"no such directory", func(l *Launch) { l.Socket = "/nonexistent/guard.sock" }, nil, "/nonexistent", ""},
+		{"expired", func(l *LaunchConfig) { l.DeadlineNS = BoottimeNS() - 1 }, errPastDeadline, "get a new one and start again", ReasonExpired},
+		{"no program", func(l *LaunchConfig) { l.Argv = []string{"qemu-system-none"} }, nil, "qemu-system-none", ReasonFailed},
+		{"QEMU fails", func(l *LaunchConfig) { l.Env = append(l.Env, "FAKE_EXIT=1") }, ErrGone, "cannot open disk", ReasonExited},
+		{"no log", func(l *LaunchConfig) { l.LogPath = "/nonexistent/log" }, nil, "/nonexistent/log", ""},
+		{"relative", func(l *LaunchConfig) { l.Socket = "guard.sock" }, nil, "absolute", ""},
+		{"long socket", func(l *LaunchConfig) { l.Socket = "/" + strings.Repeat("x", 120) }, nil, "longer than 107", ""},
+		{"no such directory", func(l *LaunchConfig) { l.Socket = "/nonexistent/guard.sock" }, nil, "/nonexistent", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -96,7 +96,7 @@ func TestLimitsAndEnvironment(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, "NOTIFY_SOCKET=/run/systemd/notify")
 	score, nice := 250, 3
-	b.launch.Limits = Limits{OOMScoreAdj: &score, Nice: &nice}
+	b.launch.Limits = ProcessPriorities{OOMScoreAdj: &score, Nice: &nice}
 	b.start()
 	dir := "/proc/" + strconv.Itoa(b.client.PID())
 	if got, _ := os.ReadFile(dir + "/oom_score_adj"); strings.TrimSpace(string(got)) != "250" {
@@ -135,7 +135,7 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 		deadline := deadlineIn(200 * time.Millisecond)
 		if err := b.client.Claim(ctx, 9, deadline); err == nil {
 			break
-		} else if !errors.Is(err, errPastDeadline) || Now() < deadline {
+		} else if !errors.Is(err, errPastDeadline) || BoottimeNS() < deadline {
 			t.Fatal(err)
 		}
 	}
@@ -237,5 +237,5 @@ func TestCanceledStartKillsQEMU(t *testing.T) {
 		t.Fatal("it started")
 	}
 	b.waitUntil("QEMU is gone", func() bool { return fileSize(b.launch.ExitPath) > 0 })
-	b.launcher.Wait()
+	b.launcher.WaitForChildren()
 }

@@ -22,24 +22,24 @@ const (
 	unitUnloadPollInterval = 50 * time.Millisecond
 )
 
-// systemdConn is the subset of the systemd D-Bus API that UnitLauncher uses.
+// systemdConn is the subset of the systemd D-Bus API that SystemdLauncher uses.
 type systemdConn interface {
 	StartTransientUnitContext(ctx context.Context, name, mode string, properties []dbus.Property, result chan<- string) (int, error)
 	StopUnitContext(ctx context.Context, name, mode string, result chan<- string) (int, error)
 	Close()
 }
 
-// UnitLauncher is a Launcher that starts guards as transient systemd units. The zero value is not
+// SystemdLauncher is a Launcher that starts guards as transient systemd units. The zero value is not
 // usable; see DetectLauncher.
-type UnitLauncher struct {
+type SystemdLauncher struct {
 	dial func(context.Context) (systemdConn, error)
 }
 
 func dialSystemd(ctx context.Context) (systemdConn, error) { return dbus.NewWithContext(ctx) }
 
-// newUnitLauncher returns a UnitLauncher if systemd is the host's init and responds on D-Bus.
-// Otherwise the error gives the reason, and the caller should use a SessionLauncher.
-func newUnitLauncher(ctx context.Context) (*UnitLauncher, error) {
+// newSystemdLauncher returns a SystemdLauncher if systemd is the host's init and responds on D-Bus.
+// Otherwise the error gives the reason, and the caller should use a SetsidLauncher.
+func newSystemdLauncher(ctx context.Context) (*SystemdLauncher, error) {
 	// This is the check that sd_booted(3) makes.
 	if info, err := os.Lstat("/run/systemd/system"); err != nil || !info.IsDir() {
 		return nil, errors.New("systemd is not this host's init")
@@ -49,7 +49,7 @@ func newUnitLauncher(ctx context.Context) (*UnitLauncher, error) {
 		return nil, fmt.Errorf("systemd does not answer on D-Bus: %w", err)
 	}
 	m.Close()
-	return &UnitLauncher{dial: dialSystemd}, nil
+	return &SystemdLauncher{dial: dialSystemd}, nil
 }
 
 // unitName returns the name of a guest's unit: vmctl-guest-<first 8 characters of the
@@ -60,7 +60,7 @@ func unitName(uuid string) string {
 
 // Launch implements Launcher and returns once QEMU has been spawned. The returned channel is nil,
 // because systemd itself reports a failed start.
-func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch Launch) (gone <-chan struct{}, _ error) {
+func (l *SystemdLauncher) Launch(ctx context.Context, exe, configPath string, launch LaunchConfig) (gone <-chan struct{}, _ error) {
 	name := unitName(launch.Guest.UUID)
 	m, err := l.dial(ctx)
 	if err != nil {
@@ -68,7 +68,7 @@ func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch La
 	}
 	defer m.Close()
 	result := make(chan string, 1)
-	if err := startUnit(ctx, m, name, unitProperties(exe, config, &launch), result); err != nil {
+	if err := startUnit(ctx, m, name, unitProperties(exe, configPath, &launch), result); err != nil {
 		return nil, fmt.Errorf("start unit %s: %w", name, err)
 	}
 	select {
@@ -115,7 +115,7 @@ func startUnit(ctx context.Context, m systemdConn, name string, p []dbus.Propert
 	}
 }
 
-func unitProperties(exe, config string, l *Launch) []dbus.Property {
+func unitProperties(exe, config string, l *LaunchConfig) []dbus.Property {
 	set := func(name string, value any) dbus.Property {
 		return dbus.Property{Name: name, Value: godbus.MakeVariant(value)}
 	}

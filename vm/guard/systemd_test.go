@@ -41,8 +41,8 @@ func (f *fakeSystemd) StopUnitContext(_ context.Context, name, mode string, _ ch
 
 func (f *fakeSystemd) Close() { f.closed = true }
 
-var sampleLaunch = Launch{
-	Guest:   Guest{Name: "web", UUID: "8f2e7f70-0000-4000-8000-000000000001"},
+var sampleLaunch = LaunchConfig{
+	Guest:   GuestIdentity{Name: "web", UUID: "8f2e7f70-0000-4000-8000-000000000001"},
 	LogPath: "/log/qemu.log", StopTimeout: 30 * time.Second,
 }
 
@@ -66,7 +66,7 @@ func TestUnitLauncher(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := &fakeSystemd{answers: c.answers, result: c.result}
-				l := &UnitLauncher{dial: func(context.Context) (systemdConn, error) { return f, nil }}
+				l := &SystemdLauncher{dial: func(context.Context) (systemdConn, error) { return f, nil }}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				_, err := l.Launch(ctx, "/usr/bin/vmctl", "/run/g.json", sampleLaunch)
@@ -93,7 +93,7 @@ func TestOldSystemd(t *testing.T) {
 	// The rejected unit stays loaded for a moment.
 	exists := godbus.Error{Name: "org.freedesktop.systemd1.UnitExists"}
 	f := &fakeSystemd{answers: []error{refuse("ManagedOOMPreference"), exists, nil}, result: "done"}
-	l := &UnitLauncher{dial: func(context.Context) (systemdConn, error) { return f, nil }}
+	l := &SystemdLauncher{dial: func(context.Context) (systemdConn, error) { return f, nil }}
 	if _, err := l.Launch(t.Context(), "/usr/bin/vmctl", "/run/g.json", sampleLaunch); err != nil {
 		t.Fatal(err)
 	}

@@ -29,9 +29,9 @@ func KillUnresponsive(ctx context.Context, configPath string) error {
 	return nil
 }
 
-// UnresponsiveHint returns a message for the user about the unresponsive guard of the QEMU with
+// DescribeUnresponsive returns a message for the user about the unresponsive guard of the QEMU with
 // this pid.
-func UnresponsiveHint(qemuPID int) string {
+func DescribeUnresponsive(qemuPID int) string {
 	const text = "its guard does not answer"
 	if pid := parentPID(fmt.Sprintf("/proc/%d/stat", qemuPID)); pid > 1 {
 		return fmt.Sprintf("%s; if that process was stopped, resume it with `kill -CONT %d`", text, pid)
@@ -39,7 +39,7 @@ func UnresponsiveHint(qemuPID int) string {
 	return text
 }
 
-func killGuardAndChildren(ctx context.Context, l Launch) error {
+func killGuardAndChildren(ctx context.Context, l LaunchConfig) error {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unixpacket", l.Socket)
 	if err != nil {

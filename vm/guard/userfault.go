@@ -15,7 +15,7 @@ import (
 )
 
 // uffdModes lists the modes, indexed by their number on the wire.
-var uffdModes = [...]uffd.Mode{uffd.Async, uffd.Sync}
+var uffdModes = [...]uffd.WriteFaultMode{uffd.Async, uffd.Sync}
 
 // errDeferred means that the reply to a request will be sent later.
 var errDeferred = errors.New("the answer is deferred")
@@ -29,12 +29,12 @@ type userfault struct {
 	requested   bool   // the guard tries only once to create a userfaultfd inside QEMU
 	tag, serial uint64 // tag and connection of the request that waits for the userfaultfd to be created
 
-	supervised  uffd.Range // guest RAM whose writes wait for the agent's fault handler, in uffd.Sync mode
-	agentSerial uint64     // serial number of the connection of the agent that handles those faults
-	stallAt     int64      // when the agent is considered stalled, or Forever
+	supervised  uffd.AddressRange // guest RAM whose writes wait for the agent's fault handler, in uffd.Sync mode
+	agentSerial uint64            // serial number of the connection of the agent that handles those faults
+	stallAt     int64             // when the agent is considered stalled, or Forever
 }
 
-// injection is the result of uffd.Inject.
+// injection is the result of uffd.InjectIntoProcess.
 type injection struct{ fd int }
 
 // createUserfault starts to create a userfaultfd inside QEMU with ptrace. The work runs in the
@@ -46,7 +46,7 @@ func (g *eventLoop) createUserfault(p *clientConn, r *request) error {
 	g.userfault = userfault{fd: -1, stallAt: Forever, mode: r.args[0], requested: true, tag: r.tag, serial: p.serial}
 	pid, pidfd, mode := g.child.pid, g.child.pidfd, uffdModes[r.args[0]]
 	g.background.jobs <- func() {
-		fd, err := uffd.Inject(pid, pidfd, mode)
+		fd, err := uffd.InjectIntoProcess(pid, pidfd, mode)
 		if err != nil {
 			g.background.log.Warn("QEMU has no userfaultfd, so checkpoints hash all of its memory", "error", err)
 		}
@@ -90,7 +90,7 @@ func (g *eventLoop) unprotectMemory() {
 
 type unprotectRequest struct {
 	fd     int
-	memory uffd.Range
+	memory uffd.AddressRange
 }
 
 // runUserfaultWorker runs the operations that may block on QEMU's address space.
@@ -102,7 +102,7 @@ func (b *background) runUserfaultWorker(ctx context.Context) {
 		case job := <-b.jobs:
 			job()
 		case r := <-b.unprotectRequests:
-			if err := uffd.Release(r.fd, r.memory); err != nil {
+			if err := uffd.Unregister(r.fd, r.memory); err != nil {
 				b.log.Log(ctx, slog.LevelDebug, "cannot end the write protection of guest RAM", "error", err)
 			}
 		}
@@ -111,13 +111,13 @@ func (b *background) runUserfaultWorker(ctx context.Context) {
 
 // CreateUserfault asks the guard to create QEMU's userfaultfd, which is possible only once. Call it
 // before the guest first runs: for uffd.Sync, QEMU has /dev/userfaultfd open during the call.
-func (c *Client) CreateUserfault(ctx context.Context, mode uffd.Mode) error {
+func (c *Client) CreateUserfault(ctx context.Context, mode uffd.WriteFaultMode) error {
 	_, err := c.call(ctx, verbUffdCreate, uint64(slices.Index(uffdModes[:], mode)))
 	return err
 }
 
 // Userfault returns a duplicate of QEMU's userfaultfd.
-func (c *Client) Userfault(ctx context.Context) (*os.File, uffd.Mode, error) {
+func (c *Client) Userfault(ctx context.Context) (*os.File, uffd.WriteFaultMode, error) {
 	fields, err := c.call(ctx, verbUffd)
 	switch {
 	case errors.Is(err, errMalformed):
@@ -161,7 +161,7 @@ func (c *Client) dupGuardFD(guardFD int) (int, error) {
 // cannot hang, the guard lifts the range's write protection in these cases:
 //   - The guard freezes the guest or aborts a checkpoint pause.
 //   - This connection closes, or the call is not repeated.
-func (c *Client) Supervise(ctx context.Context, memory uffd.Range) error {
+func (c *Client) Supervise(ctx context.Context, memory uffd.AddressRange) error {
 	_, err := c.call(ctx, verbUffdSupervise, memory.Start, memory.Length)
 	return err
 }

@@ -26,9 +26,9 @@ type AccelDetector struct {
 // probe of at most three seconds. The cache is valid until the host reboots or its kernel, KVM
 // modules, QEMU or firmware change. An inconclusive result stays pending until ProbeUntilConclusive
 // resolves it. DetectAccel fails only if ctx ends or QEMU cannot be started.
-func DetectAccel(ctx context.Context, path, qemu, firmware string, log *slog.Logger) (*AccelDetector, error) {
-	return detectAccel(ctx, path, currentAccelCacheKey(ctx, qemu, firmware), kvmDeviceProblem("/dev/kvm") == "", log, func(ctx context.Context, timeout time.Duration) (AccelResult, error) {
-		return ProbeKVM(ctx, qemu, firmware, timeout)
+func DetectAccel(ctx context.Context, cachePath, qemuPath, firmwarePath string, log *slog.Logger) (*AccelDetector, error) {
+	return detectAccel(ctx, cachePath, currentAccelCacheKey(ctx, qemuPath, firmwarePath), kvmDeviceProblem("/dev/kvm") == "", log, func(ctx context.Context, timeout time.Duration) (AccelResult, error) {
+		return ProbeKVM(ctx, qemuPath, firmwarePath, timeout)
 	})
 }
 
@@ -70,19 +70,19 @@ func (d *AccelDetector) setResult(r AccelResult, timeout time.Duration) {
 	}
 }
 
-// Current returns the latest result without blocking.
-func (d *AccelDetector) Current() AccelResult {
+// LatestResult returns the latest result without blocking.
+func (d *AccelDetector) LatestResult() AccelResult {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.result
 }
 
-// Wait returns the latest result. If the result is inconclusive, the call first waits up to timeout
+// WaitForResult returns the latest result. If the result is inconclusive, the call first waits up to timeout
 // for ProbeUntilConclusive, which must be running, to resolve it. The call does not wait once a
 // probe with the longest timeout has been inconclusive. If the last probe failed for a transient
 // reason, the call first probes KVM again.
-func (d *AccelDetector) Wait(ctx context.Context, timeout time.Duration) AccelResult {
-	if d.Current().Passing {
+func (d *AccelDetector) WaitForResult(ctx context.Context, timeout time.Duration) AccelResult {
+	if d.LatestResult().Passing {
 		if err := d.probeAndCache(ctx, quickProbeTimeout); err != nil && ctx.Err() == nil {
 			d.log.Warn("cannot test KVM; will retry", "error", err)
 		}
@@ -98,16 +98,16 @@ func (d *AccelDetector) Wait(ctx context.Context, timeout time.Duration) AccelRe
 	case <-timer.C:
 	case <-ctx.Done():
 	}
-	return d.Current()
+	return d.LatestResult()
 }
 
-// Run probes KVM until the result is neither inconclusive nor a transient failure, or ctx ends. The
+// ProbeUntilConclusive probes KVM until the result is neither inconclusive nor a transient failure, or ctx ends. The
 // probe timeout grows while the result is inconclusive. The backoff between probes grows to ten
 // minutes, and is skipped while a caller is waiting for the result.
-func (d *AccelDetector) Run(ctx context.Context) {
+func (d *AccelDetector) ProbeUntilConclusive(ctx context.Context) {
 	const maxBackoff = 10 * time.Minute
 	timeout, backoff := quickProbeTimeout, quickProbeTimeout
-	for r := d.Current(); r.Pending || r.Passing; r = d.Current() {
+	for r := d.LatestResult(); r.Pending || r.Passing; r = d.LatestResult() {
 		timer := time.NewTimer(backoff)
 		select {
 		case <-timer.C:

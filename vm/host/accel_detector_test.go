@@ -52,7 +52,7 @@ func TestAccelResultIsCached(t *testing.T) {
 	var calls int
 	ask := func(s accelCacheKey) (AccelResult, error) {
 		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) { calls++; return verdict, fault })
-		return f.Current(), err
+		return f.LatestResult(), err
 	}
 	want := func(what string, s accelCacheKey, reason string, probes int) {
 		t.Helper()
@@ -113,7 +113,7 @@ func TestAccelResultIsNotCached(t *testing.T) {
 		for range 2 {
 			calls := 0
 			f, err := detectAccel(t.Context(), test.path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) { calls++; return test.result, test.err })
-			if r := f.Current(); calls != 1 || !errors.Is(err, test.err) || r != test.result {
+			if r := f.LatestResult(); calls != 1 || !errors.Is(err, test.err) || r != test.result {
 				t.Errorf("%s: got %+v, %v after %d trials", test.name, r, err, calls)
 			}
 		}
@@ -138,14 +138,14 @@ func TestDetectorRetriesUntilConclusive(t *testing.T) {
 			}
 			return AccelResult{Accel: KVM, Reason: "good"}, nil
 		})
-		if r := f.Current(); err != nil || !r.Pending || r.Accel != TCG {
+		if r := f.LatestResult(); err != nil || !r.Pending || r.Accel != TCG {
 			t.Fatalf("at first: got %+v, %v", r, err)
 		}
-		go f.Run(t.Context())
-		if r := f.Wait(t.Context(), time.Second); !r.Pending {
+		go f.ProbeUntilConclusive(t.Context())
+		if r := f.WaitForResult(t.Context(), time.Second); !r.Pending {
 			t.Errorf("after a second: got %+v", r)
 		}
-		if r := f.Wait(t.Context(), time.Hour); r.Accel != KVM || r.Pending {
+		if r := f.WaitForResult(t.Context(), time.Hour); r.Accel != KVM || r.Pending {
 			t.Errorf("after all: got %+v", r)
 		}
 		if want := []time.Duration{quickProbeTimeout, 3 * quickProbeTimeout, 9 * quickProbeTimeout}; !slices.Equal(timeouts, want) {
@@ -174,19 +174,19 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			go f.Run(t.Context())
+			go f.ProbeUntilConclusive(t.Context())
 			time.Sleep(time.Hour)
 			began := time.Now()
-			if r := f.Wait(t.Context(), time.Minute); r.Accel != TCG || time.Since(began) > 0 {
+			if r := f.WaitForResult(t.Context(), time.Minute); r.Accel != TCG || time.Since(began) > 0 {
 				t.Errorf("busy: %+v after %v", r, time.Since(began))
 			}
 			free.Store(true)
 			var r AccelResult
 			if asked {
-				r = f.Wait(t.Context(), time.Minute)
+				r = f.WaitForResult(t.Context(), time.Minute)
 			} else {
 				time.Sleep(11 * time.Minute)
-				r = f.Current()
+				r = f.LatestResult()
 			}
 			if r.Accel != KVM {
 				t.Errorf("free, asked %v: %+v", asked, r)
@@ -213,13 +213,13 @@ func TestWaitStopsBlockingAfterLongestProbe(t *testing.T) {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		go f.Run(ctx)
+		go f.ProbeUntilConclusive(ctx)
 		time.Sleep(time.Hour)
 		if n := probes.Load(); n < 8 || n > 12 {
 			t.Errorf("%d trials in an hour", n)
 		}
 		asked := time.Now()
-		if r := f.Wait(t.Context(), time.Minute); !r.Pending || time.Since(asked) > 0 {
+		if r := f.WaitForResult(t.Context(), time.Minute); !r.Pending || time.Since(asked) > 0 {
 			t.Errorf("got %+v after %v", r, time.Since(asked))
 		}
 		cancel()

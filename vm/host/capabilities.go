@@ -34,21 +34,21 @@ type QEMUCapabilities struct {
 	Vhost bool `msgpack:"vhost,omitempty"`
 }
 
-// CPU returns the CPU features of an accelerator.
-func (c QEMUCapabilities) CPU(accel string) CPUSupport {
+// CPUSupportFor returns the CPU features of an accelerator.
+func (c QEMUCapabilities) CPUSupportFor(accel string) CPUSupport {
 	if accel == "kvm" {
 		return c.KVM
 	}
 	return c.TCG
 }
 
-// IsMachineAtLeast reports whether a machine type has at least the version minQEMUVersion or, if it
+// IsMachineTypeAtLeast reports whether a machine type has at least the version minQEMUVersion or, if it
 // is a RHEL machine type, minRHELVersion.
-func IsMachineAtLeast(machine, qemu, rhel string) bool {
-	if strings.HasPrefix(machine, "pc-q35-rhel") {
-		return newerFirst(machine, "pc-q35-rhel"+rhel) <= 0
+func IsMachineTypeAtLeast(machineType, minQEMUVersion, minRHELVersion string) bool {
+	if strings.HasPrefix(machineType, "pc-q35-rhel") {
+		return newerFirst(machineType, "pc-q35-rhel"+minRHELVersion) <= 0
 	}
-	return newerFirst(machine, "pc-q35-"+qemu) <= 0
+	return newerFirst(machineType, "pc-q35-"+minQEMUVersion) <= 0
 }
 
 // QEMUProber queries and caches the capabilities of a QEMU binary. It queries again when an upgrade
@@ -69,8 +69,8 @@ type QEMUProber struct {
 }
 
 // NewQEMUProber returns a prober for the QEMU at program that also checks for the given devices.
-func NewQEMUProber(program string, devices []string) *QEMUProber {
-	return &QEMUProber{program: program, devices: devices}
+func NewQEMUProber(program string, devicesToCheck []string) *QEMUProber {
+	return &QEMUProber{program: program, devices: devicesToCheck}
 }
 
 const (
@@ -78,10 +78,10 @@ const (
 	qemuProbeRetryInterval = 5 * time.Second  // after a failed probe
 )
 
-// Current returns the capabilities of the currently installed QEMU, and probes the binary if it has
+// ProbeIfChanged returns the capabilities of the currently installed QEMU, and probes the binary if it has
 // changed. On error the result may be partial, and a later call probes again, because an upgrade
 // may be in progress.
-func (p *QEMUProber) Current() (QEMUCapabilities, error) {
+func (p *QEMUProber) ProbeIfChanged() (QEMUCapabilities, error) {
 	if p == nil {
 		return QEMUCapabilities{}, nil
 	}
@@ -120,9 +120,9 @@ func (p *QEMUProber) Cached() QEMUCapabilities {
 	return p.cached
 }
 
-// Run refreshes the cached capabilities periodically until ctx ends, so that they reflect QEMU
+// RefreshPeriodically refreshes the cached capabilities periodically until ctx ends, so that they reflect QEMU
 // upgrades.
-func (p *QEMUProber) Run(ctx context.Context) {
+func (p *QEMUProber) RefreshPeriodically(ctx context.Context) {
 	const interval = 10 * time.Second
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -132,7 +132,7 @@ func (p *QEMUProber) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		_, _ = p.Current() // a broken QEMU is reported when a guest starts
+		_, _ = p.ProbeIfChanged() // a broken QEMU is reported when a guest starts
 		timer.Reset(interval)
 	}
 }
@@ -151,7 +151,7 @@ func probeQEMU(program string, devices []string) (caps QEMUCapabilities, err err
 	caps.Machines = parseMachines(list("-machine"))
 	caps.Devices = parseDevices(list("-device"), devices)
 	caps.CPUs = parseCPUModels(list("-cpu"))
-	caps.TCG, _ = ProbeCPU(ctx, program, "tcg") // on failure, guests get BaselineCPU
+	caps.TCG, _ = probeCPU(ctx, program, "tcg") // on failure, guests get BaselineCPU
 	return caps, err
 }
 

@@ -18,7 +18,7 @@ const (
 // probeKernel adds the capabilities that depend on kernel modules, which may be loaded after the
 // agent has started. The caller must hold probeMu.
 func (p *QEMUProber) probeKernel(caps QEMUCapabilities) QEMUCapabilities {
-	needKVM, needVhost := !caps.KVM.Known() && exists(kvmDevice), !caps.Vhost && exists(VhostDevice)
+	needKVM, needVhost := !caps.KVM.IsReported() && exists(kvmDevice), !caps.Vhost && exists(VhostDevice)
 	if !needKVM && !needVhost || time.Since(p.lastKernelProbe) < kernelRetryInterval {
 		return caps
 	}
@@ -26,7 +26,7 @@ func (p *QEMUProber) probeKernel(caps QEMUCapabilities) QEMUCapabilities {
 	if needKVM {
 		ctx, cancel := context.WithTimeout(context.Background(), qemuProbeTimeout)
 		defer cancel()
-		caps.KVM, _ = ProbeCPU(ctx, p.program, "kvm") // on failure, guests get BaselineCPU
+		caps.KVM, _ = probeCPU(ctx, p.program, "kvm") // on failure, guests get BaselineCPU
 	}
 	caps.Vhost = caps.Vhost || canOpen(VhostDevice)
 	return caps

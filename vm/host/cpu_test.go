@@ -38,49 +38,49 @@ func TestExpand(t *testing.T) {
 		{"flags replace ours", "auto,smep=off,vendor=AuthenticAMD", []CPUSupport{xeon, epyc}, false, "x86-64-v3 with aes, pclmulqdq, spec-ctrl, smep=off, vendor=AuthenticAMD"},
 		{"a model of QEMU", "Haswell,+md-clear", []CPUSupport{xeon}, false, "Haswell,+md-clear"},
 	} {
-		target := CPUTarget{Hosts: test.hosts, KVM: !test.emulated}
-		model := target.Expand(test.asked)
-		if got := DescribeCPU(model); got != test.want {
+		target := ClusterCPUs{Hosts: test.hosts, KVM: !test.emulated}
+		model := target.ExpandModel(test.asked)
+		if got := DescribeCPUModel(model); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
-		if again := (CPUTarget{Hosts: []CPUSupport{atom}}).Expand(model); again != model {
+		if again := (ClusterCPUs{Hosts: []CPUSupport{atom}}).ExpandModel(model); again != model {
 			t.Errorf("%s: another host expands %q to %q", test.name, model, again)
 		}
 	}
-	if missing := atom.Missing(CPUTarget{}.Expand("x86-64-v3")); !slices.Contains(missing, "avx2") || slices.Contains(missing, "movbe") || atom.Level() != "x86-64-v2" {
-		t.Errorf("a host of level %s lacks %q", atom.Level(), missing)
+	if missing := atom.MissingFeatures(ClusterCPUs{}.ExpandModel("x86-64-v3")); !slices.Contains(missing, "avx2") || slices.Contains(missing, "movbe") || atom.HighestPSABILevel() != "x86-64-v2" {
+		t.Errorf("a host of level %s lacks %q", atom.HighestPSABILevel(), missing)
 	}
 }
 
 // The longest generated CPU model must fit in 512 bytes, the limit of a peer that runs the older
 // vmctl release 74ae0454.
 func TestLongestModelFits(t *testing.T) {
-	target := CPUTarget{Hosts: []CPUSupport{{vendorIntel, trackedFeatures(), 39}, {"AuthenticAMD", trackedFeatures(), 48}}, KVM: true}
-	if model := target.WithHyperV(target.WithPhysBits(target.Expand("x86-64-v4"))); len(model) > 512 {
+	target := ClusterCPUs{Hosts: []CPUSupport{{vendorIntel, trackedFeatures(), 39}, {"AuthenticAMD", trackedFeatures(), 48}}, KVM: true}
+	if model := target.AddHyperVFlags(target.LimitPhysBits(target.ExpandModel("x86-64-v4"))); len(model) > 512 {
 		t.Errorf("%d bytes: %s", len(model), model)
 	}
 }
 
 func TestWithHyperV(t *testing.T) {
-	known, unknown := CPUTarget{Hosts: []CPUSupport{fakeCPU(vendorIntel, 3)}}, CPUTarget{Hosts: []CPUSupport{fakeCPU(vendorIntel, 3), {}}}
-	if got := known.WithHyperV("Haswell"); !strings.Contains(got, ",hv-stimer") || known.WithHyperV(got) != got {
-		t.Errorf("got %q, and then %q", got, known.WithHyperV(got))
+	known, unknown := ClusterCPUs{Hosts: []CPUSupport{fakeCPU(vendorIntel, 3)}}, ClusterCPUs{Hosts: []CPUSupport{fakeCPU(vendorIntel, 3), {}}}
+	if got := known.AddHyperVFlags("Haswell"); !strings.Contains(got, ",hv-stimer") || known.AddHyperVFlags(got) != got {
+		t.Errorf("got %q, and then %q", got, known.AddHyperVFlags(got))
 	}
-	if got := unknown.WithHyperV("Haswell"); strings.Contains(got, "hv-synic") || !strings.Contains(got, "hv-time") {
+	if got := unknown.AddHyperVFlags("Haswell"); strings.Contains(got, "hv-synic") || !strings.Contains(got, "hv-time") {
 		t.Errorf("a peer that may not restore SynIC pages gets %q", got)
 	}
-	if got := known.WithHyperV("Haswell,hv_relaxed=off"); got != "Haswell,hv_relaxed=off" {
+	if got := known.AddHyperVFlags("Haswell,hv_relaxed=off"); got != "Haswell,hv_relaxed=off" {
 		t.Errorf("the user's choice became %q", got)
 	}
 }
 
 func TestCheckCPUCompatibility(t *testing.T) {
 	zero, one := uint32(0), uint32(1)
-	words := func(subleaf *uint32, name string, bits uint32) []FeatureWord {
-		return []FeatureWord{{EAX: 7, ECX: subleaf, Register: name, Features: bits}}
+	words := func(subleaf *uint32, name string, bits uint32) []CPUIDFeatureWord {
+		return []CPUIDFeatureWord{{EAX: 7, ECX: subleaf, Register: name, Features: bits}}
 	}
 	const avx2, unnamed = 1 << 5, 1 << 0
-	saved := CPUID{Vendor: vendorIntel, Words: append(words(&zero, "EBX", avx2|unnamed), FeatureWord{EAX: 1, Register: "EDX", Features: 1 << 28})}
+	saved := CPUID{Vendor: vendorIntel, Words: append(words(&zero, "EBX", avx2|unnamed), CPUIDFeatureWord{EAX: 1, Register: "EDX", Features: 1 << 28})}
 	for name, test := range map[string]struct {
 		here CPUID
 		want string
@@ -114,10 +114,10 @@ func TestSynICAddresses(t *testing.T) {
 }
 
 func TestWithPhysBits(t *testing.T) {
-	narrow, wide := CPUTarget{Hosts: []CPUSupport{{PhysBits: 46}, {PhysBits: 39}}}, CPUTarget{Hosts: []CPUSupport{{PhysBits: 46}, {}}}
+	narrow, wide := ClusterCPUs{Hosts: []CPUSupport{{PhysBits: 46}, {PhysBits: 39}}}, ClusterCPUs{Hosts: []CPUSupport{{PhysBits: 46}, {}}}
 	for model, want := range map[string]string{"Haswell": "Haswell,phys-bits=39", "max,host-phys-bits=on": "max,host-phys-bits=on", "qemu64,phys_bits=36": "qemu64,phys_bits=36"} {
-		if got := narrow.WithPhysBits(model); got != want || wide.WithPhysBits(model) != model {
-			t.Errorf("%s became %s, and on wide hosts %s", model, got, wide.WithPhysBits(model))
+		if got := narrow.LimitPhysBits(model); got != want || wide.LimitPhysBits(model) != model {
+			t.Errorf("%s became %s, and on wide hosts %s", model, got, wide.LimitPhysBits(model))
 		}
 	}
 	if bits := PhysBits(); bits < 32 || bits > 57 {

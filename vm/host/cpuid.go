@@ -16,29 +16,29 @@ var ErrIncompatibleCPU = errors.New("the CPU is incompatible")
 // CPUID describes the CPU as a guest sees it.
 type CPUID struct {
 	// Vendor is empty if it comes from a peer that runs the older vmctl release 74ae0454.
-	Vendor string        `json:"vendor,omitempty"`
-	Words  []FeatureWord `json:"words"`
+	Vendor string             `json:"vendor,omitempty"`
+	Words  []CPUIDFeatureWord `json:"words"`
 	// PhysBits is the physical address width that the guest can use. It is 0 if it comes from a
 	// peer that runs the older vmctl release 74ae0454.
 	PhysBits int `json:"phys_bits,omitempty"`
 }
 
-// FeatureWord is one CPUID output register, as in QEMU's feature-words property.
-type FeatureWord struct {
+// CPUIDFeatureWord is one CPUID output register, as in QEMU's feature-words property.
+type CPUIDFeatureWord struct {
 	EAX      uint32  `json:"cpuid-input-eax" msgpack:"eax"`
 	ECX      *uint32 `json:"cpuid-input-ecx,omitempty" msgpack:"ecx"`
 	Register string  `json:"cpuid-register" msgpack:"register"`
 	Features uint32  `json:"features" msgpack:"features"`
 }
 
-// cpuidRegister identifies a FeatureWord. subleaf is -1 for a leaf without subleaves.
+// cpuidRegister identifies a CPUIDFeatureWord. subleaf is -1 for a leaf without subleaves.
 type cpuidRegister struct {
 	leaf    uint32
 	subleaf int64
 	name    string
 }
 
-func (w FeatureWord) register() cpuidRegister {
+func (w CPUIDFeatureWord) register() cpuidRegister {
 	if w.ECX == nil {
 		return cpuidRegister{w.EAX, -1, w.Register}
 	}
@@ -70,7 +70,7 @@ var featureNames = map[cpuidRegister]map[int]string{
 }
 
 // QueryCPUID returns the CPUID of QEMU's first vCPU.
-func QueryCPUID(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, err error) {
+func QueryCPUID(ctx context.Context, monitor qmp.Executor, usesKVM bool) (id CPUID, err error) {
 	var cpus []struct {
 		Path string `json:"qom-path"`
 	}
@@ -85,7 +85,7 @@ func QueryCPUID(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, 
 	if err != nil {
 		return CPUID{}, fmt.Errorf("query the guest's CPU features: %w", err)
 	}
-	if kvm && PhysBits() != 0 {
+	if usesKVM && PhysBits() != 0 {
 		id.PhysBits = min(id.PhysBits, PhysBits())
 	}
 	for i, w := range id.Words { // clear the topology bits, because a peer that runs vmctl 0.1.0 compares every bit

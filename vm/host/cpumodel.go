@@ -60,12 +60,14 @@ type CPUSupport struct {
 	PhysBits int `msgpack:"phys_bits,omitempty"`
 }
 
-// Known reports whether the host has reported its features.
-func (s CPUSupport) Known() bool { return s.Vendor != "" }
+// IsReported reports whether the host has reported its features.
+func (s CPUSupport) IsReported() bool { return s.Vendor != "" }
 
-// Level returns the name of the highest x86-64 level that the host fully supports, such as
+// HighestPSABILevel returns the name of the highest x86-64 level that the host fully supports, such as
 // "x86-64-v3".
-func (s CPUSupport) Level() string { return cpuLevels[highestLevel(len(cpuLevels)-1, s.has)].name }
+func (s CPUSupport) HighestPSABILevel() string {
+	return cpuLevels[highestLevel(len(cpuLevels)-1, s.has)].name
+}
 
 func (s CPUSupport) has(feature string) bool { return slices.Contains(s.Features, feature) }
 
@@ -77,31 +79,31 @@ func highestLevel(limit int, has func(string) bool) (i int) {
 	return i
 }
 
-// CPUTarget is the set of hosts that a guest's CPU model must work on. This host comes first.
-type CPUTarget struct {
+// ClusterCPUs is the set of hosts that a guest's CPU model must work on. This host comes first.
+type ClusterCPUs struct {
 	Hosts []CPUSupport
 	KVM   bool
 }
 
-// Known reports whether all hosts have reported their features.
-func (t CPUTarget) Known() bool {
-	return len(t.Hosts) > 0 && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.Known() })
+// AllReported reports whether all hosts have reported their features.
+func (t ClusterCPUs) AllReported() bool {
+	return len(t.Hosts) > 0 && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.IsReported() })
 }
 
 // allSupport reports whether every host is known to support the feature.
-func (t CPUTarget) allSupport(feature string) bool {
-	return t.Known() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
+func (t ClusterCPUs) allSupport(feature string) bool {
+	return t.AllReported() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
 }
 
-// Expand turns "", AutoCPU or a level name such as x86-64-v3 into a QEMU CPU model, and keeps any
+// ExpandModel turns "", AutoCPU or a level name such as x86-64-v3 into a QEMU CPU model, and keeps any
 // flags that follow the name. It returns any other model unchanged.
-func (t CPUTarget) Expand(model string) string {
+func (t ClusterCPUs) ExpandModel(model string) string {
 	name, flags, _ := strings.Cut(model, ",")
 	name, withAES := strings.CutSuffix(strings.ToLower(name), "-aes") // Proxmox's spelling
 	index := slices.IndexFunc(cpuLevels, func(l cpuLevel) bool { return l.name == name })
 	var expanded string
-	switch auto := IsAutoCPU(model); {
-	case auto && !t.Known():
+	switch auto := IsAutoCPUModel(model); {
+	case auto && !t.AllReported():
 		expanded = BaselineCPU
 	case auto:
 		expanded = t.buildModel(highestLevel(maxAutoLevel, t.allSupport), false)
@@ -119,8 +121,8 @@ func (t CPUTarget) Expand(model string) string {
 	return strings.Join(append(parts, userFlags...), ",")
 }
 
-// IsAutoCPU reports whether a CPU model leaves the choice of the x86-64 level to vmctl.
-func IsAutoCPU(model string) bool {
+// IsAutoCPUModel reports whether a CPU model leaves the choice of the x86-64 level to vmctl.
+func IsAutoCPUModel(model string) bool {
 	name, _, _ := strings.Cut(model, ",")
 	return model == "" || strings.EqualFold(name, AutoCPU)
 }
@@ -132,11 +134,11 @@ func propertyOf(flag string) string {
 }
 
 // MixesVendors reports whether the hosts' CPUs are known to come from different vendors.
-func (t CPUTarget) MixesVendors() bool {
-	return t.Known() && slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return s.Vendor != t.Hosts[0].Vendor })
+func (t ClusterCPUs) MixesVendors() bool {
+	return t.AllReported() && slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return s.Vendor != t.Hosts[0].Vendor })
 }
 
-func (t CPUTarget) buildModel(index int, withAES bool) string {
+func (t ClusterCPUs) buildModel(index int, withAES bool) string {
 	parts := []string{baseCPUModel}
 	for _, l := range cpuLevels[:index+1] {
 		for _, feature := range l.adds {
@@ -175,11 +177,11 @@ func parseCPUFlags(model string) (features, others []string, ok bool) {
 	return features, others, parts[0] == baseCPUModel
 }
 
-// Missing returns the features of the model's x86-64 level that the host lacks. It returns nil if
+// MissingFeatures returns the features of the model's x86-64 level that the host lacks. It returns nil if
 // the host's features are unknown, or if the model was not produced by ExpandModel.
-func (s CPUSupport) Missing(model string) (missing []string) {
+func (s CPUSupport) MissingFeatures(model string) (missing []string) {
 	features, _, ok := parseCPUFlags(model)
-	if !ok || !s.Known() {
+	if !ok || !s.IsReported() {
 		return nil
 	}
 	for _, l := range cpuLevels {
@@ -192,9 +194,9 @@ func (s CPUSupport) Missing(model string) (missing []string) {
 	return missing
 }
 
-// DescribeCPU returns a short, readable form of a QEMU CPU model string, such as "x86-64-v3 with
+// DescribeCPUModel returns a short, readable form of a QEMU CPU model string, such as "x86-64-v3 with
 // aes, pcid, Hyper-V enlightenments".
-func DescribeCPU(model string) string {
+func DescribeCPUModel(model string) string {
 	features, others, ok := parseCPUFlags(model)
 	if !ok {
 		return model
@@ -204,7 +206,7 @@ func DescribeCPU(model string) string {
 		features = slices.DeleteFunc(features, func(f string) bool { return slices.Contains(l.adds, f) })
 	}
 	features = append(features, slices.DeleteFunc(others, isHyperV)...)
-	if HasHyperV(model) {
+	if HasHyperVFlags(model) {
 		features = append(features, "Hyper-V enlightenments")
 	}
 	if len(features) == 0 {
@@ -222,21 +224,23 @@ const (
 	hyperVTimers = ",hv-vpindex,hv-runtime,hv-synic,hv-stimer,hv-ipi"
 )
 
-// WithHyperV adds the Hyper-V enlightenments to a model, unless the user has set any. The synthetic
+// AddHyperVFlags adds the Hyper-V enlightenments to a model, unless the user has set any. The synthetic
 // timers need Hyper-V's synthetic interrupt controller (SynIC), whose pages older vmctl releases
 // cannot restore. Those releases report no CPU features either, so the timers are added only if all
 // hosts have reported theirs.
-func (t CPUTarget) WithHyperV(model string) string {
+func (t ClusterCPUs) AddHyperVFlags(model string) string {
 	switch {
-	case HasHyperV(model):
+	case HasHyperVFlags(model):
 		return model
-	case t.Known():
+	case t.AllReported():
 		return model + hyperVClock + hyperVTimers
 	}
 	return model + hyperVClock
 }
 
-// HasHyperV reports whether the model sets a Hyper-V enlightenment.
-func HasHyperV(model string) bool { return slices.ContainsFunc(strings.Split(model, ","), isHyperV) }
+// HasHyperVFlags reports whether the model sets a Hyper-V enlightenment.
+func HasHyperVFlags(model string) bool {
+	return slices.ContainsFunc(strings.Split(model, ","), isHyperV)
+}
 
 func isHyperV(flag string) bool { return strings.HasPrefix(propertyOf(flag), "hv-") }

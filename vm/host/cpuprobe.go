@@ -16,15 +16,15 @@ const probeCommands = `{"execute":"qmp_capabilities"}
 {"execute":"quit"}
 `
 
-// ProbeCPU starts QEMU without a machine and returns the CPU features that accel supports on this
+// probeCPU starts QEMU without a machine and returns the CPU features that accel supports on this
 // host.
-func ProbeCPU(ctx context.Context, program, accel string) (CPUSupport, error) {
+func probeCPU(ctx context.Context, program, accel string) (CPUSupport, error) {
 	qemu := exec.CommandContext(ctx, program, "-machine", "none", "-accel", accel, "-nodefaults", "-no-user-config", "-display", "none", "-qmp", "stdio")
 	qemu.Stdin = strings.NewReader(probeCommands)
 	var stderr bytes.Buffer
 	qemu.Stderr = &stderr
 	out, err := qemu.Output()
-	if support := parseCPUSupport(out); support.Known() {
+	if support := parseCPUSupport(out); support.IsReported() {
 		if accel == "kvm" {
 			support.PhysBits = PhysBits()
 		}

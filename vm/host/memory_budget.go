@@ -29,13 +29,13 @@ const (
 
 // DefaultMemoryReserve returns how much of a host's memory to keep free: 5%, clamped to between 256
 // MiB and 2 GiB, and at most a quarter of the total.
-func DefaultMemoryReserve(total int64) int64 {
-	return min(max(total/20, 256*mib), 2*gib, total/4)
+func DefaultMemoryReserve(totalBytes int64) int64 {
+	return min(max(totalBytes/20, 256*mib), 2*gib, totalBytes/4)
 }
 
-// MemoryBudget decides which of the copies of guest RAM that checkpoints need this host can afford.
+// RAMCopyBudget decides which of the copies of guest RAM that checkpoints need this host can afford.
 // It is safe for concurrent use.
-type MemoryBudget struct {
+type RAMCopyBudget struct {
 	reserve int64 // new copies must leave this much free; eviction starts below half of it
 
 	mu           sync.Mutex
@@ -44,9 +44,9 @@ type MemoryBudget struct {
 	backoffs     map[string]evictionBackoff // guests whose copy was evicted
 }
 
-// NewMemoryBudget returns a budget that keeps reserve bytes of the host's memory free.
-func NewMemoryBudget(reserve int64) *MemoryBudget {
-	return &MemoryBudget{reserve: reserve, backoffs: map[string]evictionBackoff{}}
+// NewRAMCopyBudget returns a budget that keeps reserve bytes of the host's memory free.
+func NewRAMCopyBudget(reserveBytes int64) *RAMCopyBudget {
+	return &RAMCopyBudget{reserve: reserveBytes, backoffs: map[string]evictionBackoff{}}
 }
 
 // evictionBackoff is a period after an eviction during which a guest gets no new copy of its RAM.
@@ -61,24 +61,24 @@ type RAMCopy struct {
 	Bytes int64
 }
 
-// Reserve returns the number of bytes that the budget keeps free.
-func (b *MemoryBudget) Reserve() int64 { return b.reserve }
+// ReservedBytes returns the number of bytes that the budget keeps free.
+func (b *RAMCopyBudget) ReservedBytes() int64 { return b.reserve }
 
-// Update records the available memory. If memory is short, it returns the copy that the caller must
+// UpdateAndPickVictim records the available memory. If memory is short, it returns the copy that the caller must
 // evict: the largest, because that frees the most.
-func (b *MemoryBudget) Update(now time.Time, available int64, held []RAMCopy) (victim RAMCopy, evict bool) {
+func (b *RAMCopyBudget) UpdateAndPickVictim(now time.Time, availableBytes int64, copies []RAMCopy) (victim RAMCopy, evict bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.available = available
+	b.available = availableBytes
 	for guest, w := range b.backoffs {
 		if now.Sub(w.until) > evictionBackoffReset {
 			delete(b.backoffs, guest)
 		}
 	}
-	if available >= b.reserve/2 || now.Sub(b.lastEviction) < evictionInterval {
+	if availableBytes >= b.reserve/2 || now.Sub(b.lastEviction) < evictionInterval {
 		return RAMCopy{}, false
 	}
-	for _, c := range held {
+	for _, c := range copies {
 		if c.Bytes > victim.Bytes {
 			victim = c
 		}
@@ -91,10 +91,10 @@ func (b *MemoryBudget) Update(now time.Time, available int64, held []RAMCopy) (v
 	return victim, true
 }
 
-// Allowance returns by how many more bytes the copy of a guest's RAM may grow. A negative result
+// BytesAllowed returns by how many more bytes the copy of a guest's RAM may grow. A negative result
 // means that the copy must be dropped. A new copy must leave the whole reserve free. An existing
 // copy, even a partial one, must leave only half of it free.
-func (b *MemoryBudget) Allowance(guest string, hasCopy bool, now time.Time) int64 {
+func (b *RAMCopyBudget) BytesAllowed(guest string, hasCopy bool, now time.Time) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if now.Before(b.backoffs[guest].until) {

@@ -44,20 +44,20 @@ func TestAvailableMemory(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		got, err := System{root}.AvailableMemory()
+		got, err := KernelFiles{root}.AvailableMemoryBytes()
 		if got != c.want || (err != nil) != c.fails {
 			t.Errorf("%s: %d, %v; want %d", name, got, err, c.want)
 		}
 	}
 }
 
-// AvailableMemory returns a plausible value on this host.
+// AvailableMemoryBytes returns a plausible value on this host.
 func TestAvailableMemoryOnThisHost(t *testing.T) {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
 		t.Fatal(err)
 	}
-	got, err := System{}.AvailableMemory()
+	got, err := KernelFiles{}.AvailableMemoryBytes()
 	if err != nil || got <= 0 || got > int64(info.Totalram)*int64(info.Unit) {
 		t.Errorf("%d of %d bytes, %v", got, info.Totalram, err)
 	}

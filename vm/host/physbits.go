@@ -30,24 +30,24 @@ var PhysBits = sync.OnceValue(func() (bits int) {
 	return bits
 })
 
-// WithPhysBits limits a CPU model to a host's physical address width, unless the model already sets
+// LimitPhysBits limits a CPU model to a host's physical address width, unless the model already sets
 // a width.
-func WithPhysBits(model string, bits int) string {
-	parts := strings.Split(model, ",")
+func LimitPhysBits(cpuModel string, hostPhysBits int) string {
+	parts := strings.Split(cpuModel, ",")
 	sets := func(flag string) bool { return strings.Contains(propertyOf(flag), "phys-bits") }
-	if bits == 0 || bits >= defaultPhysBits || parts[0] == "host" || slices.ContainsFunc(parts[1:], sets) {
-		return model
+	if hostPhysBits == 0 || hostPhysBits >= defaultPhysBits || parts[0] == "host" || slices.ContainsFunc(parts[1:], sets) {
+		return cpuModel
 	}
-	return fmt.Sprintf("%s,phys-bits=%d", model, bits)
+	return fmt.Sprintf("%s,phys-bits=%d", cpuModel, hostPhysBits)
 }
 
-// WithPhysBits limits a CPU model to the smallest physical address width among the hosts.
-func (t CPUTarget) WithPhysBits(model string) string {
-	bits := defaultPhysBits
+// LimitPhysBits limits a CPU model to the smallest physical address width among the hosts.
+func (t ClusterCPUs) LimitPhysBits(cpuModel string) string {
+	hostPhysBits := defaultPhysBits
 	for _, s := range t.Hosts {
 		if s.PhysBits != 0 {
-			bits = min(bits, s.PhysBits)
+			hostPhysBits = min(hostPhysBits, s.PhysBits)
 		}
 	}
-	return WithPhysBits(model, bits)
+	return LimitPhysBits(cpuModel, hostPhysBits)
 }

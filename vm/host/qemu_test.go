@@ -12,11 +12,11 @@ import (
 const qemu = "qemu-system-x86_64"
 
 func TestProbeCPU(t *testing.T) {
-	support, err := ProbeCPU(t.Context(), qemu, "tcg")
-	if err != nil || support.Level() != "x86-64-v3" || !support.has("aes") {
+	support, err := probeCPU(t.Context(), qemu, "tcg")
+	if err != nil || support.HighestPSABILevel() != "x86-64-v3" || !support.has("aes") {
 		t.Errorf("QEMU emulates %+v: %v", support, err)
 	}
-	if _, err := ProbeCPU(t.Context(), qemu, "none-such"); err == nil || !strings.Contains(err.Error(), "none-such") {
+	if _, err := probeCPU(t.Context(), qemu, "none-such"); err == nil || !strings.Contains(err.Error(), "none-such") {
 		t.Errorf("an unknown accelerator: %v", err)
 	}
 }
@@ -38,7 +38,7 @@ func TestFeatureNames(t *testing.T) {
 		out, err := cmd.Output()
 		var got uint32
 		for line := range bytes.Lines(out) {
-			var reply struct{ Return []FeatureWord }
+			var reply struct{ Return []CPUIDFeatureWord }
 			_ = json.Unmarshal(line, &reply) // the other replies are not lists
 			for _, w := range reply.Return {
 				if w.register() == r {

@@ -26,25 +26,25 @@ const (
 // synicBlock matches QEMU's names for the RAM blocks of a SynIC.
 var synicBlock = regexp.MustCompile(`^synic-[0-9]+-(msg|event)-page$`)
 
-// IsSynICBlock reports whether a QEMU RAM block belongs to Hyper-V's synthetic interrupt controller
+// IsSynICRAMBlock reports whether a QEMU RAM block belongs to Hyper-V's synthetic interrupt controller
 // (SynIC).
-func IsSynICBlock(name string) bool { return synicBlock.MatchString(name) }
+func IsSynICRAMBlock(name string) bool { return synicBlock.MatchString(name) }
 
-// SynIC reads the message and event pages of Hyper-V's synthetic interrupt controller. QEMU keeps
+// SynICPageReader reads the message and event pages of Hyper-V's synthetic interrupt controller. QEMU keeps
 // them in separate RAM blocks, which are in neither the guest's RAM file nor the device state.
 // Without them a resumed Windows guest would lose a pending timer message. The zero value is ready
 // to use.
-type SynIC struct {
+type SynICPageReader struct {
 	process *os.File
 	mapped  []int64          // guest physical addresses of the pages at the last ReadPages
 	blocks  map[string]int64 // host virtual addresses in QEMU, by RAM block name
 }
 
-// Read returns the contents of the SynIC pages that the guest has mapped, by the name of their RAM
+// ReadPages returns the contents of the SynIC pages that the guest has mapped, by the name of their RAM
 // block. The guest must not have run since deviceState was saved.
-func (s *SynIC) Read(ctx context.Context, monitor qmp.Executor, pid int, state []byte) (map[string][]byte, error) {
-	if mapped := synicAddresses(state); !slices.Equal(mapped, s.mapped) {
-		if err := s.locate(ctx, monitor, pid, mapped); err != nil {
+func (s *SynICPageReader) ReadPages(ctx context.Context, monitor qmp.Executor, qemuPID int, deviceState []byte) (map[string][]byte, error) {
+	if mapped := synicAddresses(deviceState); !slices.Equal(mapped, s.mapped) {
+		if err := s.locate(ctx, monitor, qemuPID, mapped); err != nil {
 			return nil, fmt.Errorf("find the guest's SynIC pages: %w", err)
 		}
 	}
@@ -58,7 +58,7 @@ func (s *SynIC) Read(ctx context.Context, monitor qmp.Executor, pid int, state [
 	return pages, nil
 }
 
-func (s *SynIC) locate(ctx context.Context, monitor qmp.Executor, pid int, mapped []int64) (err error) {
+func (s *SynICPageReader) locate(ctx context.Context, monitor qmp.Executor, pid int, mapped []int64) (err error) {
 	if s.process == nil { // open first: a later QMP reply proves that the pid was still QEMU's
 		if s.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
 			return err
@@ -70,7 +70,7 @@ func (s *SynIC) locate(ctx context.Context, monitor qmp.Executor, pid int, mappe
 		if err != nil && !errors.Is(err, qmp.ErrNotMapped) {
 			return err
 		}
-		if IsSynICBlock(name) { // other bytes of the device state can look like synicSection by chance
+		if IsSynICRAMBlock(name) { // other bytes of the device state can look like synicSection by chance
 			blocks[name] = at
 		}
 	}
@@ -99,10 +99,10 @@ func synicAddresses(state []byte) (addresses []int64) {
 
 // Close closes the handle on QEMU's memory and discards the cached page locations. Also call it
 // after vCPU hotplug or unplug.
-func (s *SynIC) Close() (err error) {
+func (s *SynICPageReader) Close() (err error) {
 	if s.process != nil {
 		err = s.process.Close()
 	}
-	*s = SynIC{}
+	*s = SynICPageReader{}
 	return err
 }

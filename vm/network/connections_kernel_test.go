@@ -281,9 +281,9 @@ func (w *testNet) setAttached(up bool) {
 }
 
 // run runs a tracker on the host until the test ends. It returns once the tracker is capturing.
-func (w *testNet) run(t *testing.T, resumed *ResumeInfo) *ConnTracker {
+func (w *testNet) run(t *testing.T, resumed *CheckpointResume) *ConnTracker {
 	t.Helper()
-	tracker := NewConnTracker(TrackerConfig{Taps: []string{"", guestTap}, Resumed: resumed, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	tracker := NewConnTracker(ConnTrackerConfig{Taps: []string{"", guestTap}, Resumed: resumed, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	ctx, cancel := context.WithCancel(t.Context())
 	done, began := make(chan struct{}), make(chan struct{})
 	tracker.open = func(tap string, all bool) (s *packetSocket, err error) {
@@ -305,7 +305,7 @@ func (w *testNet) run(t *testing.T, resumed *ResumeInfo) *ConnTracker {
 func (w *ConnTracker) waitForConns(t *testing.T, number int) []byte {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {
-		list := w.List()
+		list := w.EncodedConnections()
 		open, err := decodeConns(list)
 		if err == nil && len(open[1]) == number {
 			return list
@@ -374,7 +374,7 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 				}
 			})
 			resumed := time.Now()
-			w.run(t, &ResumeInfo{Connections: list, WaitRunning: func(context.Context) error { return nil }, OnReset: func(n int) { ended.Add(int64(n)) }})
+			w.run(t, &CheckpointResume{Connections: list, WaitRunning: func(context.Context) error { return nil }, OnReset: func(n int) { ended.Add(int64(n)) }})
 			late.expectRead(late.guest, "late") // the client retransmitted in time, so the connection was not reset
 			for _, c := range []*kernelConn{answered, busy, asked} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))

@@ -10,17 +10,17 @@ import (
 	"time"
 )
 
-// TrackerConfig describes the running guest whose connections a ConnTracker follows.
-type TrackerConfig struct {
+// ConnTrackerConfig describes the running guest whose connections a ConnTracker follows.
+type ConnTrackerConfig struct {
 	Taps  []string       // by NIC index; empty for a NIC without a tap
 	VLANs map[string]int // VLAN ID by tap name
 	// Resumed is set for a guest that was resumed from a checkpoint.
-	Resumed *ResumeInfo
+	Resumed *CheckpointResume
 	Log     *slog.Logger
 }
 
-// ResumeInfo describes the resume of a guest from a checkpoint.
-type ResumeInfo struct {
+// CheckpointResume describes the resume of a guest from a checkpoint.
+type CheckpointResume struct {
 	// Connections lists the guest's open TCP connections, as EncodedConnections returned them at
 	// the checkpoint or later. It is empty if nothing is known.
 	Connections []byte
@@ -46,7 +46,7 @@ var reportDelays = []time.Duration{3 * time.Second, detectionPeriod}
 // ConnTracker tracks the open TCP connections of one running guest and resets those that a resume
 // has broken.
 type ConnTracker struct {
-	config TrackerConfig
+	config ConnTrackerConfig
 	nics   []trackedNIC
 	resets atomic.Int64
 	open   func(tap string, all bool) (*packetSocket, error) // openCapture; replaced in tests
@@ -61,7 +61,7 @@ type trackedNIC struct {
 }
 
 // NewConnTracker returns a tracker that captures nothing until its Run method is called.
-func NewConnTracker(config TrackerConfig) *ConnTracker {
+func NewConnTracker(config ConnTrackerConfig) *ConnTracker {
 	w := &ConnTracker{config: config, nics: make([]trackedNIC, len(config.Taps)), open: func(tap string, all bool) (*packetSocket, error) {
 		s, err := openCapture(tap, all)
 		if err == nil {
@@ -75,9 +75,9 @@ func NewConnTracker(config TrackerConfig) *ConnTracker {
 	return w
 }
 
-// List returns the encoded open connections, for the host that may resume the guest. The result
+// EncodedConnections returns the encoded open connections, for the host that may resume the guest. The result
 // changes only when a connection opens or closes. A nil tracker returns nil.
-func (w *ConnTracker) List() (list []byte) {
+func (w *ConnTracker) EncodedConnections() (encoded []byte) {
 	if w == nil {
 		return nil
 	}
@@ -87,10 +87,10 @@ func (w *ConnTracker) List() (list []byte) {
 		if c.table.changed {
 			c.list = appendConns(nil, i, c.table.list())
 		}
-		list = append(list, c.list...)
+		encoded = append(encoded, c.list...)
 		c.mu.Unlock()
 	}
-	return list
+	return encoded
 }
 
 // Run tracks connections until ctx is done.

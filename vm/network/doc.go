@@ -35,7 +35,7 @@
 //
 // # Virtual IPs
 //
-// RunService has the kernel balance TCP connections to a virtual IP (VIP) across the healthy
+// RunVIPService has the kernel balance TCP connections to a virtual IP (VIP) across the healthy
 // instances of a service.
 //
 // The VIP lives in its own network namespace, which is attached to a bridge like a guest and

@@ -14,21 +14,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FirewallAdvice returns instructions for unblocking a bridge that BlockedBridges reports.
-func FirewallAdvice(bridge string) string {
+// FirewallUnblockAdvice returns instructions for unblocking a bridge that BridgesBlockedByFirewall reports.
+func FirewallUnblockAdvice(bridge string) string {
 	return fmt.Sprintf("allow the traffic at every boot, for example with `iptables -I FORWARD -i %s -o %[1]s -j ACCEPT`", bridge)
 }
 
 // bridgeNFCallPath is the sysctl that makes bridged traffic pass through the host's firewall.
 const bridgeNFCallPath = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 
-// BlockedBridges returns the bridges across which the host's firewall drops every new connection.
+// BridgesBlockedByFirewall returns the bridges across which the host's firewall drops every new connection.
 // Only private networks and bridges with a port other than a tap are considered.
 //
 // A bridge is blocked if br_netfilter is active, the forward policy is drop, and no rule might
 // accept a new connection. Docker and ufw leave hosts in this state. Rules are inspected, not
 // evaluated, so any rule that might accept more than a ping counts as unblocking the bridge.
-func BlockedBridges() ([]string, error) {
+func BridgesBlockedByFirewall() ([]string, error) {
 	if data, err := os.ReadFile(bridgeNFCallPath); err != nil || strings.TrimSpace(string(data)) != "1" {
 		return nil, nil
 	}

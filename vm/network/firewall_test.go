@@ -51,7 +51,7 @@ func TestBlockedBridges(t *testing.T) {
 		if out, err := nft.CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", test.what, err, out)
 		}
-		if got, err := BlockedBridges(); err != nil || slices.Contains(got, "br0") != test.walled {
+		if got, err := BridgesBlockedByFirewall(); err != nil || slices.Contains(got, "br0") != test.walled {
 			t.Errorf("%s: %q, %v", test.what, got, err)
 		}
 	}
@@ -85,14 +85,14 @@ func TestBlockedBridges(t *testing.T) {
 		{"closed once more", []string{"-P FORWARD DROP"}, true},
 	} {
 		legacy(test.rules...)
-		if got, err := BlockedBridges(); err != nil || slices.Contains(got, "br0") != test.walled {
+		if got, err := BridgesBlockedByFirewall(); err != nil || slices.Contains(got, "br0") != test.walled {
 			t.Errorf("%s: %q, %v", test.what, got, err)
 		}
 	}
 	if err := os.WriteFile(bridgeNFCallPath, []byte("0"), 0); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := BlockedBridges(); err != nil || len(got) > 0 {
+	if got, err := BridgesBlockedByFirewall(); err != nil || len(got) > 0 {
 		t.Errorf("the firewall does not see it: %q, %v", got, err)
 	}
 }

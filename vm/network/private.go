@@ -24,8 +24,8 @@ var privateNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
 // privateBridgeMu serializes the creation and removal of private bridges.
 var privateBridgeMu sync.Mutex
 
-// PrivateBridge returns the bridge name of a private (guest-only) network.
-func PrivateBridge(name string) string { return privatePrefix + name }
+// PrivateBridgeName returns the bridge name of a private (guest-only) network.
+func PrivateBridgeName(networkName string) string { return privatePrefix + networkName }
 
 // PrivateNetworkOf returns the private network that a bridge belongs to, or "" for any other
 // bridge.
@@ -36,23 +36,23 @@ func PrivateNetworkOf(bridge string) string {
 	return strings.TrimPrefix(bridge, privatePrefix)
 }
 
-// SanitizePrivateName derives a private network name from a string of lower-case letters, digits,
+// SanitizePrivateNetworkName derives a private network name from a string of lower-case letters, digits,
 // dots and hyphens.
-func SanitizePrivateName(plain string) string {
-	return cmp.Or(strings.ReplaceAll(plain[:min(len(plain), 11)], ".", "-"), "apart")
+func SanitizePrivateNetworkName(name string) string {
+	return cmp.Or(strings.ReplaceAll(name[:min(len(name), 11)], ".", "-"), "apart")
 }
 
 func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePrefix) }
 
-// CheckPrivate validates the network and bridge options of a NIC. networkName is empty if the NIC
+// CheckPrivateNetwork validates the network and bridge options of a NIC. networkName is empty if the NIC
 // is not on a private network.
-func CheckPrivate(name, bridge string) error {
+func CheckPrivateNetwork(networkName, bridge string) error {
 	switch {
-	case name == "" && isPrivate(bridge):
+	case networkName == "" && isPrivate(bridge):
 		return fmt.Errorf("bridge %s belongs to a private network: use network=%s", bridge, strings.TrimPrefix(bridge, privatePrefix))
-	case name != "" && !privateNamePattern.MatchString(name):
-		return fmt.Errorf("network %q: use 1 to 11 of a-z, 0-9 and '-'", name)
-	case name != "" && bridge != PrivateBridge(name):
+	case networkName != "" && !privateNamePattern.MatchString(networkName):
+		return fmt.Errorf("network %q: use 1 to 11 of a-z, 0-9 and '-'", networkName)
+	case networkName != "" && bridge != PrivateBridgeName(networkName):
 		return errors.New("give a bridge or a network, not both")
 	}
 	return nil
@@ -80,16 +80,16 @@ func disableIPv6(port string) {
 	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+port+"/disable_ipv6", []byte("1"), 0) // the kernel may lack IPv6
 }
 
-// OpenTrunk adds a tap to a private network's bridge, through which the caller exchanges frames
+// OpenPrivateNetworkTap adds a tap to a private network's bridge, through which the caller exchanges frames
 // with the other host. The tap exists until the file is closed. Each Read or Write transfers one
 // frame.
-func OpenTrunk(name string) (*os.File, error) {
-	bridge, err := ensurePrivateBridge(PrivateBridge(name))
+func OpenPrivateNetworkTap(networkName string) (*os.File, error) {
+	bridge, err := ensurePrivateBridge(PrivateBridgeName(networkName))
 	if err != nil {
 		return nil, err
 	}
 	tap := &netlink.Tuntap{
-		LinkAttrs: netlink.LinkAttrs{Name: trunkPrefix + name}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1,
+		LinkAttrs: netlink.LinkAttrs{Name: trunkPrefix + networkName}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1,
 	}
 	if err := netlink.LinkAdd(tap); err != nil {
 		return nil, fmt.Errorf("create tap %s: %w", tap.Name, err)
@@ -101,11 +101,11 @@ func OpenTrunk(name string) (*os.File, error) {
 	return tap.Fds[0], nil
 }
 
-// RemovePrivate removes the bridge of a private network, unless the bridge still has ports.
-func RemovePrivate(name string) error {
+// RemovePrivateNetwork removes the bridge of a private network, unless the bridge still has ports.
+func RemovePrivateNetwork(name string) error {
 	privateBridgeMu.Lock()
 	defer privateBridgeMu.Unlock()
-	bridge, err := netlink.LinkByName(PrivateBridge(name))
+	bridge, err := netlink.LinkByName(PrivateBridgeName(name))
 	if isLinkNotFound(err) {
 		return nil
 	}

@@ -81,7 +81,7 @@ func (p *program) end() asm.Instructions {
 	return append(p.code, constantProgram(tcDrop)...)
 }
 
-func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instructions {
+func (r NICRules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instructions {
 	if !r.filtersSource() && r.VLAN == 0 {
 		return constantProgram(tcPass)
 	}
@@ -119,7 +119,7 @@ func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instr
 	return p.end()
 }
 
-func (r Rules) toGuest() asm.Instructions {
+func (r NICRules) toGuest() asm.Instructions {
 	if r.VLAN == 0 {
 		return constantProgram(tcPass)
 	}

@@ -13,9 +13,9 @@ import (
 // egress traffic.
 func ifbName(tap string) string { return "vmq" + strings.TrimPrefix(tap, tapPrefix) }
 
-// SetRate limits a tap to bytesPerSecond in each direction. Zero removes the limit.
-func SetRate(tap string, rate int64) error {
-	if err := setRate(tap, rate); err != nil {
+// SetTapRateLimit limits a tap to bytesPerSecond in each direction. Zero removes the limit.
+func SetTapRateLimit(tap string, bytesPerSecond int64) error {
+	if err := setRate(tap, bytesPerSecond); err != nil {
 		return fmt.Errorf("limit the rate of tap %s: %w", tap, err)
 	}
 	return nil

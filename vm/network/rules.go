@@ -26,20 +26,20 @@ const InjectedMark = 0x766d63
 
 const maxFilterAddresses = 16
 
-// Rules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself, so
+// NICRules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself, so
 // they survive a firewall reload and need no bridge settings.
-type Rules struct {
+type NICRules struct {
 	MAC    string   // the NIC's address
 	Filter string   // FilterMAC drops frames with any other source MAC
 	IP     []string // allowed source addresses and networks; if any, implies FilterMAC
 	VLAN   int      // access VLAN: the guest's frames get this tag, and it receives only frames with the tag; 0 means no VLAN
 }
 
-func (r Rules) filtersSource() bool { return r.Filter == FilterMAC || len(r.IP) > 0 }
+func (r NICRules) filtersSource() bool { return r.Filter == FilterMAC || len(r.IP) > 0 }
 
-// Check validates the rules of a NIC. bridged says whether the NIC is on a bridge or private
+// Validate validates the rules of a NIC. bridged says whether the NIC is on a bridge or private
 // network.
-func (r Rules) Check(bridged bool) error {
+func (r NICRules) Validate(bridged bool) error {
 	switch {
 	case r.Filter != "" && r.Filter != FilterMAC && r.Filter != FilterOff:
 		return fmt.Errorf("filter %q: use mac or off", r.Filter)
@@ -54,7 +54,7 @@ func (r Rules) Check(bridged bool) error {
 	return err
 }
 
-func (r Rules) prefixes() (list []netip.Prefix, err error) {
+func (r NICRules) prefixes() (list []netip.Prefix, err error) {
 	for _, text := range r.IP {
 		first, _, network := strings.Cut(text, "/")
 		addr, err := netip.ParseAddr(first)
@@ -75,7 +75,7 @@ func (r Rules) prefixes() (list []netip.Prefix, err error) {
 
 // PrepareTap makes ownerUID the owner of a tap, so that QEMU can open it, and applies the rules.
 // The tap must not be open.
-func (r Rules) PrepareTap(tap string, user int) error {
+func (r NICRules) PrepareTap(tap string, ownerUID int) error {
 	if !managedTapPattern.MatchString(tap) {
 		link, err := netlink.LinkByName(tap)
 		if err != nil || !hasOwner(link) {
@@ -83,7 +83,7 @@ func (r Rules) PrepareTap(tap string, user int) error {
 		}
 	}
 	// Ignore EINVAL: in a container the user may not exist, and QEMU then runs without a sandbox.
-	if err := withExistingTap(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, user) }); err != nil && !errors.Is(err, unix.EINVAL) {
+	if err := withExistingTap(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, ownerUID) }); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("make QEMU the owner of tap %s: %w", tap, err)
 	}
 	if !r.filtersSource() && r.VLAN == 0 {
@@ -93,7 +93,7 @@ func (r Rules) PrepareTap(tap string, user int) error {
 }
 
 // Apply installs the rules on a tap, replacing any previous rules.
-func (r Rules) Apply(tap string) error {
+func (r NICRules) Apply(tap string) error {
 	link, err := netlink.LinkByName(tap)
 	mac, macErr := net.ParseMAC(r.MAC)
 	sources, prefixErr := r.prefixes()
@@ -111,7 +111,7 @@ func (r Rules) Apply(tap string) error {
 
 // AddBridgeVLAN adds the NIC's VLAN to the tap's bridge port. The bridge drops this setting when
 // the tap is detached.
-func (r Rules) AddBridgeVLAN(tap string) error {
+func (r NICRules) AddBridgeVLAN(tap string) error {
 	if r.VLAN == 0 {
 		return nil
 	}
@@ -151,13 +151,13 @@ func attachProgramAt(link netlink.Link, hook uint32, priority uint16, code asm.I
 	})
 }
 
-// CanFilter reports whether this host can load the eBPF programs that enforce a NIC's anti-spoofing
+// CanLoadNICFilter reports whether this host can load the eBPF programs that enforce a NIC's anti-spoofing
 // and VLAN rules.
-func CanFilter() bool { return ProbeFilter() == nil }
+func CanLoadNICFilter() bool { return CheckNICFilterSupport() == nil }
 
-// ProbeFilter returns the reason why this host cannot load a filter's eBPF program, or nil if it
+// CheckNICFilterSupport returns the reason why this host cannot load a filter's eBPF program, or nil if it
 // can.
-func ProbeFilter() error {
+func CheckNICFilterSupport() error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: constantProgram(tcPass)})
 	if err != nil {
 		return err

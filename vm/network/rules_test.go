@@ -39,11 +39,11 @@ func TestAntiSpoofingProgram(t *testing.T) {
 	dhcp := func(from string) []byte {
 		return guestFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
 	}
-	off, byMAC := Rules{Filter: FilterOff}, Rules{Filter: FilterMAC}
-	byIP := Rules{IP: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
+	off, byMAC := NICRules{Filter: FilterOff}, NICRules{Filter: FilterMAC}
+	byIP := NICRules{IP: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
 	for _, test := range []struct {
 		what   string
-		rules  Rules
+		rules  NICRules
 		frame  []byte
 		passes bool
 	}{
@@ -84,14 +84,14 @@ func TestAntiSpoofingProgram(t *testing.T) {
 }
 
 func TestInvalidRules(t *testing.T) {
-	for want, rules := range map[string]Rules{
+	for want, rules := range map[string]NICRules{
 		"use mac or off": {Filter: "on"}, "use 1 to 4094": {VLAN: 4095}, "use an address": {IP: []string{"10.0.0"}}, "at most 16": {IP: make([]string, 17)},
 	} {
-		if err := rules.Check(true); err == nil || !strings.Contains(err.Error(), want) {
+		if err := rules.Validate(true); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", rules, err)
 		}
 	}
-	if (Rules{VLAN: 20}).Check(false) == nil {
+	if (NICRules{VLAN: 20}).Validate(false) == nil {
 		t.Error("a card without a tap has a VLAN")
 	}
 }

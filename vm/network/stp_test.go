@@ -29,7 +29,7 @@ func TestReadyOnSpanningTree(t *testing.T) {
 	ip(t, "addr add 192.0.2.1/24 broadcast + dev tree0")
 	ip(t, "link set tree0 up")
 	tap := TapName(testUUID, 0)
-	if err := errors.Join(AttachTap(tap, "tree0", testMAC, 1), SetLink(tap, LinkReady)); err != nil {
+	if err := errors.Join(AttachTap(tap, "tree0", testMAC, 1), SetTapLinkState(tap, LinkReady)); err != nil {
 		t.Fatal(err)
 	}
 	guest, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
@@ -75,7 +75,7 @@ func TestReadyOnSpanningTree(t *testing.T) {
 	if receives("early") {
 		t.Error("the guest is kept what was sent before it came")
 	}
-	if err := SetLink(tap, LinkUp); err != nil {
+	if err := SetTapLinkState(tap, LinkUp); err != nil {
 		t.Fatal(err)
 	}
 	if !forwards() {

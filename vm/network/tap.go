@@ -33,8 +33,8 @@ var managedTapPattern = regexp.MustCompile(`^` + tapPrefix + `[0-9a-f]{8}n[0-9]{
 
 // TapName returns the tap name for one NIC of a guest. It has at most 14 characters; the kernel
 // allows 15.
-func TapName(uuid string, i int) string {
-	return tapPrefix + uuid[:min(8, len(uuid))] + "n" + strconv.Itoa(i)
+func TapName(guestUUID string, nicIndex int) string {
+	return tapPrefix + guestUUID[:min(8, len(guestUUID))] + "n" + strconv.Itoa(nicIndex)
 }
 
 // AttachTap creates a tap and attaches it to the bridge. The tap's MAC address is guestMAC with the
@@ -169,30 +169,30 @@ func ReattachTap(tap, bridge string) (joined bool, err error) {
 	return err == nil, nil
 }
 
-// LinkState is the state of a tap as a bridge port.
-type LinkState int
+// TapLinkState is the state of a tap as a bridge port.
+type TapLinkState int
 
 // States of a tap as a bridge port.
 const (
-	LinkDown  LinkState = iota
-	LinkReady           // up for the bridge, but frames for the guest are dropped
+	LinkDown  TapLinkState = iota
+	LinkReady              // up for the bridge, but frames for the guest are dropped
 	LinkUp
 )
 
 // tapQueueLen is the number of packets queued for the tap's reader. It is the kernel's default.
 const tapQueueLen = 1000
 
-// SetLink sets the state of a tap created by AttachTap. In LinkDown and LinkReady, frames for the
+// SetTapLinkState sets the state of a tap created by AttachTap. In LinkDown and LinkReady, frames for the
 // guest are dropped, so none pile up before QEMU reads them. LinkReady is for a guest that may soon
 // arrive on this host. A bridge with STP, the default of netplan and NetworkManager, blocks a port
 // for 30 seconds after it comes up, and LinkReady lets that time pass in advance.
-func SetLink(tap string, to LinkState) error {
+func SetTapLinkState(tap string, state TapLinkState) error {
 	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("set link of tap %s: not a name given by vmctl", tap)
 	}
 	link, err := netlink.LinkByName(tap)
 	if err == nil {
-		switch to {
+		switch state {
 		case LinkDown:
 			err = netlink.LinkSetDown(link)
 		case LinkReady:
@@ -228,9 +228,9 @@ func RemoveTap(tap string) error {
 	return nil
 }
 
-// CheckTap returns an error unless the host has the named tap. It is for taps that the
+// CheckTapExists returns an error unless the host has the named tap. It is for taps that the
 // administrator creates, not vmctl.
-func CheckTap(name string) error {
+func CheckTapExists(name string) error {
 	link, err := netlink.LinkByName(name)
 	if isLinkNotFound(err) {
 		return fmt.Errorf("%w: %s: create it with \"ip tuntap add %s mode tap vnet_hdr\"", errNoTap, name, name)
@@ -244,8 +244,8 @@ func CheckTap(name string) error {
 	return nil
 }
 
-// CheckBridge returns an error unless the host has the named bridge.
-func CheckBridge(name string) error {
+// CheckBridgeExists returns an error unless the host has the named bridge.
+func CheckBridgeExists(name string) error {
 	if isPrivate(name) {
 		return nil // the bridge of a private network is created on demand
 	}

@@ -74,11 +74,11 @@ func TestAttachAndRemove(t *testing.T) {
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != bridgeMAC {
 		t.Errorf("the bridge changed its address from %s to %s", bridgeMAC, now)
 	}
-	if err := CheckTap(tap); err != nil {
+	if err := CheckTapExists(tap); err != nil {
 		t.Error(err)
 	}
-	for _, to := range []LinkState{LinkDown, LinkUp} {
-		if err := SetLink(tap, to); err != nil || (mustLink(t, tap).Attrs().Flags&net.FlagUp != 0) != (to == LinkUp) {
+	for _, to := range []TapLinkState{LinkDown, LinkUp} {
+		if err := SetTapLinkState(tap, to); err != nil || (mustLink(t, tap).Attrs().Flags&net.FlagUp != 0) != (to == LinkUp) {
 			t.Errorf("link set to %v: %v, %v", to, err, mustLink(t, tap).Attrs().Flags)
 		}
 	}
@@ -131,15 +131,15 @@ func TestAttachDuringLinkChurn(t *testing.T) {
 
 // A tap is reattached after a restart of the host's network has recreated its bridge.
 func TestReattachTap(t *testing.T) {
-	for name, link := range map[string]LinkState{"down": LinkDown, "waits for a guest": LinkReady} {
+	for name, link := range map[string]TapLinkState{"down": LinkDown, "waits for a guest": LinkReady} {
 		t.Run(name, func(t *testing.T) { testReattachTap(t, link) })
 	}
 }
 
-func testReattachTap(t *testing.T, link LinkState) {
+func testReattachTap(t *testing.T, link TapLinkState) {
 	enterNewNetns(t)
 	tap := TapName(testUUID, 0)
-	if err := errors.Join(AttachTap(tap, "br0", testMAC, 1), SetLink(tap, link)); err != nil {
+	if err := errors.Join(AttachTap(tap, "br0", testMAC, 1), SetTapLinkState(tap, link)); err != nil {
 		t.Fatal(err)
 	}
 	try := func(when string, want bool, is error) {
@@ -227,13 +227,13 @@ func TestAttachFails(t *testing.T) {
 	if err := RemoveTap("br0"); err == nil {
 		t.Error("removed an interface of somebody else")
 	}
-	if SetLink("br0", LinkDown) == nil || SetLink(tap, LinkUp) == nil {
+	if SetTapLinkState("br0", LinkDown) == nil || SetTapLinkState(tap, LinkUp) == nil {
 		t.Error("set the link of an interface of somebody else, or of none")
 	}
-	if err := CheckTap("br0"); !errors.Is(err, errNoTap) {
+	if err := CheckTapExists("br0"); !errors.Is(err, errNoTap) {
 		t.Errorf("a bridge taken for a tap: %v", err)
 	}
-	if err := CheckTap("tap7"); !errors.Is(err, errNoTap) {
+	if err := CheckTapExists("tap7"); !errors.Is(err, errNoTap) {
 		t.Errorf("a missing tap: %v", err)
 	}
 }

@@ -13,9 +13,9 @@ import (
 // virtual IP to a bridge.
 const ServicePortPrefix = "vms-"
 
-// AttachNamespace connects a network namespace to a bridge with a veth pair. The bridge end is
+// attachNamespace connects a network namespace to a bridge with a veth pair. The bridge end is
 // named port; the namespace end is eth0 and has the given MAC address.
-func AttachNamespace(port, bridge string, namespace int, mac net.HardwareAddr) error {
+func attachNamespace(port, bridge string, namespace int, mac net.HardwareAddr) error {
 	master, err := findBridge(bridge)
 	if err != nil {
 		return err

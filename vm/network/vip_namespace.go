@@ -77,7 +77,7 @@ func openServiceNamespace(node string, vip VIP) (_ *serviceNamespace, err error)
 			s.close()
 		}
 	}()
-	if err := AttachNamespace(s.port, s.Bridge, int(s.handle), s.mac); err != nil {
+	if err := attachNamespace(s.port, s.Bridge, int(s.handle), s.mac); err != nil {
 		return nil, err
 	}
 	return s, s.inside(func() (err error) {

@@ -18,22 +18,22 @@ const (
 	healthCheckTimeout = time.Second     // for one health check
 )
 
-// ServiceState is the state of a load-balanced virtual IP on this host. Here is true if this host
+// VIPServiceState is the state of a load-balanced virtual IP on this host. Here is true if this host
 // holds the address.
-type ServiceState struct {
+type VIPServiceState struct {
 	Here    bool
 	Healthy []string
 	Problem string
 }
 
-// RunService competes with the other host for a service's virtual IP (VIP), and balances the
+// RunVIPService competes with the other host for a service's virtual IP (VIP), and balances the
 // service's connections, until ctx is done. In each round of ARP probing it calls currentConfig,
 // and passes the resulting state to report. Established connections survive any change that leaves
 // the VIP settings the same.
-func RunService(ctx context.Context, node string, service func() *Service, report func(ServiceState)) {
+func RunVIPService(ctx context.Context, nodeName string, currentConfig func() *VIPService, report func(VIPServiceState)) {
 	for ctx.Err() == nil {
-		if err := runServiceOnce(ctx, node, service, report); err != nil {
-			report(ServiceState{Problem: fmt.Sprintf("node %s cannot hold the service's address: %v", node, err)})
+		if err := runServiceOnce(ctx, nodeName, currentConfig, report); err != nil {
+			report(VIPServiceState{Problem: fmt.Sprintf("node %s cannot hold the service's address: %v", nodeName, err)})
 			select {
 			case <-time.After(2 * time.Second):
 			case <-ctx.Done():
@@ -42,7 +42,7 @@ func RunService(ctx context.Context, node string, service func() *Service, repor
 	}
 }
 
-func runServiceOnce(ctx context.Context, node string, service func() *Service, report func(ServiceState)) error {
+func runServiceOnce(ctx context.Context, node string, service func() *VIPService, report func(VIPServiceState)) error {
 	vip := service().VIP
 	s, err := openServiceNamespace(node, vip)
 	if err != nil {
@@ -52,7 +52,7 @@ func runServiceOnce(ctx context.Context, node string, service func() *Service, r
 	if err := s.route(nil); err != nil {
 		return err
 	}
-	var state ServiceState
+	var state VIPServiceState
 	var routed []netip.AddrPort
 	failed, c := map[netip.AddrPort]int{}, vipClaim{mac: s.mac}
 	for ctx.Err() == nil && service().VIP == vip {
@@ -65,7 +65,7 @@ func runServiceOnce(ctx context.Context, node string, service func() *Service, r
 				return err
 			}
 		}
-		if state = (ServiceState{Here: c.held}); h.holder != nil && !isServiceMAC(h.holder) {
+		if state = (VIPServiceState{Here: c.held}); h.holder != nil && !isServiceMAC(h.holder) {
 			state.Problem = fmt.Sprintf("another machine has its address: %v", h.holder)
 		}
 		if state.Here {
@@ -89,7 +89,7 @@ func runServiceOnce(ctx context.Context, node string, service func() *Service, r
 
 // checkHealth checks all backend instances of a service. An instance that has never answered gets
 // no connections, but is reported down only after maxCheckFailures failed checks.
-func (s *serviceNamespace) checkHealth(ctx context.Context, service *Service, failed map[netip.AddrPort]int) (healthy []netip.AddrPort, down []string) {
+func (s *serviceNamespace) checkHealth(ctx context.Context, service *VIPService, failed map[netip.AddrPort]int) (healthy []netip.AddrPort, down []string) {
 	ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
 	defer cancel()
 	good := make([]bool, len(service.Instances))

@@ -18,19 +18,19 @@ type VIP struct {
 	Gateway netip.Addr // zero if there is no gateway
 }
 
-// Service is a virtual IP and the instances across which its TCP connections are balanced.
-type Service struct {
+// VIPService is a virtual IP and the instances across which its TCP connections are balanced.
+type VIPService struct {
 	VIP
 	Instances []netip.AddrPort
 	Check     string // HTTP path of the health check; if empty, a TCP connect suffices
 }
 
-// ParseService validates a service as users specify it. Each address in backendIPs becomes one
+// ParseVIPService validates a service as users specify it. Each address in backendIPs becomes one
 // instance per port.
-func ParseService(bridge, address, gateway, check string, ports []int, to []string) (s Service, err error) {
-	s.Bridge, s.Check = bridge, check
-	if s.Address, err = netip.ParsePrefix(address); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {
-		return s, fmt.Errorf("address %q: use an IPv4 address with a prefix length, such as 192.168.1.80/24", address)
+func ParseVIPService(bridge, vipPrefix, gateway, healthCheckPath string, ports []int, backendIPs []string) (s VIPService, err error) {
+	s.Bridge, s.Check = bridge, healthCheckPath
+	if s.Address, err = netip.ParsePrefix(vipPrefix); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {
+		return s, fmt.Errorf("address %q: use an IPv4 address with a prefix length, such as 192.168.1.80/24", vipPrefix)
 	}
 	parseOnLink := func(option, text string) (netip.Addr, error) {
 		addr, err := netip.ParseAddr(text)
@@ -42,14 +42,14 @@ func ParseService(bridge, address, gateway, check string, ports []int, to []stri
 	if s.Gateway, err = parseOnLink("gateway", gateway); gateway != "" && err != nil {
 		return s, err
 	}
-	if _, err := url.ParseRequestURI(check); check != "" && (err != nil || !strings.HasPrefix(check, "/")) {
-		return s, fmt.Errorf("check %q: use a path, such as /health", check)
+	if _, err := url.ParseRequestURI(healthCheckPath); healthCheckPath != "" && (err != nil || !strings.HasPrefix(healthCheckPath, "/")) {
+		return s, fmt.Errorf("check %q: use a path, such as /health", healthCheckPath)
 	}
-	if n := len(ports) * len(to); n == 0 || n > maxInstances || bridge == "" {
+	if n := len(ports) * len(backendIPs); n == 0 || n > maxInstances || bridge == "" {
 		return s, fmt.Errorf("a service needs a bridge, a port and an instance; ports times instances may be %d at most", maxInstances)
 	}
 	for _, port := range ports {
-		for _, text := range to {
+		for _, text := range backendIPs {
 			addr, err := parseOnLink("to", text)
 			if port < 1 || port > 65535 {
 				err = errors.Join(err, fmt.Errorf("port %d: use 1 to 65535", port))

@@ -12,10 +12,10 @@ func TestParseService(t *testing.T) {
 		ports                           []int
 		to                              []string
 	}
-	parse := func(change func(*options)) (Service, error) {
+	parse := func(change func(*options)) (VIPService, error) {
 		w := options{"br0", "10.0.0.80/24", "10.0.0.1", "/health", []int{80, 443, 80}, []string{"10.0.0.81", "10.0.0.82"}}
 		change(&w)
-		return ParseService(w.bridge, w.address, w.gateway, w.check, w.ports, w.to)
+		return ParseVIPService(w.bridge, w.address, w.gateway, w.check, w.ports, w.to)
 	}
 	if s, err := parse(func(*options) {}); err != nil || fmt.Sprint(s.Instances) != "[10.0.0.81:80 10.0.0.82:80 10.0.0.81:443 10.0.0.82:443]" {
 		t.Errorf("%+v, %v", s, err)

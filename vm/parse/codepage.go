@@ -17,14 +17,14 @@ var codePageNames = map[string]string{
 	"cp932": "shift_jis", "cp936": "gbk", "cp949": "euc-kr", "cp950": "big5",
 }
 
-// FromCodePage converts text in the given code page to UTF-8. An empty codePage means Windows-1252.
+// CodePageToUTF8 converts text in the given code page to UTF-8. An empty codePage means Windows-1252.
 // Text that is already UTF-8 is returned unchanged, because editors convert a file without updating
 // its declaration.
-func FromCodePage(name string, data []byte) ([]byte, error) {
+func CodePageToUTF8(codePage string, data []byte) ([]byte, error) {
 	if !bytes.ContainsFunc(data, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return data, nil
 	}
-	label := strings.TrimSuffix(strings.ToLower(strings.TrimSpace(name)), "-2000")
+	label := strings.TrimSuffix(strings.ToLower(strings.TrimSpace(codePage)), "-2000")
 	label = strings.Replace(label, "windows_", "windows-", 1)
 	if known, ok := codePageNames[label]; ok {
 		label = known
@@ -39,15 +39,15 @@ func FromCodePage(name string, data []byte) ([]byte, error) {
 		}
 	}
 	if err != nil || strings.HasPrefix(label, "utf-16") {
-		return nil, fmt.Errorf("the code page %.40q is not known: save the file as UTF-8", name)
+		return nil, fmt.Errorf("the code page %.40q is not known: save the file as UTF-8", codePage)
 	}
 	return page.NewDecoder().Bytes(data)
 }
 
 var vmwareEncoding = regexp.MustCompile(`(?im)^[ \t]*\.?encoding[ \t]*=[ \t]*"?([^"\s]*)`)
 
-// VMwareCodePage returns the code page that a .vmx file or VMDK descriptor declares, or "".
-func VMwareCodePage(data []byte) string {
+// DeclaredVMwareCodePage returns the code page that a .vmx file or VMDK descriptor declares, or "".
+func DeclaredVMwareCodePage(data []byte) string {
 	if m := vmwareEncoding.FindSubmatch(data); m != nil {
 		return string(m[1])
 	}

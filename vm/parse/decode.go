@@ -27,9 +27,9 @@ type Problems []string
 
 func (p Problems) Error() string { return strings.Join(p, "\n  ") }
 
-// Hints holds the user-facing wording for error messages about the Go types that a file is decoded
+// ErrorHints holds the user-facing wording for error messages about the Go types that a file is decoded
 // into.
-type Hints struct {
+type ErrorHints struct {
 	StructNames map[string]string // by struct name: what owns the fields, such as "a disk"
 	Expected    map[string]string // by qualified type name: the kind of value expected
 	Synonyms    map[string]string // top-level field names of other tools, mapped to ours
@@ -41,16 +41,16 @@ var builtinExpected = map[string]string{
 	"map[string]string": "a mapping (name: value)",
 }
 
-// Decode decodes a single YAML or JSON document into a struct. Fields that the document omits keep
+// DecodeYAML decodes a single YAML or JSON document into a struct. Fields that the document omits keep
 // their values. The input is untrusted; limits.go defines its limits.
-func Decode(data []byte, into any, hints Hints) error {
+func DecodeYAML(data []byte, into any, hints ErrorHints) error {
 	decodeMu.Lock()
 	defer decodeMu.Unlock()
 	err := decodeDocument(NormalizeText(data), into, hints)
 	if problems, ok := errors.AsType[Problems](err); ok {
 		secrets := redact.FindSecrets(string(NormalizeText(data)))
 		for i, problem := range problems { // the problems quote the file, which may hold secrets
-			problems[i] = redact.Text(redact.Values(problem, secrets))
+			problems[i] = redact.Text(redact.KnownSecrets(problem, secrets))
 		}
 		return problems.shortened()
 	}
@@ -60,7 +60,7 @@ func Decode(data []byte, into any, hints Hints) error {
 // decodeMu serializes DecodeYAML, so that the memory use of concurrent requests does not add up.
 var decodeMu sync.Mutex
 
-func decodeDocument(data []byte, into any, hints Hints) error {
+func decodeDocument(data []byte, into any, hints ErrorHints) error {
 	if err := CheckDocumentSize(data); err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func decodeDocument(data []byte, into any, hints Hints) error {
 var typeErrorPattern = regexp.MustCompile("^(line \\d+: )cannot unmarshal !!\\w+ ?(`.*`)? ?into (\\S+)$")
 
 // explain rewrites a type error from the YAML decoder in user-facing terms.
-func (w Hints) explain(text string) string {
+func (w ErrorHints) explain(text string) string {
 	all := maps.Clone(builtinExpected)
 	maps.Copy(all, w.Expected)
 	if m := typeErrorPattern.FindStringSubmatch(text); m != nil && all[m[3]] != "" {
@@ -114,7 +114,7 @@ func (w Hints) explain(text string) string {
 // normalizer walks a document to report unknown fields and to rewrite values into the form that the
 // decoder accepts.
 type normalizer struct {
-	hints    Hints
+	hints    ErrorHints
 	top      reflect.Type
 	seen     map[*yaml.Node]bool // aliases may refer to a node many times
 	problems Problems

@@ -41,11 +41,11 @@ type whole struct {
 
 func TestDecode(t *testing.T) {
 	w := whole{Name: "as it was"}
-	err := Decode([]byte("---\ncount: \"2\"\non-start: yes\npart: {wait: 120, more: {a: 1}}\nparts: [&x {wait: 7d}, *x]\n"), &w, Hints{})
+	err := DecodeYAML([]byte("---\ncount: \"2\"\non-start: yes\npart: {wait: 120, more: {a: 1}}\nparts: [&x {wait: 7d}, *x]\n"), &w, ErrorHints{})
 	if err != nil || w.Name != "as it was" || w.Count != 2 || !*w.On || w.Part.Wait != 2*time.Minute || w.Part.More["a"] != "1" || len(w.Parts) != 2 || w.Parts[1].Wait != 7*day {
 		t.Errorf("%+v, %v", w, err)
 	}
-	if err := Decode(nil, &w, Hints{}); !errors.Is(err, ErrEmpty) {
+	if err := DecodeYAML(nil, &w, ErrorHints{}); !errors.Is(err, ErrEmpty) {
 		t.Errorf("empty: %v", err)
 	}
 }
@@ -75,7 +75,7 @@ func TestDecodeRejects(t *testing.T) {
 		"[1]":                             "line 1: a thing is expected here",
 	} {
 		var w whole
-		err := Decode([]byte(file), &w, Hints{StructNames: map[string]string{"whole": "a thing"}, Expected: map[string]string{"parse.whole": "a thing"}})
+		err := DecodeYAML([]byte(file), &w, ErrorHints{StructNames: map[string]string{"whole": "a thing"}, Expected: map[string]string{"parse.whole": "a thing"}})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", file, err, want)
 		}
@@ -109,7 +109,7 @@ func TestNormalizeText(t *testing.T) {
 		}
 	}
 	var w whole
-	if err := Decode(encodeUTF16(binary.LittleEndian, "\ufeffname: a\r\ncount: 2\r\n"), &w, Hints{}); err != nil || w.Name != "a" || w.Count != 2 {
+	if err := DecodeYAML(encodeUTF16(binary.LittleEndian, "\ufeffname: a\r\ncount: 2\r\n"), &w, ErrorHints{}); err != nil || w.Name != "a" || w.Count != 2 {
 		t.Errorf("%+v, %v", w, err)
 	}
 }

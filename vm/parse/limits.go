@@ -25,8 +25,8 @@ const (
 	maxProblemLength = 400 // bytes
 )
 
-// Unmarshal is yaml.Unmarshal for untrusted input: it applies the same limits as DecodeYAML.
-func Unmarshal(data []byte, into any) error {
+// UnmarshalUntrustedYAML is yaml.Unmarshal for untrusted input: it applies the same limits as DecodeYAML.
+func UnmarshalUntrustedYAML(data []byte, into any) error {
 	if err := CheckDocumentSize(data); err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func problemAt(node *yaml.Node, format string, args ...any) error {
 func (p Problems) shortened() Problems {
 	var short Problems
 	for _, problem := range p[:min(len(p), maxProblems)] {
-		short = append(short, Shorten(problem, maxProblemLength))
+		short = append(short, ElideMiddle(problem, maxProblemLength))
 	}
 	if len(p) > maxProblems {
 		short = append(short, fmt.Sprintf("and %d more problems", len(p)-maxProblems))
@@ -134,13 +134,13 @@ func (p Problems) shortened() Problems {
 	return short
 }
 
-// Shorten removes the middle of a message that is longer than maxBytes. It keeps both ends,
+// ElideMiddle removes the middle of a message that is longer than maxBytes. It keeps both ends,
 // because a message names its subject first and its reason last.
-func Shorten(message string, limit int) string {
+func ElideMiddle(message string, maxBytes int) string {
 	const gap = " [...] "
-	if len(message) <= limit {
+	if len(message) <= maxBytes {
 		return message
 	}
-	half := (limit - len(gap)) / 2
+	half := (maxBytes - len(gap)) / 2
 	return strings.ToValidUTF8(message[:half]+gap+message[len(message)-half:], "")
 }

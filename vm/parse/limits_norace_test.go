@@ -56,7 +56,7 @@ func TestCostlyDocuments(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var err error
-			cost := allocated(func() { err = Decode([]byte(test.document), new(sample), Hints{}) })
+			cost := allocated(func() { err = DecodeYAML([]byte(test.document), new(sample), ErrorHints{}) })
 			if err == nil || !strings.Contains(err.Error(), test.want) || len(err.Error()) > 10_000 {
 				t.Errorf("got %.300v (%d bytes), want %q", err, len(fmt.Sprint(err)), test.want)
 			}

@@ -15,10 +15,10 @@ type sample struct {
 func TestAliasesAndMergesAreRead(t *testing.T) {
 	const document = "parts:\n- &a {name: x, words: [y]}\n- {<<: *a, name: z}\n- *a\n"
 	var read, unmarshalled sample
-	if err := Decode([]byte(document), &read, Hints{}); err != nil {
+	if err := DecodeYAML([]byte(document), &read, ErrorHints{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := Unmarshal([]byte(document), &unmarshalled); err != nil {
+	if err := UnmarshalUntrustedYAML([]byte(document), &unmarshalled); err != nil {
 		t.Fatal(err)
 	}
 	for _, got := range []sample{read, unmarshalled} {
@@ -33,8 +33,8 @@ func FuzzDecodeIsBounded(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		_ = Unmarshal(data, new(sample)) // must not panic
-		if err := Decode(data, new(sample), Hints{}); err != nil && len(err.Error()) > 10_000 {
+		_ = UnmarshalUntrustedYAML(data, new(sample)) // must not panic
+		if err := DecodeYAML(data, new(sample), ErrorHints{}); err != nil && len(err.Error()) > 10_000 {
 			t.Errorf("an error of %d bytes", len(err.Error()))
 		}
 	})

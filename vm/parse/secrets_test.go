@@ -13,7 +13,7 @@ func TestProblemsQuoteNoSecret(t *testing.T) {
 		"{user: anna, password:hunter2}", "user: anna\nwebhook:https://example.com/hunter2\nname: x\n", "user: anna\nname:https://anna:hunter2@host\nuser: x\n",
 	} {
 		var into struct{ User, Password, Name, Webhook string }
-		if err := Decode([]byte(file), &into, Hints{}); err == nil || strings.Contains(err.Error(), "hunter") {
+		if err := DecodeYAML([]byte(file), &into, ErrorHints{}); err == nil || strings.Contains(err.Error(), "hunter") {
 			t.Errorf("%q: %v", file, err)
 		}
 	}

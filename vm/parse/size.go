@@ -82,8 +82,8 @@ func (s Size) String() string {
 	return strconv.FormatInt(int64(s), 10)
 }
 
-// QEMU formats the size for QEMU, which accepts K, M and G but not MiB.
-func (s Size) QEMU() string {
+// QEMUString formats the size for QEMU, which accepts K, M and G but not MiB.
+func (s Size) QEMUString() string {
 	return strings.TrimSuffix(s.String(), "iB")
 }
 

@@ -31,7 +31,7 @@ const maxListedFields = 10
 func suggestField(key string, typ, top reflect.Type) string {
 	var similar, elsewhere []string
 	for name := range yamlFields(typ) {
-		if IsTypo(key, name) {
+		if DifferByTypo(key, name) {
 			similar = append(similar, fmt.Sprintf("%q", name))
 		}
 	}
@@ -68,8 +68,8 @@ func normalizeKey(word string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(word, secondsSuffix), "s")
 }
 
-// IsTypo reports whether two words differ only by a typo: one edit, or two in long words.
-func IsTypo(a, b string) bool {
+// DifferByTypo reports whether two words differ only by a typo: one edit, or two in long words.
+func DifferByTypo(a, b string) bool {
 	a, b = normalizeKey(a), normalizeKey(b)
 	return a == b || editDistance(a, b) <= min(len(a), len(b))/3 && editDistance(a, b) <= 2
 }

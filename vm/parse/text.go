@@ -13,25 +13,25 @@ import (
 // MaxFileSize limits the size of a user-written file, because the path may name an endless device.
 const MaxFileSize = 1 << 20
 
-// ReadFile reads a user-written file of at most MaxFileSize bytes and normalizes it with
+// ReadTextFile reads a user-written file of at most MaxFileSize bytes and normalizes it with
 // NormalizeText.
-func ReadFile(path string) ([]byte, error) {
+func ReadTextFile(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
-	return ReadAll(file, path)
+	return ReadText(file, path)
 }
 
-// ReadAll is like ReadFile for an open reader. displayName is used in error messages.
-func ReadAll(in io.Reader, name string) ([]byte, error) {
+// ReadText is like ReadTextFile for an open reader. displayName is used in error messages.
+func ReadText(in io.Reader, displayName string) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(in, MaxFileSize+1))
 	if err != nil {
 		return nil, err
 	}
 	if len(data) > MaxFileSize {
-		return nil, fmt.Errorf("%s is larger than 1 MiB", name)
+		return nil, fmt.Errorf("%s is larger than 1 MiB", displayName)
 	}
 	return NormalizeText(data), nil
 }

@@ -42,8 +42,8 @@ func SocketPair() (qemuEnd, sourceEnd *os.File, err error) {
 // Reattach recovers the Source of a QEMU whose previous agent has exited. ramPath is the guest's
 // RAM file, and ramBlock is QEMU's name for that RAM block. Reattach does not use QEMU's monitor,
 // which may be blocked on a missing page.
-func Reattach(ctx context.Context, pid int, ramPath, ramBlock string, size int64) (*Source, error) {
-	conn, err := dupSourceSocket(pid)
+func Reattach(ctx context.Context, qemuPID int, ramPath, ramBlock string, ramSize int64) (*Source, error) {
+	conn, err := dupSourceSocket(qemuPID)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrStreamEnded
 	}
@@ -56,7 +56,7 @@ func Reattach(ctx context.Context, pid int, ramPath, ramBlock string, size int64
 		return nil, errors.Join(err, conn.Close())
 	}
 	defer file.Close()
-	source, err := Resume(conn, ramBlock, size, presenceChecker(file))
+	source, err := resumeStream(conn, ramBlock, ramSize, presenceChecker(file))
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 		err = fmt.Errorf("%w: %w", ErrStreamEnded, err)
 	}

@@ -35,24 +35,24 @@ func newSource(conn io.ReadWriteCloser, ramBlock string, size int64) *Source {
 
 // Start sends the device state and the RAM blocks other than the guest's RAM to a QEMU that waits
 // for an incoming migration. QEMU then requests pages of the guest's RAM on demand.
-func Start(conn io.ReadWriteCloser, state []byte, ramBlock string, size int64, others []RAMBlock) (*Source, error) {
-	preamble, err := buildPreamble(state, ramBlock, others)
+func Start(conn io.ReadWriteCloser, deviceState []byte, ramBlock string, ramSize int64, otherBlocks []RAMBlock) (*Source, error) {
+	preamble, err := buildPreamble(deviceState, ramBlock, otherBlocks)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := conn.Write(preamble); err != nil {
 		return nil, fmt.Errorf("send the device state to QEMU: %w", err)
 	}
-	return newSource(conn, ramBlock, size), nil
+	return newSource(conn, ramBlock, ramSize), nil
 }
 
 // errProtocol means that QEMU sent an unexpected message. The Source is unusable afterwards.
 var errProtocol = errors.New("unexpected post-copy message from QEMU")
 
-// Resume continues a stream that another process started. It pings QEMU, whose reply proves that
+// resumeStream continues a stream that another process started. It pings QEMU, whose reply proves that
 // all earlier pages have been placed, and then calls isPresent for each page.
-func Resume(conn io.ReadWriteCloser, ramBlock string, size int64, isPresent func(page int64) (bool, error)) (*Source, error) {
-	s := newSource(conn, ramBlock, size)
+func resumeStream(conn io.ReadWriteCloser, ramBlock string, ramSize int64, isPresent func(page int64) (bool, error)) (*Source, error) {
+	s := newSource(conn, ramBlock, ramSize)
 	const pingValue = 0x766d6374
 	if _, err := conn.Write(appendCommand(nil, commandPing, binary.BigEndian.AppendUint32(nil, pingValue))); err != nil {
 		return nil, fmt.Errorf("ping QEMU: %w", err)
@@ -67,7 +67,7 @@ func Resume(conn io.ReadWriteCloser, ramBlock string, size int64, isPresent func
 			break
 		}
 	}
-	for page := range size / PageSize {
+	for page := range ramSize / PageSize {
 		present, err := isPresent(page)
 		if err != nil {
 			return nil, err

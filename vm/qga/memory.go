@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// MemoryUsed returns the fraction of a Linux guest's memory that is in use: 1 -
+// MemoryUsedFraction returns the fraction of a Linux guest's memory that is in use: 1 -
 // MemAvailable/MemTotal.
-func (c *Client) MemoryUsed(ctx context.Context) (float64, error) {
+func (c *Client) MemoryUsedFraction(ctx context.Context) (float64, error) {
 	const path, maxBytes = "/proc/meminfo", 512
 	var handle int64
 	if err := c.execute(ctx, "guest-file-open", map[string]any{"path": path, "mode": "r"}, &handle); err != nil {

@@ -24,14 +24,14 @@ func TestMemoryUsed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if used, err := c.MemoryUsed(t.Context()); err != nil || used != 0.75 {
+	if used, err := c.MemoryUsedFraction(t.Context()); err != nil || used != 0.75 {
 		t.Errorf("%v, %v", used, err)
 	}
 	if !slices.Contains(a.commands, "guest-file-close") {
 		t.Error("the file stays open in the guest")
 	}
 	for _, text = range []string{"", "MemTotal: 5 kB\n", "MemTotal: 5 kB\nMemAvailable: 9 kB\n", "MemTotal: NaN kB\nMemAvailable: 9 kB\n"} {
-		if used, err := c.MemoryUsed(t.Context()); !errors.Is(err, errProtocol) {
+		if used, err := c.MemoryUsedFraction(t.Context()); !errors.Is(err, errProtocol) {
 			t.Errorf("%q: %v, %v", text, used, err)
 		}
 	}

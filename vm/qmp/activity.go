@@ -5,26 +5,26 @@ import (
 	"fmt"
 )
 
-// Activity holds the signs of life that QEMU can observe without the guest's cooperation.
-type Activity struct {
+// GuestActivity holds the signs of life that QEMU can observe without the guest's cooperation.
+type GuestActivity struct {
 	// PortOpen means that a program in the guest has the virtio-serial port open.
 	PortOpen bool
 	// DiskOps is the total number of the guest's reads, writes, flushes and discards.
 	DiskOps uint64
 }
 
-// QueryActivity returns a guest's activity. portChardev is the ID of the chardev behind the
+// QueryGuestActivity returns a guest's activity. portChardev is the ID of the chardev behind the
 // virtio-serial port to check.
-func QueryActivity(ctx context.Context, c Executor, port string) (s Activity, err error) {
+func QueryGuestActivity(ctx context.Context, c Executor, portChardev string) (activity GuestActivity, err error) {
 	var ports []struct {
 		Label string `json:"label"`
 		Open  bool   `json:"frontend-open"`
 	}
 	if err := c.Execute(ctx, "query-chardev", nil, &ports); err != nil {
-		return s, fmt.Errorf("query guest activity: %w", err)
+		return activity, fmt.Errorf("query guest activity: %w", err)
 	}
 	for _, p := range ports {
-		s.PortOpen = s.PortOpen || p.Label == port && p.Open
+		activity.PortOpen = activity.PortOpen || p.Label == portChardev && p.Open
 	}
 	var disks []struct {
 		Stats struct {
@@ -35,10 +35,10 @@ func QueryActivity(ctx context.Context, c Executor, port string) (s Activity, er
 		} `json:"stats"`
 	}
 	if err := c.Execute(ctx, "query-blockstats", nil, &disks); err != nil {
-		return s, fmt.Errorf("query guest activity: %w", err)
+		return activity, fmt.Errorf("query guest activity: %w", err)
 	}
 	for _, d := range disks {
-		s.DiskOps += d.Stats.Reads + d.Stats.Writes + d.Stats.Flushes + d.Stats.Discards
+		activity.DiskOps += d.Stats.Reads + d.Stats.Writes + d.Stats.Flushes + d.Stats.Discards
 	}
-	return s, nil
+	return activity, nil
 }

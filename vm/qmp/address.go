@@ -13,10 +13,10 @@ var ErrNotMapped = errors.New("the memory is not mapped at the expected guest ad
 
 var gpa2hvaPattern = regexp.MustCompile(`^Host virtual address for 0x[0-9a-f]+ \((.+)\) is 0x([0-9a-f]+)`)
 
-// HostAddress translates a guest physical address to a virtual address in QEMU's process. It fails
+// HostAddressInRegion translates a guest physical address to a virtual address in QEMU's process. It fails
 // with ErrNotMapped unless the address lies in the named memory region.
-func HostAddress(ctx context.Context, c Executor, address int64, region string) (int64, error) {
-	found, hostAddress, err := TranslateAddress(ctx, c, address)
+func HostAddressInRegion(ctx context.Context, c Executor, guestAddress int64, region string) (int64, error) {
+	found, hostAddress, err := TranslateAddress(ctx, c, guestAddress)
 	if err == nil && found != region {
 		err = fmt.Errorf("%w: QEMU has %.200q there", ErrNotMapped, found)
 	}
@@ -25,9 +25,9 @@ func HostAddress(ctx context.Context, c Executor, address int64, region string) 
 
 // TranslateAddress returns the memory region at a guest physical address and the corresponding
 // virtual address in QEMU's process.
-func TranslateAddress(ctx context.Context, c Executor, address int64) (region string, hostAddress int64, err error) {
+func TranslateAddress(ctx context.Context, c Executor, guestAddress int64) (region string, hostAddress int64, err error) {
 	var output string
-	if err := c.Execute(ctx, "human-monitor-command", map[string]any{"command-line": fmt.Sprintf("gpa2hva 0x%x", address)}, &output); err != nil {
+	if err := c.Execute(ctx, "human-monitor-command", map[string]any{"command-line": fmt.Sprintf("gpa2hva 0x%x", guestAddress)}, &output); err != nil {
 		return "", 0, err
 	}
 	match := gpa2hvaPattern.FindStringSubmatch(output)

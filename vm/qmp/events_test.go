@@ -35,7 +35,7 @@ func TestUnreadSubscriber(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := startScripted(t)
 			flood(s, test.events, test.padding)
-			c := dial(t, s.Path())
+			c := dial(t, s.SocketPath())
 			lazy, cancelLazy := c.Events()
 			defer cancelLazy()
 			keen, cancelKeen := c.Events()
@@ -90,7 +90,7 @@ func TestUnreadSubscriber(t *testing.T) {
 func TestWaitEvent(t *testing.T) {
 	s := startScripted(t)
 	flood(s, 17_000, "")
-	c := dial(t, s.Path())
+	c := dial(t, s.SocketPath())
 	events, cancel := c.Events()
 	ctx := testContext(t)
 	s.Emit("A", nil)
@@ -116,7 +116,7 @@ func TestWaitEvent(t *testing.T) {
 // Queued events stay readable after QEMU exits, but Close discards them.
 func TestEventsAfterDisconnect(t *testing.T) {
 	s := startScripted(t)
-	c := dial(t, s.Path())
+	c := dial(t, s.SocketPath())
 	events, cancel := c.Events()
 	defer cancel()
 	unread, _ := c.Events()
@@ -143,7 +143,7 @@ func TestEventsAfterDisconnect(t *testing.T) {
 func TestConcurrentSubscribeAndClose(t *testing.T) {
 	for range 50 {
 		s := startScripted(t)
-		c := dial(t, s.Path())
+		c := dial(t, s.SocketPath())
 		var wait sync.WaitGroup
 		for range 4 {
 			wait.Go(func() {

@@ -22,7 +22,7 @@ import (
 func startScripted(t *testing.T) *qmptest.Server {
 	t.Helper()
 	t.Cleanup(func() { assertNoGoroutines(t) })
-	return qmptest.Start(t)
+	return qmptest.StartServer(t)
 }
 
 func TestDialFailures(t *testing.T) {
@@ -30,9 +30,9 @@ func TestDialFailures(t *testing.T) {
 	_, err := qmp.Dial(testContext(t), filepath.Join(dir, "none"), nil)
 	wantError(t, err, os.ErrNotExist)
 
-	stale := qmptest.Start(t)
+	stale := qmptest.StartServer(t)
 	stale.Kill()
-	_, err = qmp.Dial(testContext(t), stale.Path(), nil)
+	_, err = qmp.Dial(testContext(t), stale.SocketPath(), nil)
 	wantError(t, err, syscall.ECONNREFUSED)
 
 	for name, test := range map[string]struct {
@@ -47,10 +47,10 @@ func TestDialFailures(t *testing.T) {
 		"silence":        {"", context.DeadlineExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := qmptest.New(t)
+			s := qmptest.NewUnstartedServer(t)
 			s.Greeting = test.greeting
 			s.Listen(t)
-			_, err := qmp.Dial(timeoutContext(t, 200*time.Millisecond), s.Path(), nil)
+			_, err := qmp.Dial(timeoutContext(t, 200*time.Millisecond), s.SocketPath(), nil)
 			wantError(t, err, test.want)
 			assertNoGoroutines(t)
 		})
@@ -72,12 +72,12 @@ func TestDialFailures(t *testing.T) {
 
 // Dial skips replies and events for an earlier client that arrive before the greeting.
 func TestDialSkipsStaleMessages(t *testing.T) {
-	s := qmptest.New(t)
+	s := qmptest.NewUnstartedServer(t)
 	s.Greeting = `{"return": {"status": "wrong"}, "id": "1"}` + "\r\n" + `{"event": "STOP"}` +
 		qmptest.Greeting72 + `{"error": {"class": "GenericError", "desc": "x"}, "id": "0"}`
 	s.Listen(t)
-	s.Return("query-status", map[string]any{"status": "running", "running": true})
-	status, err := qmp.QueryStatus(testContext(t), dial(t, s.Path()))
+	s.SetReply("query-status", map[string]any{"status": "running", "running": true})
+	status, err := qmp.QueryStatus(testContext(t), dial(t, s.SocketPath()))
 	check(t, err)
 	if !status.Running {
 		t.Errorf("status is %+v", status)
@@ -95,9 +95,9 @@ func TestHangingCommandBlocksQueue(t *testing.T) {
 		}
 		return nil, nil
 	})
-	s.Return("query-version", map[string]any{})
+	s.SetReply("query-version", map[string]any{})
 	ctx := testContext(t)
-	c := dial(t, s.Path())
+	c := dial(t, s.SocketPath())
 	stopped := make(chan error, 1)
 	go func() { stopped <- qmp.Stop(ctx, c) }()
 	waitFor(t, "stop", func() bool { return len(s.Calls("stop")) == 1 })
@@ -114,9 +114,9 @@ func TestHangingCommandBlocksQueue(t *testing.T) {
 func TestHugeReplyAndExactNumbers(t *testing.T) {
 	s := startScripted(t)
 	const big = 4 << 20
-	s.Return("huge", strings.Repeat("x", big))
-	s.Return("numbers", json.RawMessage(`{"a": 9007199254740993, "b": 18446744073709551615, "c": 0.1000000000000000055}`))
-	c := dial(t, s.Path())
+	s.SetReply("huge", strings.Repeat("x", big))
+	s.SetReply("numbers", json.RawMessage(`{"a": 9007199254740993, "b": 18446744073709551615, "c": 0.1000000000000000055}`))
+	c := dial(t, s.SocketPath())
 	ctx := testContext(t)
 	var text string
 	check(t, c.Execute(ctx, "huge", nil, &text))
@@ -148,29 +148,29 @@ func TestProtocolViolation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := startScripted(t)
 			s.Handle("stop", func(*qmptest.Call) (any, error) {
-				s.Send([]byte(garbage))
+				s.SendRaw([]byte(garbage))
 				return nil, qmptest.ErrNoReply
 			})
-			c := dial(t, s.Path())
+			c := dial(t, s.SocketPath())
 			wantError(t, qmp.Stop(testContext(t), c), qmp.ErrClosed, qmp.ErrProtocol)
 			wantError(t, c.Err(), qmp.ErrClosed, qmp.ErrProtocol)
 		})
 	}
 	t.Run("strange but harmless", func(t *testing.T) {
 		s := startScripted(t)
-		s.Return("stop", nil)
-		c := dial(t, s.Path())
-		s.Send([]byte(`{"future": 1} {"return": {}, "id": 3} {"return": {}, "id": "nobody"} {"error": {}, "id": null}`))
+		s.SetReply("stop", nil)
+		c := dial(t, s.SocketPath())
+		s.SendRaw([]byte(`{"future": 1} {"return": {}, "id": 3} {"return": {}, "id": "nobody"} {"error": {}, "id": null}`))
 		check(t, qmp.Stop(testContext(t), c))
 	})
 	t.Run("half a reply", func(t *testing.T) {
 		s := startScripted(t)
 		s.Handle("stop", func(call *qmptest.Call) (any, error) {
-			s.Send([]byte(`{"return": {"x`))
+			s.SendRaw([]byte(`{"return": {"x`))
 			s.Hangup()
 			return nil, qmptest.ErrNoReply
 		})
-		wantError(t, qmp.Stop(testContext(t), dial(t, s.Path())), qmp.ErrClosed)
+		wantError(t, qmp.Stop(testContext(t), dial(t, s.SocketPath())), qmp.ErrClosed)
 	})
 }
 
@@ -181,7 +181,7 @@ func TestCloseWakesCalls(t *testing.T) {
 		<-call.Done()
 		return nil, nil
 	})
-	c := dial(t, s.Path())
+	c := dial(t, s.SocketPath())
 	results := make(chan error, 3)
 	for range 3 { // one outstanding, two queued
 		go func() { results <- qmp.Stop(context.Background(), c) }()
@@ -198,7 +198,7 @@ func TestCloseWakesCalls(t *testing.T) {
 // A QEMU that does not read blocks neither the caller nor Close, even for a large command.
 func TestBlockedWriter(t *testing.T) {
 	s := startScripted(t)
-	c := dial(t, s.Path())
+	c := dial(t, s.SocketPath())
 	s.Freeze()
 	large := map[string]string{"x": strings.Repeat("x", 1<<20)}
 	err := c.Execute(timeoutContext(t, 500*time.Millisecond), "stop", large, nil)

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stateOpaque tags this package's fdsets in QEMU, so that RemoveStaleFDs can find them.
+// stateOpaque tags this package's fdsets in QEMU, so that RemoveStaleFDSets can find them.
 const stateOpaque = "vmctl-state"
 
 // fdsetPath returns the path under which QEMU opens a file from an fdset.
@@ -34,10 +34,10 @@ func removeFD(ctx context.Context, c Executor, set int64) error {
 	}{set}, nil)
 }
 
-// RemoveStaleFDs removes all fdsets that this package created in QEMU, on any connection, and
-// returns their number. Use it after adopting a guest, while the guest is running and no StateFile
+// RemoveStaleFDSets removes all fdsets that this package created in QEMU, on any connection, and
+// returns their number. Use it after adopting a guest, while the guest is running and no DeviceStateFile
 // is in use.
-func RemoveStaleFDs(ctx context.Context, c Executor) (int, error) {
+func RemoveStaleFDSets(ctx context.Context, c Executor) (int, error) {
 	var sets []struct {
 		Set int64 `json:"fdset-id"`
 		FDs []struct {

@@ -26,8 +26,8 @@ const (
 //
 // A QEMU that fails to load the state is unusable. QEMU 7.2 exits (ErrClosed), and newer versions
 // may stay in the "inmigrate" state.
-func LoadDeviceState(ctx context.Context, c FileExecutor, blob io.Reader) error {
-	state, err := io.ReadAll(io.LimitReader(blob, maxStateSize+1))
+func LoadDeviceState(ctx context.Context, c FileExecutor, deviceState io.Reader) error {
+	state, err := io.ReadAll(io.LimitReader(deviceState, maxStateSize+1))
 	switch {
 	case err != nil:
 		return fmt.Errorf("qmp: read the device state to load: %w", err)

@@ -22,17 +22,17 @@ func EnablePostcopy(ctx context.Context, c Executor) error {
 	}{[]capability{{"postcopy-ram", true}}}, nil)
 }
 
-// StartIncoming starts an incoming migration from qemuEnd, one end of a socket pair. QEMU also
+// StartIncomingMigration starts an incoming migration from qemuEnd, one end of a socket pair. QEMU also
 // keeps sourceEnd open under the name sourceFDName, so that the connection survives if the calling
 // process dies.
-func StartIncoming(ctx context.Context, c FileExecutor, socket, other *os.File, otherName string) error {
+func StartIncomingMigration(ctx context.Context, c FileExecutor, qemuEnd, sourceEnd *os.File, sourceFDName string) error {
 	type named struct {
 		Name string `json:"fdname"`
 	}
-	if err := c.ExecuteWithFile(ctx, "getfd", named{otherName}, nil, other); err != nil {
+	if err := c.ExecuteWithFile(ctx, "getfd", named{sourceFDName}, nil, sourceEnd); err != nil {
 		return err
 	}
-	if err := c.ExecuteWithFile(ctx, "getfd", named{incomingName}, nil, socket); err != nil {
+	if err := c.ExecuteWithFile(ctx, "getfd", named{incomingName}, nil, qemuEnd); err != nil {
 		return err
 	}
 	return loadError(c.Execute(ctx, "migrate-incoming", struct {
@@ -40,8 +40,8 @@ func StartIncoming(ctx context.Context, c FileExecutor, socket, other *os.File, 
 	}{"fd:" + incomingName}, nil))
 }
 
-// AwaitLoaded waits until QEMU has loaded the device state and the guest can be resumed.
-func AwaitLoaded(ctx context.Context, c Executor) error {
+// AwaitDeviceStateLoaded waits until QEMU has loaded the device state and the guest can be resumed.
+func AwaitDeviceStateLoaded(ctx context.Context, c Executor) error {
 	tick := time.NewTicker(loadPollInterval)
 	defer tick.Stop()
 	for {
@@ -73,8 +73,8 @@ func CloseFD(ctx context.Context, c Executor, name string) error {
 	}{name}, nil)
 }
 
-// RAMBlocks returns the sizes of QEMU's RAM blocks by name.
-func RAMBlocks(ctx context.Context, c Executor) (map[string]int64, error) {
+// RAMBlockSizes returns the sizes of QEMU's RAM blocks by name.
+func RAMBlockSizes(ctx context.Context, c Executor) (map[string]int64, error) {
 	var output string
 	err := c.Execute(ctx, "human-monitor-command", map[string]any{"command-line": "info ramblock"}, &output)
 	if err != nil {

@@ -26,10 +26,10 @@ func save(ctx context.Context, c Executor, set int64) error {
 	}{fdsetPath(set), false}, nil)
 }
 
-// StateFile repeatedly saves a guest's device state through one memfd that QEMU keeps open. Each
-// save takes one command and leaks no descriptor. A StateFile is valid for the life of the
+// DeviceStateFile repeatedly saves a guest's device state through one memfd that QEMU keeps open. Each
+// save takes one command and leaks no descriptor. A DeviceStateFile is valid for the life of the
 // connection and is not safe for concurrent use.
-type StateFile struct {
+type DeviceStateFile struct {
 	c     FileExecutor
 	set   int64
 	read  *os.File // the memfd
@@ -38,16 +38,16 @@ type StateFile struct {
 	broken bool
 }
 
-// NewStateFile creates the memfd and passes it to QEMU.
-func NewStateFile(ctx context.Context, c FileExecutor) (*StateFile, error) {
-	s := &StateFile{c: c}
+// NewDeviceStateFile creates the memfd and passes it to QEMU.
+func NewDeviceStateFile(ctx context.Context, c FileExecutor) (*DeviceStateFile, error) {
+	s := &DeviceStateFile{c: c}
 	if err := s.open(ctx); err != nil {
 		return nil, err
 	}
 	return s, nil
 }
 
-func (s *StateFile) open(ctx context.Context) error {
+func (s *DeviceStateFile) open(ctx context.Context) error {
 	fd, err := unix.MemfdCreate("device-state", unix.MFD_CLOEXEC)
 	if err != nil {
 		return fmt.Errorf("qmp: memory file for the device state: %w", err)
@@ -69,7 +69,7 @@ func (s *StateFile) open(ctx context.Context) error {
 
 // Save saves and returns the device state of the stopped guest, reusing buf if it is large enough.
 // If an error leaves it unknown whether QEMU is still writing, the next Save uses a new file.
-func (s *StateFile) Save(ctx context.Context, buf []byte) ([]byte, error) {
+func (s *DeviceStateFile) Save(ctx context.Context, buf []byte) ([]byte, error) {
 	if s.broken {
 		if err := s.replaceFile(ctx); err != nil {
 			return nil, err
@@ -87,7 +87,7 @@ func (s *StateFile) Save(ctx context.Context, buf []byte) ([]byte, error) {
 	return s.readState(buf)
 }
 
-func (s *StateFile) readState(buf []byte) ([]byte, error) {
+func (s *DeviceStateFile) readState(buf []byte) ([]byte, error) {
 	info, err := s.read.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("qmp: size of the device state: %w", err)
@@ -107,8 +107,8 @@ func (s *StateFile) readState(buf []byte) ([]byte, error) {
 }
 
 // replaceFile switches to a new memfd. QEMU may not close the old one while the guest is stopped,
-// so each abandoned save can leak one file until RemoveStaleFDs.
-func (s *StateFile) replaceFile(ctx context.Context) error {
+// so each abandoned save can leak one file until RemoveStaleFDSets.
+func (s *DeviceStateFile) replaceFile(ctx context.Context) error {
 	read, write, set := s.read, s.write, s.set
 	if err := s.open(ctx); err != nil {
 		return err
@@ -120,7 +120,7 @@ func (s *StateFile) replaceFile(ctx context.Context) error {
 }
 
 // Close closes the memfd. QEMU closes its descriptor only if the guest is running.
-func (s *StateFile) Close(ctx context.Context) error {
+func (s *DeviceStateFile) Close(ctx context.Context) error {
 	err := removeFD(ctx, s.c, s.set)
 	_, _ = s.read.Close(), s.write.Close()
 	if errors.Is(err, ErrClosed) {

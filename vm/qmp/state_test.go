@@ -24,7 +24,7 @@ func TestStateFileLeaksNothing(t *testing.T) {
 		q := start(t)
 		c := dial(t, q.path)
 		before := q.files()
-		s, err := qmp.NewStateFile(ctx, c)
+		s, err := qmp.NewDeviceStateFile(ctx, c)
 		check(t, err)
 		var first, state []byte
 		for i := range saves {
@@ -56,7 +56,7 @@ func TestStateFileLeaksNothing(t *testing.T) {
 	})
 }
 
-// RemoveStaleFDs removes leftover fdsets once the guest runs, and keeps those of others.
+// RemoveStaleFDSets removes leftover fdsets once the guest runs, and keeps those of others.
 func TestRemoveStaleFDs(t *testing.T) {
 	forEachTarget(t, func(t *testing.T, start starter) {
 		ctx := testContext(t)
@@ -67,7 +67,7 @@ func TestRemoveStaleFDs(t *testing.T) {
 		check(t, err)
 		defer f.Close()
 		for range 3 { // simulate killed agents
-			left, err := qmp.NewStateFile(ctx, c)
+			left, err := qmp.NewDeviceStateFile(ctx, c)
 			check(t, err)
 			_, err = left.Save(ctx, nil)
 			check(t, err)
@@ -80,7 +80,7 @@ func TestRemoveStaleFDs(t *testing.T) {
 			t.Errorf("%d files open after 4 were passed, %d before", now, before)
 		}
 		check(t, qmp.Cont(ctx, c))
-		removed, err := qmp.RemoveStaleFDs(ctx, c)
+		removed, err := qmp.RemoveStaleFDSets(ctx, c)
 		check(t, err)
 		if now := q.files(); now != before+1 {
 			t.Errorf("%d files open with one foreign, %d before; %d removed", now, before, removed)
@@ -94,7 +94,7 @@ func TestStateFileAfterAbandonedSave(t *testing.T) {
 		ctx := testContext(t)
 		q := start(t)
 		c := dial(t, q.path)
-		s, err := qmp.NewStateFile(ctx, c)
+		s, err := qmp.NewDeviceStateFile(ctx, c)
 		check(t, err)
 		first, err := s.Save(ctx, nil)
 		check(t, err)
@@ -118,7 +118,7 @@ func TestLoadDeviceState(t *testing.T) {
 		source := dial(t, old.path)
 		check(t, qmp.Cont(ctx, source))
 		check(t, qmp.Stop(ctx, source))
-		s, err := qmp.NewStateFile(ctx, source)
+		s, err := qmp.NewDeviceStateFile(ctx, source)
 		check(t, err)
 		state, err := s.Save(ctx, nil)
 		check(t, err)
@@ -143,7 +143,7 @@ func TestLoadDeviceState(t *testing.T) {
 		if status.Status != qmp.StatePaused {
 			t.Errorf("status after the load is %+v", status)
 		}
-		t2, err := qmp.NewStateFile(ctx, c)
+		t2, err := qmp.NewDeviceStateFile(ctx, c)
 		check(t, err)
 		again, err := t2.Save(ctx, nil)
 		check(t, err)

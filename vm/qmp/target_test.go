@@ -46,8 +46,8 @@ func startFake(t *testing.T, ram ...string) target {
 	if len(ram) > 0 {
 		state = qmp.StateInMigrate
 	}
-	m := qmptest.StartMachine(t, state)
-	return target{path: m.Path(), files: m.OpenFiles, freeze: m.Freeze, thaw: m.Thaw, kill: m.Kill}
+	m := qmptest.StartFakeMachine(t, state)
+	return target{path: m.SocketPath(), files: m.OpenFileCount, freeze: m.Freeze, thaw: m.Thaw, kill: m.Kill}
 }
 
 func startQEMU(t *testing.T, ram ...string) target {

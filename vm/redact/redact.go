@@ -62,8 +62,8 @@ func URL(address string) string {
 // match ordinary text.
 const minSecretLength = 3
 
-// Values masks the given secrets in text, also where %q has escaped them.
-func Values(text string, secrets []string) string {
+// KnownSecrets masks the given secrets in text, also where %q has escaped them.
+func KnownSecrets(text string, secrets []string) string {
 	secrets = slices.SortedFunc(slices.Values(secrets), func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 	for _, secret := range secrets {
 		if len(secret) >= minSecretLength {
@@ -87,8 +87,8 @@ const maxSecrets = 64
 
 // FindSecrets returns the likely values of secret settings in a YAML or JSON file. Pass them to
 // KnownSecrets to clean parser errors, which quote the text they cannot parse.
-func FindSecrets(file string) (secrets []string) {
-	for line := range strings.Lines(file) {
+func FindSecrets(fileContent string) (secrets []string) {
+	for line := range strings.Lines(fileContent) {
 		if !strings.ContainsAny(line, ":=") || strings.HasPrefix(strings.TrimSpace(line), "#") && utf8.ValidString(line) {
 			continue
 		}

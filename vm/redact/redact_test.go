@@ -48,6 +48,6 @@ func FuzzURL(f *testing.F) {
 		if got := URL(address); got != "https://anna:xxxxx@host/file" {
 			t.Errorf("%q becomes %q", address, got)
 		}
-		Values(Text(middle), FindSecrets(middle)) // must not panic
+		KnownSecrets(Text(middle), FindSecrets(middle)) // must not panic
 	})
 }

@@ -32,7 +32,7 @@ var addSpareProcessors = sync.OnceFunc(func() { runtime.GOMAXPROCS(runtime.GOMAX
 type faultHandler struct {
 	fd      int
 	stopFD  int // eventfd
-	mapping Range
+	mapping AddressRange
 	done    chan struct{}
 
 	// mu makes recording and unprotecting a page atomic. Otherwise a page could be unprotected
@@ -43,7 +43,7 @@ type faultHandler struct {
 	err        error
 }
 
-func startFaultHandler(fd int, mapping Range) (*faultHandler, error) {
+func startFaultHandler(fd int, mapping AddressRange) (*faultHandler, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, os.NewSyscallError("fcntl", err)
 	}
@@ -59,7 +59,7 @@ func startFaultHandler(fd int, mapping Range) (*faultHandler, error) {
 			h.mu.Lock()
 			h.err = err
 			h.mu.Unlock()
-			_ = Release(fd, mapping) // the guest must not block on a failed handler
+			_ = Unregister(fd, mapping) // the guest must not block on a failed handler
 		}
 	}()
 	return h, nil
@@ -100,7 +100,7 @@ func (h *faultHandler) run() error {
 func (h *faultHandler) resolve(address uint64) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	unprotect := Range{address, pageSize}
+	unprotect := AddressRange{address, pageSize}
 	if page := (address - h.mapping.Start) / pageSize; page < h.mapping.Length/pageSize {
 		word := &h.dirty[page/64]
 		if *word == 0 {
@@ -108,27 +108,27 @@ func (h *faultHandler) resolve(address uint64) error {
 		}
 		*word |= 1 << (page % 64)
 		if first := page &^ 63; bits.OnesCount64(*word) >= faultAround && (first+64)*pageSize <= h.mapping.Length {
-			*word, unprotect = ^uint64(0), Range{h.mapping.Start + first*pageSize, 64 * pageSize}
+			*word, unprotect = ^uint64(0), AddressRange{h.mapping.Start + first*pageSize, 64 * pageSize}
 		}
 	}
 	err := writeProtect(h.fd, unprotect, false)
 	if errors.Is(err, unix.ENOENT) { // the guard has unregistered the range
-		return wake(h.fd, Range{address, pageSize})
+		return wake(h.fd, AddressRange{address, pageSize})
 	}
 	return err
 }
 
 // forEachDirty calls the function each for every run of dirty pages in r, which must be aligned to
 // 2 MiB chunks. If reset is set, it clears the whole dirty set.
-func (h *faultHandler) forEachDirty(r Range, reset bool, each func(Range) error) error {
-	var runs []Range
+func (h *faultHandler) forEachDirty(r AddressRange, reset bool, each func(AddressRange) error) error {
+	var runs []AddressRange
 	h.mu.Lock()
 	for _, index := range h.dirtyWords {
 		base := h.mapping.Start + uint64(index)*64*pageSize
 		for word := h.dirty[index]; word != 0 && base >= r.Start && base < r.end(); {
 			first := bits.TrailingZeros64(word)
 			count := bits.TrailingZeros64(^(word >> first))
-			runs = append(runs, Range{base + uint64(first)*pageSize, uint64(count) * pageSize})
+			runs = append(runs, AddressRange{base + uint64(first)*pageSize, uint64(count) * pageSize})
 			word &^= (1<<count - 1) << first
 		}
 		if reset {

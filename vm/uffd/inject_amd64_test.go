@@ -49,15 +49,15 @@ func (e *echoProcess) check(t *testing.T) {
 	}
 }
 
-func (e *echoProcess) inject(t *testing.T, mode Mode) {
+func (e *echoProcess) inject(t *testing.T, mode WriteFaultMode) {
 	t.Helper()
-	fd, err := Inject(e.Process.Pid, e.pidfd, mode)
+	fd, err := InjectIntoProcess(e.Process.Pid, e.pidfd, mode)
 	must(t, err)
 	must(t, unix.Close(fd))
 }
 
 func TestInjectLeavesNoTrace(t *testing.T) {
-	forEachMode(t, func(t *testing.T, mode Mode, _ string) {
+	forEachMode(t, func(t *testing.T, mode WriteFaultMode, _ string) {
 		e := startEcho(t)
 		for range 20 {
 			e.inject(t, mode)
@@ -111,7 +111,7 @@ func TestInjectDoesNotReap(t *testing.T) {
 			}
 			_ = e.Process.Kill()
 		}()
-		if fd, err := Inject(e.Process.Pid, e.pidfd, mode); err == nil {
+		if fd, err := InjectIntoProcess(e.Process.Pid, e.pidfd, mode); err == nil {
 			must(t, unix.Close(fd))
 		}
 		var exit *exec.ExitError

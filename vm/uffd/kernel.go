@@ -9,13 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Mode selects who resolves write faults: the kernel (Async) or a thread of the agent (Sync).
-type Mode string
+// WriteFaultMode selects who resolves write faults: the kernel (Async) or a thread of the agent (Sync).
+type WriteFaultMode string
 
 // The modes, in order of preference.
 const (
-	Async Mode = "uffd-async"
-	Sync  Mode = "uffd-sync"
+	Async WriteFaultMode = "uffd-async"
+	Sync  WriteFaultMode = "uffd-sync"
 )
 
 // Device is the device node for creating userfaultfds that also handle kernel-mode faults, which
@@ -62,10 +62,10 @@ const (
 	pageHuge    = 1 << 6
 )
 
-// Range is a span of addresses in the tracked process.
-type Range struct{ Start, Length uint64 }
+// AddressRange is a span of addresses in the tracked process.
+type AddressRange struct{ Start, Length uint64 }
 
-func (r Range) end() uint64 { return r.Start + r.Length }
+func (r AddressRange) end() uint64 { return r.Start + r.Length }
 
 func ioctl(fd int, name string, request uintptr, argument unsafe.Pointer) (int, error) {
 	for {
@@ -81,7 +81,7 @@ func ioctl(fd int, name string, request uintptr, argument unsafe.Pointer) (int, 
 }
 
 // enable performs the UFFDIO_API handshake, which a new userfaultfd needs exactly once.
-func enable(fd int, mode Mode) error {
+func enable(fd int, mode WriteFaultMode) error {
 	api := struct{ version, features, ioctls uint64 }{version: apiVersion, features: featureShmem}
 	if mode == Async {
 		api.features |= featureUnpopulated | featureAsync
@@ -90,34 +90,34 @@ func enable(fd int, mode Mode) error {
 	return err
 }
 
-func register(fd int, r Range) error {
+func register(fd int, r AddressRange) error {
 	argument := struct {
-		Range
+		AddressRange
 		mode, ioctls uint64
-	}{Range: r, mode: registerModeWP}
+	}{AddressRange: r, mode: registerModeWP}
 	_, err := ioctl(fd, "UFFDIO_REGISTER", ioctlRegister, unsafe.Pointer(&argument))
 	return err
 }
 
-// Release unregisters a range, which ends its write protection. It also wakes the threads blocked
+// Unregister unregisters a range, which ends its write protection. It also wakes the threads blocked
 // in the range, because Linux 6.1 and 6.12 do not wake them on unregistering.
-func Release(fd int, r Range) error {
-	_, unregisterErr := ioctl(fd, "UFFDIO_UNREGISTER", ioctlUnregister, unsafe.Pointer(&r))
-	return errors.Join(unregisterErr, wake(fd, r))
+func Unregister(userfaultfd int, r AddressRange) error {
+	_, unregisterErr := ioctl(userfaultfd, "UFFDIO_UNREGISTER", ioctlUnregister, unsafe.Pointer(&r))
+	return errors.Join(unregisterErr, wake(userfaultfd, r))
 }
 
-func wake(fd int, r Range) error {
+func wake(fd int, r AddressRange) error {
 	_, err := ioctl(fd, "UFFDIO_WAKE", ioctlWake, unsafe.Pointer(&r))
 	return err
 }
 
 // writeProtect sets or clears write protection. It splits huge mappings, and clearing wakes blocked
 // writers.
-func writeProtect(fd int, r Range, on bool) error {
+func writeProtect(fd int, r AddressRange, on bool) error {
 	argument := struct {
-		Range
+		AddressRange
 		mode uint64
-	}{Range: r}
+	}{AddressRange: r}
 	if on {
 		argument.mode = protectModeWP
 	}
@@ -156,7 +156,7 @@ type pagemap struct {
 }
 
 // scan calls visit for each matching range in ascending order. visit must not call scan.
-func (p *pagemap) scan(r Range, q scanQuery, visit func(Range) error) error {
+func (p *pagemap) scan(r AddressRange, q scanQuery, visit func(AddressRange) error) error {
 	a := &p.argument
 	for at := r.Start; at < r.end(); {
 		a.size, a.flags, a.start, a.end = uint64(unsafe.Sizeof(*a)), q.flags|scanCheckAsync, at, r.end()
@@ -168,7 +168,7 @@ func (p *pagemap) scan(r Range, q scanQuery, visit func(Range) error) error {
 		}
 		next := a.walkEnd
 		for _, region := range p.regions[:n] {
-			if err := visit(Range{region.start, region.end - region.start}); err != nil {
+			if err := visit(AddressRange{region.start, region.end - region.start}); err != nil {
 				return err
 			}
 			next = max(next, region.end) // some kernels report a stale walk_end
@@ -182,7 +182,7 @@ func (p *pagemap) scan(r Range, q scanQuery, visit func(Range) error) error {
 }
 
 // isProtected reports whether all pages in r are write-protected. r must not exceed one chunk.
-func (p *pagemap) isProtected(r Range) (bool, error) {
+func (p *pagemap) isProtected(r AddressRange) (bool, error) {
 	const uffdWP = 1 << 57
 	entries := make([]byte, r.Length/pageSize*8)
 	if _, err := p.file.ReadAt(entries, int64(r.Start/pageSize*8)); err != nil {

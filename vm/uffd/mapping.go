@@ -39,8 +39,8 @@ func readVMAs(pid int) ([]vma, error) {
 // findMapping returns the single shared, writable mapping of a file, which must start at offset 0.
 // The kernel may list it as several adjacent areas. A second mapping is an error, because writes
 // through it would not be tracked.
-func findMapping(areas []vma, file *unix.Stat_t) (Range, error) {
-	var r Range
+func findMapping(areas []vma, file *unix.Stat_t) (AddressRange, error) {
+	var r AddressRange
 	for _, a := range areas {
 		if a.inode != file.Ino || unix.Mkdev(a.major, a.minor) != file.Dev || a.permissions[1] != 'w' {
 			continue
@@ -49,12 +49,12 @@ func findMapping(areas []vma, file *unix.Stat_t) (Range, error) {
 			r.Start = a.start
 		}
 		if a.start != r.end() || a.offset != r.Length || a.permissions[3] != 's' {
-			return Range{}, fmt.Errorf("the process maps the RAM file more than once, or privately (%x-%x %s)", a.start, a.end, a.permissions)
+			return AddressRange{}, fmt.Errorf("the process maps the RAM file more than once, or privately (%x-%x %s)", a.start, a.end, a.permissions)
 		}
 		r.Length += a.end - a.start
 	}
 	if r.Length == 0 || r.Length > uint64(file.Size) {
-		return Range{}, fmt.Errorf("the process maps %d bytes of the RAM file, which has %d", r.Length, file.Size)
+		return AddressRange{}, fmt.Errorf("the process maps %d bytes of the RAM file, which has %d", r.Length, file.Size)
 	}
 	return r, nil
 }

@@ -13,7 +13,7 @@ import (
 
 // SupportedMode returns the best mode that passes its self-test on this kernel. The kernel version
 // is no guide, because distributions backport these features and containers filter them.
-var SupportedMode = sync.OnceValues(func() (Mode, error) {
+var SupportedMode = sync.OnceValues(func() (WriteFaultMode, error) {
 	asyncErr := SelfTest(Async)
 	if asyncErr == nil {
 		return Async, nil
@@ -25,7 +25,7 @@ var SupportedMode = sync.OnceValues(func() (Mode, error) {
 })
 
 // Open creates a userfaultfd for the calling process.
-func Open(mode Mode) (*os.File, error) {
+func Open(mode WriteFaultMode) (*os.File, error) {
 	fd, err := create(mode)
 	if err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func Open(mode Mode) (*os.File, error) {
 
 // create creates a userfaultfd in this process, with the same system calls that the guard injects
 // into QEMU.
-func create(mode Mode) (int, error) {
+func create(mode WriteFaultMode) (int, error) {
 	number, first, second := uintptr(unix.SYS_USERFAULTFD), uintptr(unix.O_CLOEXEC|userModeOnly), uintptr(0)
 	if mode == Sync {
 		device, err := os.OpenFile(Device, os.O_RDWR, 0)
@@ -58,7 +58,7 @@ func create(mode Mode) (int, error) {
 
 // SelfTest tracks a region of this process's memory and checks that every kind of write is
 // reported.
-func SelfTest(mode Mode) error {
+func SelfTest(mode WriteFaultMode) error {
 	if err := selfTest(mode); err != nil {
 		return fmt.Errorf("the self-test of %s failed: %w", mode, err)
 	}
@@ -71,11 +71,11 @@ const probeSize = 3 * chunkSize
 type probe struct {
 	file    *os.File
 	ram     []byte
-	tracker *Tracker
+	tracker *DirtyPageTracker
 	err     error
 }
 
-func selfTest(mode Mode) (err error) {
+func selfTest(mode WriteFaultMode) (err error) {
 	fd, err := unix.MemfdCreate("uffd-self-test", unix.MFD_CLOEXEC)
 	if err != nil {
 		return os.NewSyscallError("memfd_create", err)
@@ -85,7 +85,7 @@ func selfTest(mode Mode) (err error) {
 	if err := p.file.Truncate(probeSize); err != nil {
 		return err
 	}
-	ram, unmap, err := MapAligned(p.file, probeSize)
+	ram, unmap, err := mapAligned(p.file, probeSize)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func selfTest(mode Mode) (err error) {
 	// Make the second chunk a huge page, if one is available.
 	p.ram[chunkSize] = 1
 	huge := unix.Madvise(p.ram[chunkSize:], unix.MADV_COLLAPSE) == nil
-	if p.tracker, err = Track(Target{PID: os.Getpid(), RAM: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, Descriptor: descriptor}); err != nil {
+	if p.tracker, err = TrackDirtyPages(TrackingTarget{PID: os.Getpid(), RAM: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, Descriptor: descriptor}); err != nil {
 		return err
 	}
 	p.tracker.huge = huge && mode == Async
@@ -163,8 +163,8 @@ func (p *probe) expect(what string, want ...uint64) {
 	}
 }
 
-// MapAligned maps a file as QEMU does: shared, writable and aligned for huge pages.
-func MapAligned(file *os.File, size int) (ram []byte, unmap func(), err error) {
+// mapAligned maps a file as QEMU does: shared, writable and aligned for huge pages.
+func mapAligned(file *os.File, size int) (ram []byte, unmap func(), err error) {
 	reserved, err := unix.Mmap(-1, 0, size+chunkSize, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
 	if err != nil {
 		return nil, nil, os.NewSyscallError("mmap", err)

@@ -11,17 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Target identifies the process and the RAM file to track.
-type Target struct {
+// TrackingTarget identifies the process and the RAM file to track.
+type TrackingTarget struct {
 	PID  int
 	RAM  string
-	Mode Mode
+	Mode WriteFaultMode
 	// Descriptor is a userfaultfd of the process. The tracker closes it, even if tracking fails to
 	// start.
 	Descriptor *os.File
 	// Supervise tells the guard which range to unprotect if this process stalls or dies. An empty
 	// range cancels that. Supervise is used only in Sync mode and may be nil.
-	Supervise func(Range) error
+	Supervise func(AddressRange) error
 }
 
 // chunkState is how a 2 MiB chunk of RAM is tracked.
@@ -58,14 +58,14 @@ const (
 	mergeRetryInterval = 10 * time.Second
 )
 
-// Tracker reports the pages of a RAM file that a process has dirtied. Pages are numbered from the
+// DirtyPageTracker reports the pages of a RAM file that a process has dirtied. Pages are numbered from the
 // start of the file. It is not safe for concurrent use.
-type Tracker struct {
-	target  Target
+type DirtyPageTracker struct {
+	target  TrackingTarget
 	fd      int
 	pidfd   int
 	ram     *os.File
-	mapping Range
+	mapping AddressRange
 	chunks  []chunk
 
 	pagemap       *pagemap
@@ -78,10 +78,10 @@ type Tracker struct {
 	nextMerge time.Time
 }
 
-// Track starts tracking the target's mapping of its RAM file. The first Collect reports all memory
+// TrackDirtyPages starts tracking the target's mapping of its RAM file. The first Collect reports all memory
 // that has data.
-func Track(target Target) (_ *Tracker, err error) {
-	t := &Tracker{target: target, fd: int(target.Descriptor.Fd()), pidfd: -1, now: time.Now, started: time.Now()}
+func TrackDirtyPages(target TrackingTarget) (_ *DirtyPageTracker, err error) {
+	t := &DirtyPageTracker{target: target, fd: int(target.Descriptor.Fd()), pidfd: -1, now: time.Now, started: time.Now()}
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("track the dirty pages of process %d: %w", target.PID, errors.Join(err, t.closeFiles()))
@@ -101,7 +101,7 @@ func Track(target Target) (_ *Tracker, err error) {
 		t.faults, err = startFaultHandler(t.fd, t.mapping)
 	}
 	if err != nil {
-		return nil, errors.Join(err, Release(t.fd, t.mapping))
+		return nil, errors.Join(err, Unregister(t.fd, t.mapping))
 	}
 	t.stopHeartbeat = t.startHeartbeat()
 	return t, nil
@@ -113,7 +113,7 @@ const Heartbeat = time.Second
 
 // startHeartbeat calls Supervise periodically, to show that this process is not stalled, until stop
 // is called.
-func (t *Tracker) startHeartbeat() (stop func()) {
+func (t *DirtyPageTracker) startHeartbeat() (stop func()) {
 	end, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
@@ -131,7 +131,7 @@ func (t *Tracker) startHeartbeat() (stop func()) {
 	return func() { close(end); <-done }
 }
 
-func (t *Tracker) open() (err error) {
+func (t *DirtyPageTracker) open() (err error) {
 	if t.pidfd, err = unix.PidfdOpen(t.target.PID, 0); err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
@@ -160,7 +160,7 @@ func (t *Tracker) open() (err error) {
 	return err
 }
 
-func (t *Tracker) supervise(r Range) error {
+func (t *DirtyPageTracker) supervise(r AddressRange) error {
 	if t.target.Mode != Sync || t.target.Supervise == nil {
 		return nil
 	}
@@ -168,11 +168,11 @@ func (t *Tracker) supervise(r Range) error {
 }
 
 // Name returns the name of the tracking mode.
-func (t *Tracker) Name() string { return string(t.target.Mode) }
+func (t *DirtyPageTracker) Name() string { return string(t.target.Mode) }
 
 // Collect calls add for the pages that may have been written since the last Collect, and
 // write-protects them again.
-func (t *Tracker) Collect(add func(first, count uint64)) error {
+func (t *DirtyPageTracker) Collect(add func(first, count uint64)) error {
 	err := t.collect(add)
 	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard released the range during the call
 		err = t.collect(add)
@@ -180,13 +180,13 @@ func (t *Tracker) Collect(add func(first, count uint64)) error {
 	return t.wrapError(err)
 }
 
-func (t *Tracker) collect(add func(first, count uint64)) error {
+func (t *DirtyPageTracker) collect(add func(first, count uint64)) error {
 	if err := t.checkRegistration(); err != nil {
 		return err
 	}
 	now := t.now()
 	second := uint32(now.Sub(t.started) / time.Second)
-	pages := func(r Range) error {
+	pages := func(r AddressRange) error {
 		for c := t.chunkAt(r.Start); c <= t.chunkAt(r.end()-1); c++ {
 			t.chunks[c].lastDirty = second
 		}
@@ -212,24 +212,24 @@ func (t *Tracker) collect(add func(first, count uint64)) error {
 
 // Peek reports the pages that Collect would report, without protecting them. It covers at least the
 // pages in [first, end).
-func (t *Tracker) Peek(first, end uint64, add func(first, count uint64)) error {
+func (t *DirtyPageTracker) Peek(firstPage, endPage uint64, add func(firstPage, count uint64)) error {
 	if err := t.checkRegistration(); err != nil {
 		return t.wrapError(err)
 	}
-	from, to := min(first/chunkPages, uint64(len(t.chunks))), min((end+chunkPages-1)/chunkPages, uint64(len(t.chunks)))
+	from, to := min(firstPage/chunkPages, uint64(len(t.chunks))), min((endPage+chunkPages-1)/chunkPages, uint64(len(t.chunks)))
 	return t.wrapError(t.findDirty(int(from), int(to), false,
-		func(r Range) error { t.report(r, add); return nil },
+		func(r AddressRange) error { t.report(r, add); return nil },
 		func(c int) { t.report(t.span(c, c+1), add) }))
 }
 
 // checkRegistration registers guest RAM with the userfaultfd again if the guard has unregistered
 // it, as the guard does in Sync mode when it freezes the guest. Writes since then are unknown, so
 // all memory with data becomes dirty.
-func (t *Tracker) checkRegistration() error {
+func (t *DirtyPageTracker) checkRegistration() error {
 	if t.faults == nil {
 		return nil
 	}
-	err := writeProtect(t.fd, Range{t.mapping.Start, pageSize}, true)
+	err := writeProtect(t.fd, AddressRange{t.mapping.Start, pageSize}, true)
 	if !errors.Is(err, unix.ENOENT) {
 		return err
 	}
@@ -239,7 +239,7 @@ func (t *Tracker) checkRegistration() error {
 
 // findDirty looks for dirty memory in a range of 2 MiB chunks. For a chunk that is tracked page by
 // page, it calls pages with each dirty run. For any other dirty chunk, it calls dirty.
-func (t *Tracker) findDirty(from, to int, reset bool, pages func(Range) error, dirty func(chunk int)) error {
+func (t *DirtyPageTracker) findDirty(from, to int, reset bool, pages func(AddressRange) error, dirty func(chunk int)) error {
 	if t.faults != nil {
 		if err := t.faults.forEachDirty(t.span(from, to), reset, pages); err != nil {
 			return err
@@ -269,16 +269,16 @@ func (t *Tracker) findDirty(from, to int, reset bool, pages func(Range) error, d
 
 // checkAlive fails if the tracked process is exiting. Call it after scanning the page tables,
 // because a scan of an exiting process succeeds and finds nothing.
-func (t *Tracker) checkAlive() error {
+func (t *DirtyPageTracker) checkAlive() error {
 	if t.faults != nil {
 		return nil
 	}
 	gone := os.ErrProcessDone
-	err := t.pagemap.scan(Range{t.mapping.Start, pageSize}, trackedPages, func(Range) error { gone = nil; return nil })
+	err := t.pagemap.scan(AddressRange{t.mapping.Start, pageSize}, trackedPages, func(AddressRange) error { gone = nil; return nil })
 	return cmp.Or(err, gone)
 }
 
-func (t *Tracker) findData(first, end int, dirty func(int)) error {
+func (t *DirtyPageTracker) findData(first, end int, dirty func(int)) error {
 	for first < end {
 		offset, err := unix.Seek(int(t.ram.Fd()), int64(first)*chunkSize, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
@@ -295,8 +295,8 @@ func (t *Tracker) findData(first, end int, dirty func(int)) error {
 	return nil
 }
 
-func (t *Tracker) findDirtyHugePages(first, end int, dirty func(int)) error {
-	err := t.pagemap.scan(t.span(first, end), cleanHugePages, func(clean Range) error {
+func (t *DirtyPageTracker) findDirtyHugePages(first, end int, dirty func(int)) error {
+	err := t.pagemap.scan(t.span(first, end), cleanHugePages, func(clean AddressRange) error {
 		for ; first < t.chunkAt(clean.Start); first++ {
 			dirty(first)
 		}
@@ -310,7 +310,7 @@ func (t *Tracker) findDirtyHugePages(first, end int, dirty func(int)) error {
 }
 
 // protect write-protects a fully dirty chunk and chooses its next state.
-func (t *Tracker) protect(index int, second uint32) error {
+func (t *DirtyPageTracker) protect(index int, second uint32) error {
 	c, r := &t.chunks[index], t.span(index, index+1)
 	if second-c.lastDirty >= mergeAfter {
 		c.dirtyRounds = 0
@@ -318,7 +318,7 @@ func (t *Tracker) protect(index int, second uint32) error {
 	c.dirtyRounds, c.lastDirty = min(c.dirtyRounds+1, splitAfter), second
 	if t.huge && c.dirtyRounds < splitAfter && t.mapsHugePage(r) {
 		c.state = chunkHuge
-		return t.pagemap.scan(r, protectInPlace, func(Range) error { return nil })
+		return t.pagemap.scan(r, protectInPlace, func(AddressRange) error { return nil })
 	}
 	c.state = chunkSplit
 	if t.faults != nil {
@@ -331,7 +331,7 @@ func (t *Tracker) protect(index int, second uint32) error {
 // vCPU can map a huge page again while the kernel splits it, and the call then reports success
 // without protecting anything. Async mode would merely find the chunk dirty, but Sync mode would
 // miss all further writes.
-func (t *Tracker) protectChecked(r Range) error {
+func (t *DirtyPageTracker) protectChecked(r AddressRange) error {
 	t.faults.mu.Lock() // keep the handler from unprotecting pages
 	defer t.faults.mu.Unlock()
 	for range 100 {
@@ -348,19 +348,19 @@ func (t *Tracker) protectChecked(r Range) error {
 // mapsHugePage reports whether the process maps r as one huge page. It first reads a byte of r in
 // the process, to fault the page in. After a failover, migration or restore, QEMU has not touched
 // most of its memory yet.
-func (t *Tracker) mapsHugePage(r Range) (huge bool) {
+func (t *DirtyPageTracker) mapsHugePage(r AddressRange) (huge bool) {
 	if !t.isResident(r) {
 		return false
 	}
 	var b [1]byte
 	_, _ = unix.ProcessVMReadv(t.target.PID, []unix.Iovec{{Base: &b[0], Len: 1}}, []unix.RemoteIovec{{Base: uintptr(r.Start), Len: 1}}, 0)
-	err := t.pagemap.scan(r, hugePages, func(found Range) error { huge = found.Length == chunkSize; return nil })
+	err := t.pagemap.scan(r, hugePages, func(found AddressRange) error { huge = found.Length == chunkSize; return nil })
 	return huge && err == nil
 }
 
 // isResident reports whether the whole chunk is in memory, with no page swapped out, ballooned or
 // untouched.
-func (t *Tracker) isResident(r Range) bool {
+func (t *DirtyPageTracker) isResident(r AddressRange) bool {
 	var stat unix.Cachestat_t
 	err := unix.Cachestat(uint(t.ram.Fd()), &unix.CachestatRange{Off: r.Start - t.mapping.Start, Len: r.Length}, &stat, 0)
 	return err == nil && stat.Cache == chunkPages
@@ -368,7 +368,7 @@ func (t *Tracker) isResident(r Range) bool {
 
 // merge collapses a few idle chunks into huge pages. The kernel refuses that for registered ranges,
 // so the chunks are briefly untracked and the caller must report them as dirty.
-func (t *Tracker) merge(now time.Time, second uint32) (merged []int, err error) {
+func (t *DirtyPageTracker) merge(now time.Time, second uint32) (merged []int, err error) {
 	if !t.huge || now.Before(t.nextMerge) {
 		return nil, nil
 	}
@@ -381,7 +381,7 @@ func (t *Tracker) merge(now time.Time, second uint32) (merged []int, err error) 
 		if c.dirtyRounds, c.lastDirty = 0, second; !t.isResident(r) {
 			continue
 		}
-		if err := Release(t.fd, r); err != nil {
+		if err := Unregister(t.fd, r); err != nil {
 			return nil, err
 		}
 		// The address range r has the layout of an iovec.
@@ -398,21 +398,23 @@ func (t *Tracker) merge(now time.Time, second uint32) (merged []int, err error) 
 	return merged, nil
 }
 
-func (t *Tracker) chunkAt(address uint64) int { return int((address - t.mapping.Start) / chunkSize) }
-
-// span returns the address range of the chunks in [first, end).
-func (t *Tracker) span(first, end int) Range {
-	from, to := min(uint64(first)*chunkSize, t.mapping.Length), min(uint64(end)*chunkSize, t.mapping.Length)
-	return Range{t.mapping.Start + from, to - from}
+func (t *DirtyPageTracker) chunkAt(address uint64) int {
+	return int((address - t.mapping.Start) / chunkSize)
 }
 
-func (t *Tracker) report(r Range, add func(first, count uint64)) {
+// span returns the address range of the chunks in [first, end).
+func (t *DirtyPageTracker) span(first, end int) AddressRange {
+	from, to := min(uint64(first)*chunkSize, t.mapping.Length), min(uint64(end)*chunkSize, t.mapping.Length)
+	return AddressRange{t.mapping.Start + from, to - from}
+}
+
+func (t *DirtyPageTracker) report(r AddressRange, add func(first, count uint64)) {
 	add((r.Start-t.mapping.Start)/pageSize, r.Length/pageSize)
 }
 
 // wrapError adds context to err. If the process is exiting, which the kernel signals in several
 // ways, the result wraps os.ErrProcessDone.
-func (t *Tracker) wrapError(err error) error {
+func (t *DirtyPageTracker) wrapError(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -423,21 +425,21 @@ func (t *Tracker) wrapError(err error) error {
 }
 
 // Close unprotects all memory and releases the tracker's resources.
-func (t *Tracker) Close() error {
-	err := t.wrapError(Release(t.fd, t.mapping))
+func (t *DirtyPageTracker) Close() error {
+	err := t.wrapError(Unregister(t.fd, t.mapping))
 	if t.faults != nil {
 		t.stopHeartbeat()
 		t.faults.close()
 	}
 	if err == nil {
-		_ = t.supervise(Range{}) // on failure the guard just releases the range again
+		_ = t.supervise(AddressRange{}) // on failure the guard just releases the range again
 	} else if errors.Is(err, os.ErrProcessDone) {
 		err = nil
 	}
 	return errors.Join(err, t.closeFiles())
 }
 
-func (t *Tracker) closeFiles() error {
+func (t *DirtyPageTracker) closeFiles() error {
 	err := t.target.Descriptor.Close()
 	if t.pidfd >= 0 {
 		err = errors.Join(err, unix.Close(t.pidfd))

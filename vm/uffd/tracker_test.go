@@ -37,23 +37,23 @@ func tmpfs(t testing.TB, huge string) string {
 
 // trackedRAM is tracked memory in the test process.
 type trackedRAM struct {
-	*Tracker
+	*DirtyPageTracker
 	file  *os.File
 	ram   []byte
 	clock time.Time
 }
 
-func newTrackedRAM(t testing.TB, mode Mode, huge string, size int) *trackedRAM {
+func newTrackedRAM(t testing.TB, mode WriteFaultMode, huge string, size int) *trackedRAM {
 	t.Helper()
 	file, err := os.Create(tmpfs(t, huge) + "/ram")
 	must(t, err)
 	must(t, file.Truncate(int64(size)))
-	ram, unmap, err := MapAligned(file, size)
+	ram, unmap, err := mapAligned(file, size)
 	must(t, err)
 	descriptor, err := Open(mode)
 	must(t, err)
 	g := &trackedRAM{file: file, ram: ram}
-	g.Tracker, err = Track(Target{PID: os.Getpid(), RAM: file.Name(), Mode: mode, Descriptor: descriptor})
+	g.DirtyPageTracker, err = TrackDirtyPages(TrackingTarget{PID: os.Getpid(), RAM: file.Name(), Mode: mode, Descriptor: descriptor})
 	must(t, err)
 	g.clock, g.now = g.started, func() time.Time { return g.clock }
 	t.Cleanup(func() {
@@ -69,8 +69,8 @@ func (g *trackedRAM) collect(t testing.TB) (pages uint64) {
 	return pages
 }
 
-func forEachMode(t *testing.T, test func(t *testing.T, mode Mode, huge string)) {
-	for _, mode := range []Mode{Async, Sync} {
+func forEachMode(t *testing.T, test func(t *testing.T, mode WriteFaultMode, huge string)) {
+	for _, mode := range []WriteFaultMode{Async, Sync} {
 		for _, huge := range []string{"never", "within_size"} {
 			t.Run(string(mode)+"/"+huge, func(t *testing.T) {
 				if err := SelfTest(mode); err != nil {
@@ -90,7 +90,7 @@ func forEachMode(t *testing.T, test func(t *testing.T, mode Mode, huge string)) 
 // A replica that copies only the reported pages matches the memory at every pause, even though
 // pages are written, evicted, split and merged while they are read.
 func TestNoWriteIsMissed(t *testing.T) {
-	forEachMode(t, func(t *testing.T, mode Mode, huge string) {
+	forEachMode(t, func(t *testing.T, mode WriteFaultMode, huge string) {
 		const size = 6*chunkSize + 5*pageSize
 		g, random := newTrackedRAM(t, mode, huge, size), seedtest.New()
 		replica, now := make([]byte, size), make([]byte, size)
@@ -136,7 +136,7 @@ func TestNoWriteIsMissed(t *testing.T) {
 }
 
 func TestUntouchedMemoryCostsNothing(t *testing.T) {
-	forEachMode(t, func(t *testing.T, mode Mode, huge string) {
+	forEachMode(t, func(t *testing.T, mode WriteFaultMode, huge string) {
 		g := newTrackedRAM(t, mode, huge, 64<<30)
 		g.ram[40<<30] = 1
 		if first, second := g.collect(t), g.collect(t); first != chunkPages || second != 0 {
@@ -146,7 +146,7 @@ func TestUntouchedMemoryCostsNothing(t *testing.T) {
 }
 
 func TestHugePagesAreSplitAndMerged(t *testing.T) {
-	forEachMode(t, func(t *testing.T, mode Mode, huge string) {
+	forEachMode(t, func(t *testing.T, mode WriteFaultMode, huge string) {
 		g := newTrackedRAM(t, mode, huge, chunkSize)
 		// Simulate data that a replica has received, which is not mapped yet.
 		_, err := g.file.WriteAt(make([]byte, chunkSize), 0)
@@ -181,7 +181,7 @@ func TestReleasedRangeIsAllDirty(t *testing.T) {
 	g := newTrackedRAM(t, Sync, "never", 3*chunkSize)
 	g.ram[0], g.ram[chunkSize] = 1, 1
 	g.collect(t)
-	must(t, Release(g.fd, g.mapping))
+	must(t, Unregister(g.fd, g.mapping))
 	g.ram[chunkSize]++
 	if pages := g.collect(t); pages != 2*chunkPages {
 		t.Errorf("%d pages are dirty after the release", pages)
@@ -193,7 +193,7 @@ func TestReleasedRangeIsAllDirty(t *testing.T) {
 
 func TestFindMapping(t *testing.T) {
 	file := &unix.Stat_t{Dev: unix.Mkdev(0, 0x1a), Ino: 77, Size: 0x5000}
-	for maps, want := range map[string]Range{
+	for maps, want := range map[string]AddressRange{
 		"1000-3000 rw-s 00000000 00:1a 77 /a b/ram\n":                                   {0x1000, 0x2000},
 		"1000-3000 rw-s 0 00:1a 77 /r\n3000-4000 rw-s 2000 00:1a 77 /r\n":               {0x1000, 0x3000},
 		"1000-3000 rw-s 0 00:1a 77 /r\n8000-9000 r--s 0 00:1a 77 /r\n":                  {0x1000, 0x2000},

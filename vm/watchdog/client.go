@@ -18,7 +18,7 @@ var ErrGone = errors.New("the watchdog daemon is gone")
 // Client is an agent's connection to the watchdog daemon. It is not safe for concurrent use.
 type Client struct {
 	conn    *net.UnixConn
-	replies chan State
+	replies chan DaemonState
 	gone    chan struct{}
 }
 
@@ -29,7 +29,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to the watchdog daemon: %w", err)
 	}
-	c := &Client{conn.(*net.UnixConn), make(chan State, 1), make(chan struct{})}
+	c := &Client{conn.(*net.UnixConn), make(chan DaemonState, 1), make(chan struct{})}
 	go c.readLoop() // runs until Close or until the daemon exits
 	return c, nil
 }
@@ -39,7 +39,7 @@ func (c *Client) readLoop() {
 	buf := make([]byte, maxPacket)
 	for {
 		n, err := c.conn.Read(buf)
-		var s State
+		var s DaemonState
 		if err != nil || n == 0 || json.Unmarshal(buf[:n], &s) != nil {
 			return
 		}
@@ -50,27 +50,27 @@ func (c *Client) readLoop() {
 	}
 }
 
-// Gone returns a channel that is closed when the daemon exits or Close is called.
-func (c *Client) Gone() <-chan struct{} { return c.gone }
+// Disconnected returns a channel that is closed when the daemon exits or Close is called.
+func (c *Client) Disconnected() <-chan struct{} { return c.gone }
 
-// Watch asks the daemon to monitor the guard with the given configuration file. If the daemon
+// WatchGuard asks the daemon to monitor the guard with the given configuration file. If the daemon
 // cannot, the reply's Refused field gives the reason.
-func (c *Client) Watch(ctx context.Context, config string) (State, error) {
-	return c.exchange(ctx, request{Watch: config})
+func (c *Client) WatchGuard(ctx context.Context, guardConfigPath string) (DaemonState, error) {
+	return c.exchange(ctx, request{Watch: guardConfigPath})
 }
 
-// SetLease tells the daemon the lease duration, which limits how long before a guest's deadline the
+// SetLeaseDuration tells the daemon the lease duration, which limits how long before a guest's deadline the
 // daemon stops feeding the device.
-func (c *Client) SetLease(ctx context.Context, lease time.Duration) (State, error) {
+func (c *Client) SetLeaseDuration(ctx context.Context, lease time.Duration) (DaemonState, error) {
 	return c.exchange(ctx, request{LeaseSeconds: lease.Seconds()})
 }
 
 // State returns the daemon's current state.
-func (c *Client) State(ctx context.Context) (State, error) { return c.exchange(ctx, request{}) }
+func (c *Client) State(ctx context.Context) (DaemonState, error) { return c.exchange(ctx, request{}) }
 
 // exchange sends a request and waits for the reply. It closes the connection on a timeout, because
 // a late reply would be mistaken for the reply to the next request.
-func (c *Client) exchange(ctx context.Context, r request) (State, error) {
+func (c *Client) exchange(ctx context.Context, r request) (DaemonState, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	packet, err := json.Marshal(r)
@@ -78,16 +78,16 @@ func (c *Client) exchange(ctx context.Context, r request) (State, error) {
 		_, err = c.conn.Write(packet)
 	}
 	if err != nil {
-		return State{}, errors.Join(fmt.Errorf("%w: %w", ErrGone, err), c.Close())
+		return DaemonState{}, errors.Join(fmt.Errorf("%w: %w", ErrGone, err), c.Close())
 	}
 	select {
 	case s := <-c.replies:
 		return s, nil
 	case <-c.gone:
-		return State{}, ErrGone
+		return DaemonState{}, ErrGone
 	case <-ctx.Done():
 		_ = c.Close()
-		return State{}, fmt.Errorf("the watchdog daemon does not respond: %w", ctx.Err())
+		return DaemonState{}, fmt.Errorf("the watchdog daemon does not respond: %w", ctx.Err())
 	}
 }
 

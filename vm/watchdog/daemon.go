@@ -15,8 +15,8 @@ const retryInterval = time.Second
 // finalFeedLead is how long before feeding must stop the daemon feeds the device one last time.
 const finalFeedLead = 2 * time.Millisecond
 
-// Config configures the watchdog daemon.
-type Config struct {
+// DaemonConfig configures the watchdog daemon.
+type DaemonConfig struct {
 	Device      string
 	Socket      string        // socket on which the daemon serves agents
 	StopTimeout time.Duration // how long a failover allows for stopping a guest after its lease has expired
@@ -27,11 +27,11 @@ type Config struct {
 // daemon feeds the watchdog device. Only the goroutine that executes run may access its fields,
 // except for the channels.
 type daemon struct {
-	config        Config
+	config        DaemonConfig
 	tasks         sync.WaitGroup
 	reports       chan report
 	added         chan *guard.Client
-	stateRequests chan chan State
+	stateRequests chan chan DaemonState
 	leases        chan time.Duration
 	agentDeltas   chan int // +1 when an agent connects, -1 when it disconnects
 
@@ -57,9 +57,9 @@ type report struct {
 	guestState
 }
 
-func newDaemon(c Config) *daemon {
+func newDaemon(c DaemonConfig) *daemon {
 	return &daemon{
-		config: c, reports: make(chan report), added: make(chan *guard.Client), stateRequests: make(chan chan State), agentDeltas: make(chan int), leases: make(chan time.Duration),
+		config: c, reports: make(chan report), added: make(chan *guard.Client), stateRequests: make(chan chan DaemonState), agentDeltas: make(chan int), leases: make(chan time.Duration),
 		guests: map[int]guestState{}, idByLaunch: map[string]int{},
 		// Assume a 1 s timeout until the device reports its own.
 		timing: computeTiming(time.Second, c.StopTimeout, 0),
@@ -74,11 +74,11 @@ func (d *daemon) run(ctx context.Context, stop <-chan struct{}) {
 	stopping := false
 	firstAgentTimeout := time.After(retryInterval) // how long to wait for the first agent
 	for waiting := true; ; {
-		d.updateDevice(guard.Now())
+		d.updateDevice(guard.BoottimeNS())
 		if len(d.guests) == 0 && d.device == nil && (stopping || d.numAgents == 0 && !waiting) {
 			return
 		}
-		wake.Reset(d.nextUpdateDelay(guard.Now()))
+		wake.Reset(d.nextUpdateDelay(guard.BoottimeNS()))
 		select {
 		case r := <-d.reports:
 			d.applyReport(r)
@@ -135,7 +135,7 @@ func (d *daemon) open(now int64) {
 	}
 	d.device, d.lastFeed, d.lastError = device, 0, ""
 	d.timing = computeTiming(device.Timeout(), d.config.StopTimeout, d.lease)
-	d.shortestLease = ShortestLease(device.Timeout(), d.config.StopTimeout)
+	d.shortestLease = ShortestSafeLease(device.Timeout(), d.config.StopTimeout)
 	d.config.Log.Info("watchdog armed", "device", d.config.Device, "timeout", device.Timeout(), "late", time.Duration(d.timing.late))
 }
 
@@ -189,12 +189,12 @@ func (d *daemon) addGuest(ctx context.Context, c *guard.Client) {
 	id := d.serial
 	d.idByLaunch[c.Launch().ID] = id
 	// A guard that hangs before the first poll must still count as having a lease.
-	d.guests[id] = stateOf(c.InitialStatus(), guard.Now())
+	d.guests[id] = stateOf(c.InitialStatus(), guard.BoottimeNS())
 	d.tasks.Go(func() { d.monitorGuard(ctx, id, c) })
 }
 
-func (d *daemon) state() State {
-	s := State{Device: d.config.Device, Armed: d.device != nil, Guests: len(d.guests), Feeds: d.feeds, Failure: d.lastError, ShortestLeaseSeconds: d.shortestLease.Seconds()}
+func (d *daemon) state() DaemonState {
+	s := DaemonState{Device: d.config.Device, Armed: d.device != nil, Guests: len(d.guests), Feeds: d.feeds, Failure: d.lastError, ShortestLeaseSeconds: d.shortestLease.Seconds()}
 	if d.device != nil {
 		s.TimeoutSeconds, s.LateSeconds = float64(d.timing.timeout)/1e9, float64(d.timing.late)/1e9
 		s.NoWayOut = !d.device.CanDisarm()

@@ -41,7 +41,7 @@ func TestArmedOnlyUnderALease(t *testing.T) {
 func TestIsolatedHostIsNotReset(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.Now() + 2*second)
+	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	b.renew(c, 500*time.Millisecond)
 	b.waitUntil("frozen", func() bool { s, err := c.Status(t.Context()); return err == nil && s.Stopped })
@@ -58,7 +58,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 	longestStall := measureStalls(t)
 	b := newFixture(t)
 	other := b.startGuest(guard.Forever)
-	c := b.startGuest(guard.Now() + 2*second)
+	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	pid := b.guardPID(c)
 	deadline := b.renew(c, 500*time.Millisecond)
@@ -83,7 +83,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 func TestKilledInTime(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.Now() + 2*second)
+	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	pid := b.guardPID(c)
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
@@ -101,7 +101,7 @@ func TestKilledInTime(t *testing.T) {
 func TestKilledGuard(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.Now() + 2*second)
+	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	if err := syscall.Kill(b.guardPID(c), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -114,7 +114,7 @@ func TestKilledGuard(t *testing.T) {
 func TestShutdownWaitsForGuests(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	c := b.startGuest(guard.Now() + 2*second)
+	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	b.shutdown()
 	b.agent.Close()
@@ -134,7 +134,7 @@ func TestNoWayOut(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	b.device.configure(true, nil)
-	c := b.startGuest(guard.Now() + 2*second)
+	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitArmed(true)
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func TestBrokenDevice(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	b.device.configure(false, errors.New("no such device"))
-	c := b.startGuest(guard.Now() + 2*second)
+	c := b.startGuest(guard.BoottimeNS() + 2*second)
 	b.waitUntil("the failure is told", func() bool {
 		s, err := b.agent.State(t.Context())
 		return err == nil && !s.Armed && s.Guests == 1 && s.Failure == "no such device"
@@ -166,11 +166,11 @@ func TestWatchTwice(t *testing.T) {
 	b := newFixture(t)
 	c := b.startGuest(guard.Forever)
 	for range 3 {
-		if s, err := b.agent.Watch(t.Context(), c.Launch().ConfigPath); err != nil || s.Guests != 1 {
+		if s, err := b.agent.WatchGuard(t.Context(), c.Launch().ConfigPath); err != nil || s.Guests != 1 {
 			t.Errorf("%+v, %v", s, err)
 		}
 	}
-	if s, err := b.agent.Watch(t.Context(), "/nonexistent/guard.json"); err != nil || s.Refused != "" || s.Guests != 1 {
+	if s, err := b.agent.WatchGuard(t.Context(), "/nonexistent/guard.json"); err != nil || s.Refused != "" || s.Guests != 1 {
 		t.Errorf("a guard that is gone: %+v, %v", s, err)
 	}
 }
@@ -189,11 +189,11 @@ func TestOpenRejectsNonWatchdog(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, bad := range []string{path, path + "/none", os.DevNull} {
-		if d, err := Open(bad); err == nil {
+		if d, err := OpenAndArm(bad); err == nil {
 			t.Errorf("%s is taken for a watchdog: %+v", bad, d)
 		}
 	}
-	if s := Inspect(path + "/none"); s != (DeviceInfo{MinTimeout: time.Second}) {
+	if s := InspectDevice(path + "/none"); s != (DeviceInfo{MinTimeout: time.Second}) {
 		t.Errorf("%+v", s)
 	}
 }
@@ -201,14 +201,14 @@ func TestOpenRejectsNonWatchdog(t *testing.T) {
 // A guard's lease counts from the moment the guard is added, even if the guard answers no poll.
 func TestLeaseCountsBeforeTheFirstPoll(t *testing.T) {
 	t.Parallel()
-	deadline := guard.Now() + 600*second
+	deadline := guard.BoottimeNS() + 600*second
 	attached, err := guard.Attach(t.Context(), newFixture(t).startGuest(deadline).Launch().ConfigPath)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	d := newDaemon(Config{StopTimeout: stopTimeout})
+	d := newDaemon(DaemonConfig{StopTimeout: stopTimeout})
 	d.addGuest(ctx, attached)
 	d.tasks.Wait()
 	if got := d.guests[d.serial].deadline; got != deadline {

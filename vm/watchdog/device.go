@@ -33,8 +33,8 @@ type kernelDevice struct {
 // maxTimeoutSeconds is the longest timeout that OpenAndArm tries.
 const maxTimeoutSeconds = 60
 
-// Open arms the watchdog at path with the shortest timeout that the device accepts.
-func Open(path string) (Device, error) {
+// OpenAndArm arms the watchdog at path with the shortest timeout that the device accepts.
+func OpenAndArm(path string) (Device, error) {
 	file, err := os.OpenFile(path, os.O_WRONLY, 0) // opening arms the device
 	if err != nil {
 		return nil, fmt.Errorf("open the watchdog: %w", err)
@@ -51,7 +51,7 @@ func Open(path string) (Device, error) {
 		_ = d.Disarm()
 		return nil, fmt.Errorf("open the watchdog: %s does not report its timeout (%v, %v): is it a watchdog?", path, err, getErr)
 	}
-	return &kernelDevice{file: file, timeout: time.Duration(accepted) * time.Second, canDisarm: !Inspect(path).NoWayOut}, nil
+	return &kernelDevice{file: file, timeout: time.Duration(accepted) * time.Second, canDisarm: !InspectDevice(path).NoWayOut}, nil
 }
 
 func (d *kernelDevice) Timeout() time.Duration { return d.timeout }
@@ -100,8 +100,8 @@ func minTimeout(identity, declared string) time.Duration {
 	return time.Duration(max(seconds, 1)) * time.Second
 }
 
-// Inspect reads the sysfs attributes of the watchdog at path.
-func Inspect(path string) DeviceInfo {
+// InspectDevice reads the sysfs attributes of the watchdog at path.
+func InspectDevice(path string) DeviceInfo {
 	s := DeviceInfo{MinTimeout: time.Second}
 	var stat unix.Stat_t
 	if unix.Stat(path, &stat) != nil || stat.Mode&unix.S_IFMT != unix.S_IFCHR {

@@ -85,22 +85,22 @@ func (d *fakeDevice) Open(string) (Device, error) {
 		return nil, d.broken
 	}
 	d.opens++
-	d.open, d.fed = true, guard.Now()
+	d.open, d.fed = true, guard.BoottimeNS()
 	return d, nil
 }
 
 func (d *fakeDevice) Feed() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.check(guard.Now())
-	d.fed = guard.Now()
+	d.check(guard.BoottimeNS())
+	d.fed = guard.BoottimeNS()
 	return d.broken
 }
 
 func (d *fakeDevice) Disarm() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.check(guard.Now())
+	d.check(guard.BoottimeNS())
 	d.open = false
 	return nil
 }
@@ -116,7 +116,7 @@ func (d *fakeDevice) check(now int64) {
 func (d *fakeDevice) snapshot() (open bool, opens int, fired int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.check(guard.Now())
+	d.check(guard.BoottimeNS())
 	if len(d.fired) > 0 {
 		fired = d.fired[0]
 	}
@@ -165,7 +165,7 @@ func newFixture(t *testing.T) *fixture {
 	b := &fixture{T: t, dir: dir, device: &fakeDevice{timeout: time.Second}, exited: make(chan error, 1)}
 	ctx, cancel := context.WithCancel(context.Background())
 	b.shutdown = cancel
-	config := Config{Device: "fake", Socket: filepath.Join(dir, "keeper"), StopTimeout: stopTimeout, Open: b.device.Open, Log: slog.New(slog.DiscardHandler)}
+	config := DaemonConfig{Device: "fake", Socket: filepath.Join(dir, "keeper"), StopTimeout: stopTimeout, Open: b.device.Open, Log: slog.New(slog.DiscardHandler)}
 	listener, err := listen(config.Socket)
 	if err != nil {
 		t.Fatal(err)
@@ -201,17 +201,17 @@ func (b *fixture) startGuest(deadline int64) *guard.Client {
 	b.Helper()
 	b.guests++
 	path := func(name string) string { return filepath.Join(b.dir, fmt.Sprintf("%d.%s", b.guests, name)) }
-	var session guard.SessionLauncher
-	client, err := guard.Start(b.Context(), os.Args[0], guard.Launch{
-		Guest: guard.Guest{Name: "web", UUID: fmt.Sprint("guest-", b.guests)}, Argv: []string{"sleep", "600"},
+	var session guard.SetsidLauncher
+	client, err := guard.Start(b.Context(), os.Args[0], guard.LaunchConfig{
+		Guest: guard.GuestIdentity{Name: "web", UUID: fmt.Sprint("guest-", b.guests)}, Argv: []string{"sleep", "600"},
 		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"),
 		Epoch: 7, DeadlineNS: deadline,
 	}, &session)
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { _ = client.KillNow(); session.Wait(); client.Close() })
-	if s, err := b.agent.Watch(b.Context(), client.Launch().ConfigPath); err != nil || s.Refused != "" {
+	b.Cleanup(func() { _ = client.KillNow(); session.WaitForChildren(); client.Close() })
+	if s, err := b.agent.WatchGuard(b.Context(), client.Launch().ConfigPath); err != nil || s.Refused != "" {
 		b.Fatalf("%+v, %v", s, err)
 	}
 	return client
@@ -230,8 +230,8 @@ func (b *fixture) guardPID(c *guard.Client) int {
 // deadline.
 func (b *fixture) renew(c *guard.Client, duration time.Duration) (deadline int64) {
 	b.Helper()
-	for end := guard.Now() + int64(duration); guard.Now() < end; time.Sleep(200 * time.Millisecond) {
-		deadline = guard.Now() + 2*second
+	for end := guard.BoottimeNS() + int64(duration); guard.BoottimeNS() < end; time.Sleep(200 * time.Millisecond) {
+		deadline = guard.BoottimeNS() + 2*second
 		if err := c.Renew(b.Context(), 7, deadline); err != nil {
 			b.Fatal(err)
 		}

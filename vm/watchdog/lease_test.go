@@ -20,7 +20,7 @@ func TestShortestLease(t *testing.T) {
 		{"wdat_wdt", "10", 10500 * time.Millisecond},
 	} {
 		timeout := minTimeout(c.identity, c.declared)
-		if got := ShortestLease(timeout, stop); got != c.lease {
+		if got := ShortestSafeLease(timeout, stop); got != c.lease {
 			t.Errorf("%s needs a lease of %v, want %v", c.identity, got, c.lease)
 		}
 		if late := computeTiming(timeout, stop, c.lease).late; late != 0 {
@@ -38,10 +38,10 @@ func TestLeaseFromAgent(t *testing.T) {
 	b.device.mu.Lock()
 	b.device.timeout = 3 * time.Second
 	b.device.mu.Unlock()
-	b.startGuest(guard.Now() + 600*second)
+	b.startGuest(guard.BoottimeNS() + 600*second)
 	b.waitArmed(true)
 	for lease, late := range map[time.Duration]float64{2 * time.Second: 1.5, 3500 * time.Millisecond: 0} {
-		if s, err := b.agent.SetLease(t.Context(), lease); err != nil || s.LateSeconds != late || s.ShortestLeaseSeconds != 3.5 {
+		if s, err := b.agent.SetLeaseDuration(t.Context(), lease); err != nil || s.LateSeconds != late || s.ShortestLeaseSeconds != 3.5 {
 			t.Errorf("with leases of %v: %+v, %v", lease, s, err)
 		}
 	}
@@ -52,7 +52,7 @@ func TestLeaseFromAgent(t *testing.T) {
 func TestThreeSecondDevice(t *testing.T) {
 	const timeout, stop, deadline = 3 * time.Second, 300 * time.Millisecond, 20 * second
 	for _, freezes := range []bool{true, false} {
-		k := &daemon{timing: computeTiming(timeout, stop, ShortestLease(timeout, stop)), device: &fakeDevice{}, guests: map[int]guestState{}}
+		k := &daemon{timing: computeTiming(timeout, stop, ShortestSafeLease(timeout, stop)), device: &fakeDevice{}, guests: map[int]guestState{}}
 		reset := guard.Forever
 		for now := 10 * second; now < 30*second && now < reset; now += second / 1000 {
 			w := guestState{deadline: min(deadline, now+3300*second/1000)}

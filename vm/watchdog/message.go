@@ -9,8 +9,8 @@ type request struct {
 	LeaseSeconds float64 `json:"lease_seconds,omitempty"`
 }
 
-// State is the daemon's reply to every request.
-type State struct {
+// DaemonState is the daemon's reply to every request.
+type DaemonState struct {
 	Device         string  `json:"device"`
 	Armed          bool    `json:"armed"`
 	Guests         int     `json:"guests"`          // number of monitored guests

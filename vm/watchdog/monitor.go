@@ -33,7 +33,7 @@ func (d *daemon) monitorGuard(ctx context.Context, id int, c *guard.Client) {
 func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Duration {
 	statusCtx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	askedAt := guard.Now()
+	askedAt := guard.BoottimeNS()
 	s, err := c.Status(statusCtx)
 	if err != nil {
 		if errors.Is(err, guard.ErrDetached) {
@@ -42,7 +42,7 @@ func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Du
 		return statusTimeout / 5
 	}
 	d.send(ctx, report{id: id, guestState: stateOf(s, askedAt)})
-	return nextPollDelay(s, guard.Now())
+	return nextPollDelay(s, guard.BoottimeNS())
 }
 
 // stateOf converts the status that a guard reported at the given time.

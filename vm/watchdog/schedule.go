@@ -37,10 +37,10 @@ func computeTiming(timeout, stop, lease time.Duration) timing {
 	return timing{timeout: int64(timeout), early: int64(early), late: int64(max(0, wanted-early))}
 }
 
-// ShortestLease returns the shortest lease with which a watchdog device resets the host before a
+// ShortestSafeLease returns the shortest lease with which a watchdog device resets the host before a
 // failover can begin. guestStopTimeout is how long a failover allows for stopping a guest.
-func ShortestLease(timeout, stop time.Duration) time.Duration {
-	return max(0, timeout+margin-stop) + maxRenewalDelay
+func ShortestSafeLease(deviceTimeout, guestStopTimeout time.Duration) time.Duration {
+	return max(0, deviceTimeout+margin-guestStopTimeout) + maxRenewalDelay
 }
 
 // guestState is a guard's last report about its guest. Times are CLOCK_BOOTTIME nanoseconds.

@@ -116,7 +116,7 @@ func TestNotArmedUnderShortLeases(t *testing.T) {
 		lease int64
 		opens int
 	}{{second / 2, 0}, {2 * second, 1}} {
-		k := newDaemon(Config{StopTimeout: 300 * time.Millisecond, Open: device.Open, Log: slog.New(slog.DiscardHandler)})
+		k := newDaemon(DaemonConfig{StopTimeout: 300 * time.Millisecond, Open: device.Open, Log: slog.New(slog.DiscardHandler)})
 		for now := 10 * second; now < 20*second; now += second / 10 {
 			w := guestState{deadline: now + c.lease}
 			if now > 12*second && now < 15*second {

@@ -20,20 +20,20 @@ const attachTimeout = 500 * time.Millisecond
 // errRunning means that another daemon serves the socket.
 var errRunning = errors.New("a watchdog daemon is already running")
 
-// Main runs the watchdog daemon until the device is no longer needed. After ctx is canceled, Main
+// RunDaemon runs the watchdog daemon until the device is no longer needed. After ctx is canceled, Main
 // returns as soon as no guest needs the device.
-func Main(ctx context.Context, c Config) error {
-	listener, err := listen(c.Socket)
+func RunDaemon(ctx context.Context, config DaemonConfig) error {
+	listener, err := listen(config.Socket)
 	if err != nil {
-		return fmt.Errorf("start the watchdog daemon for %s: %w", c.Device, err)
+		return fmt.Errorf("start the watchdog daemon for %s: %w", config.Device, err)
 	}
-	if err := guard.Harden(); err != nil {
-		c.Log.Warn("the watchdog daemon is not fully protected", "error", err)
+	if err := guard.ProtectFromStarvation(); err != nil {
+		config.Log.Warn("the watchdog daemon is not fully protected", "error", err)
 	}
-	return runDaemon(ctx, c, listener)
+	return runDaemon(ctx, config, listener)
 }
 
-func runDaemon(ctx context.Context, c Config, listener *net.UnixListener) error {
+func runDaemon(ctx context.Context, c DaemonConfig, listener *net.UnixListener) error {
 	d := newDaemon(c)
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	d.tasks.Go(func() { d.serve(inner, listener) })
@@ -94,7 +94,7 @@ func (d *daemon) serveAgent(ctx context.Context, conn *net.UnixConn) {
 			return
 		}
 		var r request
-		answer, refused := State{}, json.Unmarshal(buf[:n], &r)
+		answer, refused := DaemonState{}, json.Unmarshal(buf[:n], &r)
 		if refused == nil && r.LeaseSeconds > 0 {
 			select {
 			case d.leases <- time.Duration(r.LeaseSeconds * float64(time.Second)).Round(time.Millisecond):
@@ -105,7 +105,7 @@ func (d *daemon) serveAgent(ctx context.Context, conn *net.UnixConn) {
 		if refused == nil && r.Watch != "" {
 			refused = d.watch(ctx, r.Watch)
 		}
-		stateCh := make(chan State, 1)
+		stateCh := make(chan DaemonState, 1)
 		select {
 		case d.stateRequests <- stateCh:
 			answer = <-stateCh

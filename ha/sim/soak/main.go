@@ -52,7 +52,7 @@ func soak(from, count uint64, workers int, path string, resume bool) error {
 	lastReport := time.Now()
 	for end := s.From + count; s.Next < end; {
 		n, begin := min(blockSize, end-s.Next), time.Now()
-		stats, failures := sim.Sweep(s.Next, n, workers, sim.OptionsForSeed)
+		stats, failures := sim.SweepSeeds(s.Next, n, workers, sim.OptionsForSeed)
 		if len(failures) > 0 {
 			for _, f := range failures {
 				fmt.Printf("VIOLATION %v\n  replay: go test ./ha/sim -run TestSchedules -ha.schedules=1 -ha.seed=%d\n", f.Err, f.Seed)
@@ -82,7 +82,7 @@ func soak(from, count uint64, workers int, path string, resume bool) error {
 
 func (s *state) print() {
 	fmt.Printf("seeds %d..%d in %v, %.0f schedules/s\n%s", s.From, s.Next-1, s.Busy.Round(time.Second),
-		float64(s.Next-s.From)/s.Busy.Seconds(), s.Stats.Report(0))
+		float64(s.Next-s.From)/s.Busy.Seconds(), s.Stats.Summary(0))
 }
 
 func (s *state) load(path string) error {

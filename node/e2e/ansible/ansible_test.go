@@ -30,7 +30,7 @@ func TestPlaybook(t *testing.T) {
 	}
 	root, err := filepath.Abs("../../..")
 	must(err)
-	binary, files, err := lab.Build(ctx, root, dir)
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, dir)
 	must(err)
 	l, err := lab.New(ctx, binary, t.Logf)
 	must(err)
@@ -40,11 +40,11 @@ func TestPlaybook(t *testing.T) {
 	type object = map[string]any
 	inventory, err := json.Marshal(object{"all": object{
 		"hosts":    object{"w": nil},
-		"children": object{"nodes": object{"hosts": object{"a": object{"vmctl_socket": l.A.Socket()}, "b": object{"vmctl_socket": l.B.Socket()}}}},
+		"children": object{"nodes": object{"hosts": object{"a": object{"vmctl_socket": l.A.APISocket()}, "b": object{"vmctl_socket": l.B.APISocket()}}}},
 		"vars": object{
 			"ansible_connection": "local", "ansible_python_interpreter": "/usr/bin/python3", "ansible_pipelining": true,
 			"vmctl_cluster": "shop", "vmctl_witness": "w", "vmctl_witness_address": l.W.Addr + ":7441", "vmctl_witness_state_dir": l.W.Dir(),
-			"kernel": files.Kernel, "initrd": files.Initrd, "image": files.Disk, "line": lab.KernelCmdline(),
+			"kernel": files.Kernel, "initrd": files.Initrd, "image": files.Disk, "line": lab.GuestKernelCmdline(),
 		},
 	}})
 	must(errors.Join(err, os.WriteFile(filepath.Join(dir, "hosts.json"), inventory, 0o600)))
@@ -87,15 +87,15 @@ func TestPlaybook(t *testing.T) {
 	}
 	play(true, false, "--check")
 	twice()
-	first, err := l.A.WaitState(ctx, 2*time.Minute, lab.Synced)
+	first, err := l.A.WaitForGuestState(ctx, 2*time.Minute, lab.ReplicaSynced)
 	must(err)
-	_, err = l.WaitForGuest(ctx, 2*time.Minute)
+	_, err = l.WaitForGuestResponse(ctx, 2*time.Minute)
 	must(err)
 	if status, err := l.B.API().Status(ctx); err != nil || len(status.Cluster.Members) != 2 || status.Cluster.Witness == nil {
 		t.Fatalf("%+v, %v", status.Cluster, err)
 	}
 
-	_, err = l.A.CLI(ctx, "migrate", lab.GuestName) // the play always talks to host a, whichever node owns the guest
+	_, err = l.A.RunVmctl(ctx, "migrate", lab.GuestName) // the play always talks to host a, whichever node owns the guest
 	must(err)
 	twice("-t", "guest", "-e", `{"pinned": true}`)
 	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "2M"}]}`)

@@ -25,7 +25,7 @@ func measureIdle(ctx context.Context, binary string, files lab.GuestFiles) (tabl
 		if err != nil {
 			return err
 		}
-		if _, err := l.WaitForGuest(ctx, time.Minute); err != nil {
+		if _, err := l.WaitForGuestResponse(ctx, time.Minute); err != nil {
 			return err
 		}
 		guard, err := lab.ParentPID(v.PID)
@@ -36,7 +36,7 @@ func measureIdle(ctx context.Context, binary string, files lab.GuestFiles) (tabl
 		processes := []struct {
 			name string
 			pid  int
-		}{{"agent of the owner", l.A.Agent().Pid}, {"agent of the peer", l.B.Agent().Pid}, {"witness", l.W.Agent().Pid}, {"guard", guard}}
+		}{{"agent of the owner", l.A.AgentProcess().Pid}, {"agent of the peer", l.B.AgentProcess().Pid}, {"witness", l.W.AgentProcess().Pid}, {"guard", guard}}
 		var before []time.Duration
 		for _, p := range processes {
 			used, err := cpuTime(p.pid)

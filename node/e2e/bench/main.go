@@ -12,7 +12,7 @@ import (
 )
 
 func main() {
-	samples.Main("bench", run)
+	samples.RunMain("bench", run)
 }
 
 func run(ctx context.Context) error {
@@ -20,7 +20,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}

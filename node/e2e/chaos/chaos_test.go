@@ -34,7 +34,7 @@ type chaos struct {
 	*lab.Lab
 	t             *testing.T
 	vm            api.VM
-	recorder      *lab.Recorder
+	recorder      *lab.GuestRecorder
 	hosts         map[string]*supervisedHost
 	began         time.Time
 	bootChecker   bootChecker
@@ -99,7 +99,7 @@ func (c *chaos) setUp() {
 	t, ctx := c.t, c.t.Context()
 	root, err := filepath.Abs("../../..")
 	c.must(err)
-	binary, files, err := lab.Build(ctx, root, t.TempDir())
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, t.TempDir())
 	c.must(err)
 	c.Lab, err = lab.New(ctx, binary, t.Logf)
 	c.must(err)
@@ -112,9 +112,9 @@ func (c *chaos) setUp() {
 		}
 	})
 	for _, h := range c.Hosts() {
-		c.must(h.MountSmallDisk(diskSize))
+		c.must(h.MountStateTmpfs(diskSize))
 		if h != c.W {
-			c.must(h.MountSmallRAM(diskSize))
+			c.must(h.MountRAMTmpfs(diskSize))
 		}
 	}
 	c.must(c.FormCluster(ctx))
@@ -122,18 +122,18 @@ func (c *chaos) setUp() {
 	c.must(err)
 	_, err = c.A.API().Change(ctx, lab.GuestName, []byte("restart: {attempts: 1000, backoff_seconds: 0.01}"))
 	c.must(err)
-	c.recorder, err = c.StartRecorder(context.WithoutCancel(ctx), c.vm.UUID)
+	c.recorder, err = c.StartGuestRecorder(context.WithoutCancel(ctx), c.vm.UUID)
 	c.must(err)
 	t.Cleanup(func() {
 		for _, overlap := range c.recorder.Stop() {
 			t.Error("the guest ran twice, or is broken:", overlap)
 		}
 	})
-	_, err = c.WaitForGuest(ctx, time.Minute)
+	_, err = c.WaitForGuestResponse(ctx, time.Minute)
 	c.must(err)
-	_, err = c.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
+	_, err = c.A.WaitForGuestState(ctx, time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	c.must(err)
-	_, err = c.A.WaitState(ctx, time.Minute, lab.StandbyReady)
+	_, err = c.A.WaitForGuestState(ctx, time.Minute, lab.StandbyQEMUReady)
 	c.must(err)
 	c.logf("%s runs on a", c.vm.Name)
 	c.must(errors.Join(c.checkFiles(c.A, true), c.checkFiles(c.B, false)))
@@ -159,12 +159,12 @@ func (c *chaos) finish() {
 	v, err := c.A.ShowGuest(ctx)
 	c.must(err)
 	owner := c.hosts[v.Owner]
-	_, err = owner.CLI(ctx, "vm", "stop", lab.GuestName, "--timeout", "20s")
+	_, err = owner.RunVmctl(ctx, "vm", "stop", lab.GuestName, "--timeout", "20s")
 	c.must(err)
-	report, err := owner.VerifyDisks(ctx, c.vm.UUID)
+	report, err := owner.VerifyStoppedGuestDisks(ctx, c.vm.UUID)
 	c.must(err)
 	c.logf("disk of the owner: %s", report)
-	report, err = c.hosts[map[string]string{"a": "b", "b": "a"}[v.Owner]].VerifyDisks(ctx, c.vm.UUID)
+	report, err = c.hosts[map[string]string{"a": "b", "b": "a"}[v.Owner]].VerifyStoppedGuestDisks(ctx, c.vm.UUID)
 	c.must(err)
 	c.logf("disk of the replica: %s", report)
 }
@@ -181,13 +181,13 @@ func (c *chaos) saveLogs() {
 	lines := append([]string(nil), c.log...)
 	c.mu.Unlock()
 	if c.recorder != nil {
-		for _, s := range c.recorder.Stints() {
+		for _, s := range c.recorder.RunPeriods() {
 			lines = append(lines, fmt.Sprintf("stint on %s %s-%s counter %d-%d token %s", s.Node, s.First.Format("15:04:05.000"), s.Last.Format("15:04:05.000"), s.From, s.To, s.Token))
 		}
 	}
 	_ = os.WriteFile(filepath.Join(dir, "faults.log"), []byte(strings.Join(lines, "\n")+"\n"), 0o644)
 	for _, h := range c.Hosts() {
-		copies := map[string]string{h.LogFile(): h.Name + ".log"}
+		copies := map[string]string{h.AgentLogPath(): h.Name + ".log"}
 		guest := filepath.Join(h.StateDir(), "guests", c.vm.UUID)
 		for _, name := range []string{"serial.log", "qemu.log", "exit.json"} {
 			copies[filepath.Join(guest, name)] = h.Name + "-" + name
@@ -197,7 +197,7 @@ func (c *chaos) saveLogs() {
 				_ = os.WriteFile(filepath.Join(dir, to), data, 0o644)
 			}
 		}
-		if out, err := h.CLI(context.Background(), "events"); err == nil && h.Name != "w" {
+		if out, err := h.RunVmctl(context.Background(), "events"); err == nil && h.Name != "w" {
 			_ = os.WriteFile(filepath.Join(dir, h.Name+"-events.txt"), []byte(out), 0o644)
 		}
 	}

@@ -24,7 +24,7 @@ func (c *chaos) heal() {
 	for _, h := range c.hosts {
 		c.must(h.restorePower(ctx))
 	}
-	c.must(c.Heal(ctx))
+	c.must(c.HealFaults(ctx))
 }
 
 // check waits until the cluster is healthy, and then checks the invariants against what was
@@ -42,13 +42,13 @@ func (c *chaos) check() {
 	c.mu.Lock()
 	causes := slices.Clone(c.causes)
 	c.mu.Unlock()
-	runPeriods := c.recorder.Stints()
-	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(runPeriods, causes, c.hasBootedOn), c.claims.check(runPeriods, c.recorder.CounterAt)) {
+	runPeriods := c.recorder.RunPeriods()
+	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(runPeriods, causes, c.hasBootedOn), c.claims.check(runPeriods, c.recorder.StepCounterAt)) {
 		c.violationf("%s", line)
 	}
 	for _, h := range c.Hosts() {
 		for _, marker := range []string{"DATA RACE", "panic:", "fatal error:"} {
-			if lab.FileContains(h.LogFile(), marker) {
+			if lab.FileContains(h.AgentLogPath(), marker) {
 				c.violationf("%q is in the log of %s", marker, h.Name)
 			}
 		}
@@ -58,8 +58,8 @@ func (c *chaos) check() {
 // verifyRunningDisk verifies a point-in-time copy of the guest's disk on the host that runs the
 // guest.
 func (c *chaos) verifyRunningDisk() {
-	_, node, _ := c.recorder.Last()
-	report, err := c.hosts[node].VerifyRunningDisks(c.t.Context(), c.vm.UUID)
+	_, node, _ := c.recorder.LastStatus()
+	report, err := c.hosts[node].VerifyRunningGuestDisks(c.t.Context(), c.vm.UUID)
 	if err != nil {
 		c.violationf("%v", err)
 		return
@@ -86,7 +86,7 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 	}
 	for name, status := range views {
 		if status.Node.Maintenance {
-			_, err := c.hosts[name].CLI(ctx, "node", "maintenance", "off")
+			_, err := c.hosts[name].RunVmctl(ctx, "node", "maintenance", "off")
 			return fmt.Errorf("%s was in maintenance still: %v", name, err)
 		}
 	}
@@ -102,7 +102,7 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 	if err := c.resumeIfExpected(ctx, owner, v); err != nil {
 		return err
 	}
-	if err := errors.Join(lab.SyncedSince(since)(v), lab.StandbyReady(v)); err != nil {
+	if err := errors.Join(lab.ReplicaSyncedSince(since)(v), lab.StandbyQEMUReady(v)); err != nil {
 		return fmt.Errorf("on %s: %w", owner.Name, err)
 	}
 	if other := views[standby.Name].VMs[0]; other.State != v.State || other.Replica == nil || other.Replica.State != v.Replica.State {
@@ -113,7 +113,7 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 			return fmt.Errorf("%s is not calm: %s, alarms %+v", name, status.Summary, status.Node.Alarms)
 		}
 	}
-	if _, node, lastSeen := c.recorder.Last(); node != owner.Name || lastSeen.Before(since) || time.Since(lastSeen) > time.Second {
+	if _, node, lastSeen := c.recorder.LastStatus(); node != owner.Name || lastSeen.Before(since) || time.Since(lastSeen) > time.Second {
 		return fmt.Errorf("the guest was last heard from %s, %v ago; %s owns it", node, time.Since(lastSeen), owner.Name)
 	}
 	return errors.Join(c.checkResources(ctx, owner, true), c.checkResources(ctx, standby, false))
@@ -135,7 +135,7 @@ func (c *chaos) resumeIfExpected(ctx context.Context, owner *lab.Host, v api.VM)
 	default:
 		return nil
 	}
-	_, err := owner.CLI(ctx, "vm", verb, lab.GuestName)
+	_, err := owner.RunVmctl(ctx, "vm", verb, lab.GuestName)
 	c.logf("    it is %s: vm %s on %s: %v", v.State, verb, owner.Name, err)
 	return err
 }
@@ -148,13 +148,13 @@ func (c *chaos) checkResources(ctx context.Context, h *lab.Host, isOwner bool) e
 		return err
 	}
 	want := []string{"guard", "node", "qemu"} // the guest's QEMU or the standby QEMU
-	if h.HasStandby(ctx, c.vm.UUID) == isOwner {
+	if h.HasStandbyQEMU(ctx, c.vm.UUID) == isOwner {
 		return fmt.Errorf("the guest's QEMU on %s (owner: %v) waits to take it: %v", h.Name, isOwner, !isOwner)
 	}
 	var have []string
 	for _, p := range list {
 		switch {
-		case p.Is("qemu"):
+		case p.IsKind("qemu"):
 			have = append(have, "qemu")
 		case len(p.Args) > 1:
 			have = append(have, p.Args[1])
@@ -166,7 +166,7 @@ func (c *chaos) checkResources(ctx context.Context, h *lab.Host, isOwner bool) e
 	if !slices.Equal(have, want) {
 		return fmt.Errorf("processes on %s: %v, want %v", h.Name, have, want)
 	}
-	taps, err := h.Taps(ctx)
+	taps, err := h.TapDevices(ctx)
 	if err != nil {
 		return err
 	}
@@ -184,7 +184,7 @@ type bootChecker struct{ seen int }
 // random token at boot and keeps it when it resumes on another host, so a new token means a boot. A
 // boot requires a fault that terminated the guest, either on its previous host or on the host that
 // runs it now.
-func (j *bootChecker) unexplainedBoots(runPeriods []lab.Stint, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
+func (j *bootChecker) unexplainedBoots(runPeriods []lab.RunPeriod, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
 	for i := max(j.seen, 1); i < len(runPeriods); i++ {
 		before, now := runPeriods[i-1], runPeriods[i]
 		if before.Token == now.Token {
@@ -210,7 +210,7 @@ func (j *bootChecker) unexplainedBoots(runPeriods []lab.Stint, causes []bootCaus
 
 // hasBootedOn reports whether the agent of node logged a boot of the guest between from and to.
 func (c *chaos) hasBootedOn(node string, from, to time.Time) bool {
-	log, err := os.ReadFile(c.hosts[node].LogFile())
+	log, err := os.ReadFile(c.hosts[node].AgentLogPath())
 	if err != nil {
 		return false
 	}

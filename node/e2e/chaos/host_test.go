@@ -54,13 +54,13 @@ func (p *supervisedHost) restartIfExited() {
 	}
 	if !p.exitExpected {
 		p.exitExpected, p.unexpectedExits = true, p.unexpectedExits+1
-		p.log("agent of %s ENDED BY ITSELF; its last words: %s", p.Name, lab.Tail(p.LogFile(), 2))
+		p.log("agent of %s ENDED BY ITSELF; its last words: %s", p.Name, lab.TailFile(p.AgentLogPath(), 2))
 		p.restartAt = time.Now().Add(restartDelay)
 	}
 	if time.Now().Before(p.restartAt) {
 		return
 	}
-	if err := p.Launch(); err != nil {
+	if err := p.StartAgentNoWait(); err != nil {
 		p.log("agent of %s not started: %v", p.Name, err)
 		return
 	}
@@ -75,7 +75,7 @@ func (p *supervisedHost) killAgent(s syscall.Signal, downtime time.Duration) boo
 	if !p.on || p.exitExpected {
 		return false
 	}
-	if p.Signal(s) != nil {
+	if p.SignalAgent(s) != nil {
 		return false
 	}
 	p.exitExpected, p.restartAt = true, time.Now().Add(max(downtime, restartDelay))
@@ -101,7 +101,7 @@ func (p *supervisedHost) restorePower(ctx context.Context) error {
 		return nil
 	}
 	p.on, p.exitExpected, p.restartAt = true, true, time.Time{}
-	return p.Plug(ctx)
+	return p.PlugNetwork(ctx)
 }
 
 // signalProcess sends a signal to the host's process of the given kind, such as "qemu" or "guard".
@@ -112,7 +112,7 @@ func (p *supervisedHost) signalProcess(ctx context.Context, kind string, s sysca
 		return 0
 	}
 	for _, process := range list {
-		if process.Is(kind) && syscall.Kill(process.PID, s) == nil {
+		if process.IsKind(kind) && syscall.Kill(process.PID, s) == nil {
 			return process.PID
 		}
 	}

@@ -24,7 +24,7 @@ func (c *chaos) injectBatch(n int, faults []fault) {
 	c.mu.Lock()
 	clear(c.batchKinds)
 	c.mu.Unlock()
-	_, node, _ := c.recorder.Last()
+	_, node, _ := c.recorder.LastStatus()
 	c.logf("batch %d, guest on %s", n, node)
 	var tasks sync.WaitGroup
 	for _, f := range faults {
@@ -49,7 +49,7 @@ func (c *chaos) injectBatch(n int, faults []fault) {
 // resolveHost returns the name of the host that currently has the role, judging by where the
 // guest's network traffic comes from.
 func (c *chaos) resolveHost(role string) string {
-	_, node, _ := c.recorder.Last()
+	_, node, _ := c.recorder.LastStatus()
 	switch {
 	case role == "o":
 		return node
@@ -111,17 +111,17 @@ func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
 func (c *chaos) injectEnvironmentFault(ctx context.Context, h *supervisedHost, f fault) (bool, error) {
 	peer := map[string]*lab.Host{"a": c.B, "b": c.A}[f.host]
 	begin, end := map[string]func() error{
-		"cable-cut":         func() error { return h.Unplug(ctx) },
-		"drop-from-peer":    func() error { return h.DropFrom(ctx, peer) },
-		"drop-from-witness": func() error { return h.DropFrom(ctx, c.W) },
+		"cable-cut":         func() error { return h.UnplugNetwork(ctx) },
+		"drop-from-peer":    func() error { return h.DropPacketsFrom(ctx, peer) },
+		"drop-from-witness": func() error { return h.DropPacketsFrom(ctx, c.W) },
 		"slow-link":         func() error { return h.LimitBandwidth(ctx, 4_000_000) },
-		"full-disk":         h.FillDisk,
-		"full-ram":          h.FillRAM,
+		"full-disk":         h.FillStateDir,
+		"full-ram":          h.FillRAMDir,
 	}[f.kind], map[string]func() error{
 		"cable-cut": func() error { return c.plug(ctx, h) },
 		"slow-link": func() error { return h.RemoveBandwidthLimit(ctx) },
-		"full-disk": h.RemoveBallast,
-		"full-ram":  h.RemoveBallast,
+		"full-disk": h.RemoveFillerFiles,
+		"full-ram":  h.RemoveFillerFiles,
 	}[f.kind]
 	if f.kind == "full-ram" {
 		c.recordBootCause(f) // the kernel kills a guest that needs a new page meanwhile
@@ -147,7 +147,7 @@ func (c *chaos) plug(ctx context.Context, h *supervisedHost) error {
 	if !h.on {
 		return nil
 	}
-	return h.Plug(ctx)
+	return h.PlugNetwork(ctx)
 }
 
 // suspend stops a process with SIGSTOP for the fault's duration. It reports whether the process
@@ -158,7 +158,7 @@ func (c *chaos) suspend(ctx context.Context, h *supervisedHost, kind string, f f
 		return false
 	}
 	time.Sleep(f.duration)
-	if kind == "qemu" && h.IsFrozen(ctx, c.vm.UUID) {
+	if kind == "qemu" && h.IsGuestFrozen(ctx, c.vm.UUID) {
 		// Do not send SIGCONT. The guard has meanwhile frozen the guest with a SIGSTOP of its own,
 		// and SIGCONT would briefly undo that freeze on a host that is not allowed to run the
 		// guest. A QEMU that had really hung would also stay stopped now.
@@ -179,7 +179,7 @@ func (c *chaos) runUserCommands(ctx context.Context, h *supervisedHost, f fault)
 		c.recordBootCause(f)
 		verbs, args = []string{"stop", "start"}, []string{"--timeout", "5s"}
 	}
-	_, err := h.CLI(ctx, append([]string{"vm", verbs[0], lab.GuestName}, args...)...)
+	_, err := h.RunVmctl(ctx, append([]string{"vm", verbs[0], lab.GuestName}, args...)...)
 	if f.kind == "stop" {
 		c.recordBootCause(f) // record again, since the guest may have run until the command returned
 	}
@@ -190,7 +190,7 @@ func (c *chaos) runUserCommands(ctx context.Context, h *supervisedHost, f fault)
 	c.batchKinds[f.kind] = true // a command that failed may still have taken effect
 	c.mu.Unlock()
 	time.Sleep(f.duration)
-	if _, err := h.CLI(ctx, "vm", verbs[1], lab.GuestName); err != nil {
+	if _, err := h.RunVmctl(ctx, "vm", verbs[1], lab.GuestName); err != nil {
 		c.logf("    refused: %v", err)
 	}
 	return err == nil
@@ -201,7 +201,7 @@ func (c *chaos) runUserCommands(ctx context.Context, h *supervisedHost, f fault)
 func (c *chaos) toggleMaintenance(ctx context.Context, h *supervisedHost, f fault) (hit bool) {
 	for _, mode := range []string{"on", "off"} {
 		callCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
-		_, err := h.CLI(callCtx, "node", "maintenance", mode)
+		_, err := h.RunVmctl(callCtx, "node", "maintenance", mode)
 		cancel()
 		if err != nil {
 			c.logf("    refused: %v", err)

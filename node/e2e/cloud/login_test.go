@@ -29,7 +29,7 @@ func TestLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	anna, began := newSSHUser(t), time.Now()
-	if _, err := l.A.CLI(t.Context(), "vm", "create", "web", "--memory", "384M", "--image", image, "--nic", "bridge=br0",
+	if _, err := l.A.RunVmctl(t.Context(), "vm", "create", "web", "--memory", "384M", "--image", image, "--nic", "bridge=br0",
 		"--user", "anna", "--ssh-key", anna.keyPath()+".pub", "--ip", lab.GuestAddr+"/24", "--gateway", lab.SwitchAddr, "--protection", "resume", "--interval", "2", "--start"); err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func TestLogin(t *testing.T) {
 		if err != nil {
 			return err.Error()
 		}
-		return l.A.ConsoleTail(v.UUID)
+		return l.A.SerialLogTail(v.UUID)
 	}
 	var out string
 	if err := lab.Eventually(t.Context(), 20*time.Minute, func() (err error) {
@@ -60,7 +60,7 @@ func TestLogin(t *testing.T) {
 		if v, err = l.A.API().VM(t.Context(), "web"); err != nil {
 			return err
 		}
-		return errors.Join(lab.SyncedSince(noted)(v), lab.StandbyReady(v))
+		return errors.Join(lab.ReplicaSyncedSince(noted)(v), lab.StandbyQEMUReady(v))
 	}); err != nil {
 		t.Fatal(err)
 	}

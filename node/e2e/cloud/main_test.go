@@ -43,7 +43,7 @@ func buildAndRun(m *testing.M) (int, error) {
 		return 1, err
 	}
 	defer os.RemoveAll(dir)
-	if binary, err = lab.BuildBinary(context.Background(), root, dir); err != nil {
+	if binary, err = lab.BuildVmctl(context.Background(), root, dir); err != nil {
 		return 1, err
 	}
 	return m.Run(), nil
@@ -71,7 +71,7 @@ func (p sshUser) ssh(h *lab.Host, guest string, command ...string) (string, erro
 	ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Minute)
 	defer cancel()
 	// Pass the key explicitly: ssh takes the home directory from the user database, not from $HOME.
-	line := append([]string{"netns", "exec", h.Namespace(), binary, "--socket", h.Socket(), "vm", "ssh", "-i", p.keyPath(), guest, "--"}, command...)
+	line := append([]string{"netns", "exec", h.NetNamespace(), binary, "--socket", h.APISocket(), "vm", "ssh", "-i", p.keyPath(), guest, "--"}, command...)
 	cmd := exec.CommandContext(ctx, "ip", line...)
 	var stderr strings.Builder // separate, because ssh reports each new host key there
 	cmd.Stderr = &stderr

@@ -47,7 +47,7 @@ func (d standalone) sh(script string) string {
 
 func (d standalone) vmctl(args ...string) string {
 	d.t.Helper()
-	return d.sh(fmt.Sprintf("ip netns exec %s %s --socket %s %s", d.A.Namespace(), binary, d.A.Socket(), strings.Join(args, " ")))
+	return d.sh(fmt.Sprintf("ip netns exec %s %s --socket %s %s", d.A.NetNamespace(), binary, d.A.APISocket(), strings.Join(args, " ")))
 }
 
 func (d standalone) awaitSerialOutput(guest, text string) {
@@ -56,7 +56,7 @@ func (d standalone) awaitSerialOutput(guest, text string) {
 	d.must(err)
 	d.must(lab.Eventually(d.t.Context(), 10*time.Minute, func() error {
 		if !lab.FileContains(d.A.StateDir()+"/guests/"+v.UUID+"/serial.log", text) {
-			return fmt.Errorf("%s does not say %q:\n%s", guest, text, d.A.ConsoleTail(v.UUID))
+			return fmt.Errorf("%s does not say %q:\n%s", guest, text, d.A.SerialLogTail(v.UUID))
 		}
 		return nil
 	}))
@@ -77,14 +77,14 @@ func TestP2VAndV2P(t *testing.T) {
 		echo '/dev/sda2 / ext4 defaults 0 0' >etc/fstab; printf '0 0 0\n0\nLOCAL\n' >etc/adjtime
 		printf '[Match]\nName=ens160\n[Network]\nAddress=` + lab.GuestAddr + `/24\n' >etc/systemd/network/lan.network
 		chroot . sh -c '` + sum + `'`)
-	server := exec.Command("ip", "netns", "exec", d.B.Namespace(), "sh", "-ec", "for d in dev proc sys; do mount --bind /$d root/$d; done; exec chroot root /usr/sbin/sshd -D -o UsePAM=no")
+	server := exec.Command("ip", "netns", "exec", d.B.NetNamespace(), "sh", "-ec", "for d in dev proc sys; do mount --bind /$d root/$d; done; exec chroot root /usr/sbin/sshd -D -o UsePAM=no")
 	server.Dir = d.home
-	d.must(d.B.Plug(t.Context()))
+	d.must(d.B.PlugNetwork(t.Context()))
 	d.must(server.Start())
 	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
-	d.must(d.A.Install("ssh", fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.keyPath())))
+	d.must(d.A.InstallScript("ssh", fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.keyPath())))
 	d.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		_, err := d.A.CLI(t.Context(), "import", "ssh://root@"+d.B.Addr, "--disk", old, "--dry-run")
+		_, err := d.A.RunVmctl(t.Context(), "import", "ssh://root@"+d.B.Addr, "--disk", old, "--dry-run")
 		return err
 	}))
 	t.Log(d.vmctl("import ssh://root@"+d.B.Addr, "--disk", old, "--name old --memory 384M --cpus 1"))
@@ -124,7 +124,7 @@ func TestInstaller(t *testing.T) {
 		xorriso -as mkisofs -b isolinux.bin -no-emul-boot -boot-load-size 4 -boot-info-table -o debian.iso cd`)
 	d.vmctl("vm create new --memory 1G --disk 4G,bus=sata --nic bridge=br0,model=e1000e --cdrom debian.iso --start")
 	d.awaitSerialOutput("new", "Hostname:")
-	d.sh("ip netns exec " + d.SwitchNS() + " busybox ping -c1 -W20 " + lab.GuestAddr)
+	d.sh("ip netns exec " + d.SwitchNamespace() + " busybox ping -c1 -W20 " + lab.GuestAddr)
 }
 
 // TestImportWithUEFI checks that an imported guest boots although only a UEFI variable of the

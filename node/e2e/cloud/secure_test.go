@@ -37,7 +37,7 @@ func TestSecureBoot(t *testing.T) {
 	defer func() { must(l.Close()) }()
 	must(l.FormCluster(ctx))
 	anna := newSSHUser(t)
-	vmctl := func(h *lab.Host, args ...string) { t.Helper(); _, err := h.CLI(ctx, args...); must(err) }
+	vmctl := func(h *lab.Host, args ...string) { t.Helper(); _, err := h.RunVmctl(ctx, args...); must(err) }
 	run := func(h *lab.Host, command string) string {
 		t.Helper()
 		must(lab.Eventually(ctx, 10*time.Minute, func() error { _, err := anna.ssh(h, lab.GuestName, "true"); return err }))
@@ -47,8 +47,8 @@ func TestSecureBoot(t *testing.T) {
 	}
 	awaitProtected := func(h *lab.Host) {
 		t.Helper()
-		since := lab.SyncedSince(time.Now())
-		_, err := h.WaitState(ctx, 5*time.Minute, func(v api.VM) error { return errors.Join(since(v), lab.StandbyReady(v)) })
+		since := lab.ReplicaSyncedSince(time.Now())
+		_, err := h.WaitForGuestState(ctx, 5*time.Minute, func(v api.VM) error { return errors.Join(since(v), lab.StandbyQEMUReady(v)) })
 		must(err)
 	}
 	vmctl(l.A, "vm", "create", lab.GuestName, "--memory", "512M", "--image", image, "--nic", "bridge=br0", "--secure-boot", "--tpm", "--tablet", "--display", "vnc",

@@ -30,13 +30,13 @@ func TestConsole(t *testing.T) {
 	root, err := filepath.Abs("../../..")
 	must(t, err)
 	must(t, os.MkdirAll(*screenshotDir, 0o755))
-	binary, files, err := lab.Build(t.Context(), root, t.TempDir())
+	binary, files, err := lab.BuildVmctlAndGuest(t.Context(), root, t.TempDir())
 	must(t, err)
 	l, err := lab.New(context.Background(), binary, t.Logf)
 	must(t, err)
 	t.Cleanup(func() { must(t, l.Close()) })
 	for _, h := range []*lab.Host{l.A, l.B} {
-		must(t, h.Configure(noLoadAlarms))
+		must(t, h.WriteAgentConfig(noLoadAlarms))
 	}
 	u := &user{chromium: startChromium(t, l), Lab: l, t: t, files: files}
 	for _, step := range []struct {

@@ -39,7 +39,7 @@ func (u *user) normalizedSpec(name string) string {
 }
 
 func (u *user) testCreateGuest() {
-	line := strings.Replace(lab.KernelCmdline(), "console=ttyS0", "console=ttyS0 guest.shell=1", 1) + " loglevel=7 note=it's"
+	line := strings.Replace(lab.GuestKernelCmdline(), "console=ttyS0", "console=ttyS0 guest.shell=1", 1) + " loglevel=7 note=it's"
 	u.pressKey("n", 0, 0)
 	u.fill("name", xssPayload)
 	u.click("button", "Create on b")
@@ -63,7 +63,7 @@ func (u *user) testCreateGuest() {
 
 	// The command that the form displayed must create an identical guest.
 	command = strings.NewReplacer("vmctl vm create till", `"$0" --socket "$1" vm create twin`, "--start", "").Replace(command)
-	if out, err := exec.Command("sh", "-c", command, u.Binary, u.B.Socket()).CombinedOutput(); err != nil {
+	if out, err := exec.Command("sh", "-c", command, u.Binary, u.B.APISocket()).CombinedOutput(); err != nil {
 		u.t.Fatalf("%s: %v: %s", command, err, out)
 	}
 	if form, typed := u.normalizedSpec("till"), u.normalizedSpec("twin"); form != typed {

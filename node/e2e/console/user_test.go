@@ -161,7 +161,7 @@ func (u *user) awaitJobs() {
 // vmctl runs a vmctl command that must succeed on h, and returns its output.
 func (u *user) vmctl(h *lab.Host, args ...string) string {
 	u.t.Helper()
-	out, err := h.CLI(u.t.Context(), args...)
+	out, err := h.RunVmctl(u.t.Context(), args...)
 	must(u.t, err)
 	return out
 }

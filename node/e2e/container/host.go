@@ -30,13 +30,13 @@ type Host struct {
 	Binds  []string // bind mounts from the test machine, in systemd-nspawn's FROM:TO syntax
 }
 
-// UpperDir returns the writable upper layer of the host's overlay file system. Add files to it only
+// OverlayUpperDir returns the writable upper layer of the host's overlay file system. Add files to it only
 // before Boot.
-func (h *Host) UpperDir() string { return filepath.Join(h.StateDir(), "upper") }
+func (h *Host) OverlayUpperDir() string { return filepath.Join(h.StateDir(), "upper") }
 
 // Boot connects the host to the lab's switch and starts its systemd.
 func (h *Host) Boot(ctx context.Context) error {
-	ns := h.Namespace()
+	ns := h.NetNamespace()
 	args := []string{"--net=/run/netns/" + ns, "unshare", "--mount", "--propagation", "slave",
 		"sh", "-ec", bootScript, "sh", h.RootFS, h.StateDir(), ns, strings.Join(cgroups(ns), " ")}
 	for _, bind := range h.Binds {
@@ -45,7 +45,7 @@ func (h *Host) Boot(ctx context.Context) error {
 	cmd := exec.Command("nsenter", args...)
 	// Use pure cgroup v2, as current hosts do, whatever the test machine uses.
 	cmd.Env = append(os.Environ(), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_LOCK=0")
-	return errors.Join(h.Plug(ctx), h.LaunchCommand(cmd))
+	return errors.Join(h.PlugNetwork(ctx), h.StartCommandAsAgent(cmd))
 }
 
 // cgroups returns the paths of the host's cgroups, one in each hierarchy that systemd uses.
@@ -58,13 +58,13 @@ func cgroups(name string) (list []string) {
 	return list
 }
 
-// Run runs a command in the container and returns its combined output.
-func (h *Host) Run(ctx context.Context, args ...string) (output string, err error) {
+// RunCommand runs a command in the container and returns its combined output.
+func (h *Host) RunCommand(ctx context.Context, argv ...string) (output string, err error) {
 	pid, err := h.initPID(ctx)
 	if err != nil {
 		return "", err
 	}
-	cmd := exec.CommandContext(ctx, "nsenter", append([]string{"-t", strconv.Itoa(pid), "-a"}, args...)...)
+	cmd := exec.CommandContext(ctx, "nsenter", append([]string{"-t", strconv.Itoa(pid), "-a"}, argv...)...)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
 	out, err := cmd.CombinedOutput()
 	return string(out), err

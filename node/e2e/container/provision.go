@@ -13,21 +13,21 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// DebianRootFS returns the root file system of a minimal virtualization host with systemd and QEMU.
+// BuildQEMUHostRootFS returns the root file system of a minimal virtualization host with systemd and QEMU.
 // It also has needrestart, which Ubuntu runs after every upgrade.
-func DebianRootFS(ctx context.Context, cacheDir, suite string) (dir string, err error) {
-	return BuildRootFS(ctx, cacheDir, suite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
+func BuildQEMUHostRootFS(ctx context.Context, cacheDir, debianSuite string) (dir string, err error) {
+	return BuildRootFS(ctx, cacheDir, debianSuite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
 }
 
 // bootTimeout is long enough for a busy test machine.
 const bootTimeout = 2 * time.Minute
 
-// Provision boots the host, installs the given vmctl package, and starts the agent as a systemd
+// BootAndInstallVmctl boots the host, installs the given vmctl package, and starts the agent as a systemd
 // service. The agent's socket is at the same path as on any other lab host.
-func (h *Host) Provision(ctx context.Context, deb string) error {
-	runtime := filepath.Dir(h.Socket())
+func (h *Host) BootAndInstallVmctl(ctx context.Context, debPath string) error {
+	runtime := filepath.Dir(h.APISocket())
 	h.Binds = append(h.Binds, runtime+":/run/vmctl")
-	name := filepath.Join(h.UpperDir(), "etc/hostname")
+	name := filepath.Join(h.OverlayUpperDir(), "etc/hostname")
 	for _, dir := range []string{runtime, filepath.Dir(name)} {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
@@ -37,7 +37,7 @@ func (h *Host) Provision(ctx context.Context, deb string) error {
 		return err
 	}
 	// Mask e2scrub_reap: it scans for LVM snapshots at every boot, which is slow on a busy machine.
-	scrub := filepath.Join(h.UpperDir(), "etc/systemd/system/e2scrub_reap.service")
+	scrub := filepath.Join(h.OverlayUpperDir(), "etc/systemd/system/e2scrub_reap.service")
 	if err := errors.Join(os.MkdirAll(filepath.Dir(scrub), 0o755), os.Symlink("/dev/null", scrub)); err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (h *Host) Provision(ctx context.Context, deb string) error {
 		return err
 	}
 	if err := lab.Eventually(ctx, bootTimeout, func() error {
-		out, err := h.Run(ctx, "systemctl", "is-active", "multi-user.target")
+		out, err := h.RunCommand(ctx, "systemctl", "is-active", "multi-user.target")
 		if err != nil {
 			err = fmt.Errorf("systemd on %s: %w: %s", h.Name, err, out)
 		}
@@ -53,34 +53,34 @@ func (h *Host) Provision(ctx context.Context, deb string) error {
 	}); err != nil {
 		return err
 	}
-	if _, err := h.Install(ctx, deb); err != nil {
+	if _, err := h.InstallPackage(ctx, debPath); err != nil {
 		return err
 	}
-	_, err := h.Shell(ctx, "printf 'listen: %s:7440\\naccel: tcg\\nshutdown-timeout: 15s\\n' >/etc/vmctl/vmctl.yaml; systemctl enable --now vmctl", h.Addr)
+	_, err := h.RunShellf(ctx, "printf 'listen: %s:7440\\naccel: tcg\\nshutdown-timeout: 15s\\n' >/etc/vmctl/vmctl.yaml; systemctl enable --now vmctl", h.Addr)
 	return err
 }
 
-// Install copies a package from the test machine to the host, and installs or upgrades it with
+// InstallPackage copies a package from the test machine to the host, and installs or upgrades it with
 // dpkg.
-func (h *Host) Install(ctx context.Context, deb string) (output string, err error) {
-	if err := h.CopyFile(ctx, deb, "/root/vmctl.deb"); err != nil {
+func (h *Host) InstallPackage(ctx context.Context, debPath string) (output string, err error) {
+	if err := h.CopyFile(ctx, debPath, "/root/vmctl.deb"); err != nil {
 		return "", err
 	}
-	return h.Shell(ctx, "dpkg -i /root/vmctl.deb")
+	return h.RunShellf(ctx, "dpkg -i /root/vmctl.deb")
 }
 
 // CopyFile copies a file from the test machine to the running host.
-func (h *Host) CopyFile(ctx context.Context, from, to string) error {
+func (h *Host) CopyFile(ctx context.Context, localPath, containerPath string) error {
 	pid, err := h.initPID(ctx)
 	if err != nil {
 		return err
 	}
-	source, err := os.Open(from)
+	source, err := os.Open(localPath)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	target, err := os.Create(filepath.Join("/proc", strconv.Itoa(pid), "root", to))
+	target, err := os.Create(filepath.Join("/proc", strconv.Itoa(pid), "root", containerPath))
 	if err != nil {
 		return err
 	}
@@ -91,14 +91,14 @@ func (h *Host) CopyFile(ctx context.Context, from, to string) error {
 	return target.Close()
 }
 
-// Shell formats a script with args, runs it in the container, and returns its output. The script
+// RunShellf formats a script with args, runs it in the container, and returns its output. The script
 // stops at the first failing command; the error then includes the end of the host's journal.
-func (h *Host) Shell(ctx context.Context, script string, args ...any) (output string, err error) {
-	script = fmt.Sprintf(script, args...)
-	out, err := h.Run(ctx, "sh", "-ec", script)
+func (h *Host) RunShellf(ctx context.Context, format string, args ...any) (output string, err error) {
+	format = fmt.Sprintf(format, args...)
+	out, err := h.RunCommand(ctx, "sh", "-ec", format)
 	if err != nil {
-		journal, _ := h.Run(ctx, "journalctl", "--no-pager", "-n", "40")
-		return out, fmt.Errorf("on %s: %s: %w: %s\n%s", h.Name, script, err, out, journal)
+		journal, _ := h.RunCommand(ctx, "journalctl", "--no-pager", "-n", "40")
+		return out, fmt.Errorf("on %s: %s: %w: %s\n%s", h.Name, format, err, out, journal)
 	}
 	return out, nil
 }

@@ -29,19 +29,19 @@ func TestPairOfARelease(t *testing.T) {
 	}
 	root, err := filepath.Abs("../../..")
 	must(err)
-	tree, err := DebianRootFS(ctx, filepath.Join(root, ".cache", "systemd"), *release)
+	tree, err := BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), *release)
 	must(err)
-	built, err := packages.Build(ctx, packages.Options{Root: root, Version: "0.2.0", Out: t.TempDir()})
+	built, err := packages.Build(ctx, packages.BuildOptions{Root: root, Version: "0.2.0", Out: t.TempDir()})
 	must(err)
-	binary, files, err := lab.Build(ctx, root, t.TempDir())
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, t.TempDir())
 	must(err)
 	l, err := lab.New(ctx, binary, t.Logf)
 	must(err)
 	t.Cleanup(func() { must(l.Close()) })
 
 	a, b := service{t, &Host{Host: l.A, RootFS: tree}}, service{t, &Host{Host: l.B, RootFS: tree}}
-	must(a.host.Provision(ctx, built.Deb))
-	must(b.host.Provision(ctx, built.Deb))
+	must(a.host.BootAndInstallVmctl(ctx, built.Deb))
+	must(b.host.BootAndInstallVmctl(ctx, built.Deb))
 	t.Log(a.run("grep PRETTY_NAME /etc/os-release; systemctl --version | head -1; qemu-system-x86_64 --version | head -1"))
 	a.run("vmctl cluster init shop")
 	b.run(fmt.Sprintf("vmctl cluster join %s:7440 --token %s", l.A.Addr, strings.TrimSpace(a.run("vmctl cluster token"))))
@@ -51,12 +51,12 @@ func TestPairOfARelease(t *testing.T) {
 	for to, from := range map[string]string{"/root/kernel": files.Kernel, "/root/initrd": files.Initrd, "/root/disk": files.Disk} {
 		must(a.host.CopyFile(ctx, from, to))
 	}
-	a.run(fmt.Sprintf("vmctl vm create shop --memory 96M --kernel /root/kernel --initrd /root/initrd --append %q --disk image=/root/disk --nic bridge=br0 --start", lab.KernelCmdline()))
-	first, err := l.WaitForGuest(ctx, bootTimeout)
+	a.run(fmt.Sprintf("vmctl vm create shop --memory 96M --kernel /root/kernel --initrd /root/initrd --append %q --disk image=/root/disk --nic bridge=br0 --start", lab.GuestKernelCmdline()))
+	first, err := l.WaitForGuestResponse(ctx, bootTimeout)
 	must(err)
 	expectSameGuest := func(after string) {
 		t.Helper()
-		now, err := l.WaitForGuest(ctx, waitTimeout)
+		now, err := l.WaitForGuestResponse(ctx, waitTimeout)
 		if err != nil || now.Token != first.Token || now.Broken {
 			t.Fatalf("after %s the guest is %+v, it was %+v: %v\n%s", after, now, first, err, a.run("vmctl events"))
 		}
@@ -65,7 +65,7 @@ func TestPairOfARelease(t *testing.T) {
 		t.Log(a.run("vmctl " + command))
 		expectSameGuest(command)
 	}
-	_, err = l.B.WaitState(ctx, waitTimeout, lab.SyncedSince(time.Now()))
+	_, err = l.B.WaitForGuestState(ctx, waitTimeout, lab.ReplicaSyncedSince(time.Now()))
 	must(err)
 	must(l.B.PowerCut(ctx))
 	expectSameGuest("a power cut")

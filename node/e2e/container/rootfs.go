@@ -23,7 +23,7 @@ const (
 // BuildRootFS returns the path of a Debian root file system with the given packages, without their
 // recommended packages. It builds the file system with mmdebstrap, which takes a minute or two,
 // unless cacheDir already has it.
-func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string) (dir string, err error) {
+func BuildRootFS(ctx context.Context, cacheDir, debianSuite string, packages ...string) (dir string, err error) {
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return "", fmt.Errorf("create the root file system cache: %w", err)
 	}
@@ -35,7 +35,7 @@ func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock the root file system cache: %w", err)
 	}
-	sum := sha256.Sum256([]byte(suite + " " + strings.Join(packages, ",")))
+	sum := sha256.Sum256([]byte(debianSuite + " " + strings.Join(packages, ",")))
 	tree := filepath.Join(cacheDir, hex.EncodeToString(sum[:8]))
 	if _, err := os.Stat(tree); err == nil {
 		return tree, nil
@@ -45,7 +45,7 @@ func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string
 		return "", fmt.Errorf("remove a partially built root file system: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, "mmdebstrap", "--quiet", "--variant=minbase", "--aptopt=APT::Install-Recommends false",
-		"--include="+strings.Join(packages, ","), suite, partial)
+		"--include="+strings.Join(packages, ","), debianSuite, partial)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", errors.Join(fmt.Errorf("build the root file system with mmdebstrap: %w: %s", err, out), os.RemoveAll(partial))
 	}

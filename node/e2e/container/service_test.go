@@ -74,11 +74,11 @@ func newService(t *testing.T) service {
 	if err != nil {
 		t.Fatal(err)
 	}
-	built, err := packages.Build(t.Context(), packages.Options{Root: root, Version: "0.2.0", Out: t.TempDir()})
+	built, err := packages.Build(t.Context(), packages.BuildOptions{Root: root, Version: "0.2.0", Out: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	tree, err := DebianRootFS(t.Context(), filepath.Join(root, ".cache", "systemd"), Debian12)
+	tree, err := BuildQEMUHostRootFS(t.Context(), filepath.Join(root, ".cache", "systemd"), Debian12)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,10 +93,10 @@ func newService(t *testing.T) service {
 	})
 	h := &Host{Host: l.A, RootFS: tree}
 	// Make the journal persistent, so that the test can read it after the host has shut down.
-	if err := os.MkdirAll(filepath.Join(h.UpperDir(), "var/log/journal"), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(h.OverlayUpperDir(), "var/log/journal"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.Provision(t.Context(), built.Deb); err != nil {
+	if err := h.BootAndInstallVmctl(t.Context(), built.Deb); err != nil {
 		t.Fatal(err)
 	}
 	if err := h.CopyFile(t.Context(), filepath.Join(root, "vm/testdata/boot/kernel.bin"), "/root/kernel"); err != nil {
@@ -107,7 +107,7 @@ func newService(t *testing.T) service {
 
 func (s service) run(script string) string {
 	s.Helper()
-	out, err := s.host.Shell(s.Context(), "%s", script)
+	out, err := s.host.RunShellf(s.Context(), "%s", script)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func (s service) waitUntil(what string, done func() bool) {
 }
 
 func (s service) isGuestRunning() bool {
-	out, err := s.host.Run(s.Context(), "vmctl", "vm", "show", "web", "--output", "json")
+	out, err := s.host.RunCommand(s.Context(), "vmctl", "vm", "show", "web", "--output", "json")
 	return err == nil && strings.Contains(out, `"running"`)
 }
 
@@ -206,7 +206,7 @@ func (s service) checkPoweroff() {
 	case <-time.After(waitTimeout):
 		s.Fatal("the host does not end")
 	}
-	journal, err := exec.CommandContext(s.Context(), "journalctl", "--no-pager", "-o", "cat", "-D", filepath.Join(s.host.UpperDir(), "var/log/journal")).CombinedOutput()
+	journal, err := exec.CommandContext(s.Context(), "journalctl", "--no-pager", "-o", "cat", "-D", filepath.Join(s.host.OverlayUpperDir(), "var/log/journal")).CombinedOutput()
 	if err != nil {
 		s.Fatalf("read the journal: %v\n%s", err, journal)
 	}

@@ -36,7 +36,7 @@ func run(ctx context.Context) (err error) {
 		return err
 	}
 	logStep("building vmctl and the guest (a Debian kernel, busybox, our workload)")
-	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func run(ctx context.Context) (err error) {
 	}()
 	if err := scenario(ctx, l, files); err != nil {
 		for _, h := range []*lab.Host{l.A, l.B} {
-			fmt.Fprintf(os.Stderr, "--- end of host %s's log\n%s", h.Name, lab.Tail(h.LogFile(), 15))
+			fmt.Fprintf(os.Stderr, "--- end of host %s's log\n%s", h.Name, lab.TailFile(h.AgentLogPath(), 15))
 		}
 		return err
 	}
@@ -67,22 +67,22 @@ func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
 	if err != nil {
 		return err
 	}
-	recorder, err := l.StartRecorder(ctx, v.UUID)
+	recorder, err := l.StartGuestRecorder(ctx, v.UUID)
 	if err != nil {
 		return err
 	}
-	first, err := l.WaitForGuest(ctx, time.Minute)
+	first, err := l.WaitForGuestResponse(ctx, time.Minute)
 	if err != nil {
 		return fmt.Errorf("the guest never answered: %w", err)
 	}
 	logStep("the guest answers over HTTP: token %s, counter %d", first.Token, first.Counter)
-	if v, err = l.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now())); err != nil {
+	if v, err = l.A.WaitForGuestState(ctx, time.Minute, lab.ReplicaSyncedSince(time.Now())); err != nil {
 		return err
 	}
 	logStep("b has replicated the guest's memory, devices and disk: checkpoint %d, guest paused for %.1f ms, %d kB", v.Checkpoint.Sequence, v.Checkpoint.PauseMS, v.Checkpoint.Bytes/1000)
 	for range 3 {
 		time.Sleep(time.Second)
-		proof, err := l.QueryGuest(ctx)
+		proof, err := l.QueryGuestStatus(ctx)
 		if err != nil {
 			return err
 		}
@@ -102,7 +102,7 @@ func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
 }
 
 // failover cuts the power of host a and measures the outage that a client of the guest sees.
-func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab.GuestStatus) error {
+func failover(ctx context.Context, l *lab.Lab, recorder *lab.GuestRecorder, first lab.GuestStatus) error {
 	v, err := l.A.ShowGuest(ctx)
 	if err != nil {
 		return err
@@ -111,13 +111,13 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 	if err := l.A.PowerCut(ctx); err != nil {
 		return err
 	}
-	before, _, _ := recorder.Last()
+	before, _, _ := recorder.LastStatus()
 	logStep("POWER CUT on a: every process killed, link down. Last counter seen: %d", before.Counter)
-	runPeriod, err := recorder.WaitForStint(ctx, "b", cut, 30*time.Second)
+	runPeriod, err := recorder.WaitForRunPeriod(ctx, "b", cut, 30*time.Second)
 	if err != nil {
 		return err
 	}
-	proof, err := l.WaitForGuest(ctx, 10*time.Second)
+	proof, err := l.WaitForGuestResponse(ctx, 10*time.Second)
 	if err != nil {
 		return err
 	}
@@ -125,7 +125,7 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 	if proof.Token != first.Token || proof.Broken {
 		return fmt.Errorf("the guest on b has rebooted or is corrupted: %+v", proof)
 	}
-	if minCounter := recorder.CounterAt(v.Checkpoint.Time.Time); runPeriod.From < minCounter {
+	if minCounter := recorder.StepCounterAt(v.Checkpoint.Time.Time); runPeriod.From < minCounter {
 		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.From, v.Checkpoint.Sequence, minCounter)
 	}
 	lost := int64(before.Counter) - int64(runPeriod.From) + 1
@@ -137,7 +137,7 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 
 // rejoin powers host a on again and waits until its replica is in sync.
 func rejoin(ctx context.Context, l *lab.Lab, uuid string) error {
-	report, err := l.A.VerifyDisks(ctx, uuid)
+	report, err := l.A.VerifyStoppedGuestDisks(ctx, uuid)
 	if err != nil {
 		return err
 	}
@@ -146,12 +146,12 @@ func rejoin(ctx context.Context, l *lab.Lab, uuid string) error {
 	if err := l.A.PowerOn(ctx); err != nil {
 		return err
 	}
-	v, err := l.B.WaitState(ctx, time.Minute, lab.Synced)
+	v, err := l.B.WaitForGuestState(ctx, time.Minute, lab.ReplicaSynced)
 	if err != nil {
 		return err
 	}
 	logStep("a is the standby now: replica synced at checkpoint %d of epoch %d", v.Checkpoint.Sequence, v.Checkpoint.Epoch)
-	out, err := l.B.CLI(ctx, "status")
+	out, err := l.B.RunVmctl(ctx, "status")
 	if err != nil {
 		return err
 	}
@@ -161,10 +161,10 @@ func rejoin(ctx context.Context, l *lab.Lab, uuid string) error {
 
 // finish stops the guest and verifies its disk.
 func finish(ctx context.Context, l *lab.Lab, v api.VM) error {
-	if _, err := l.B.CLI(ctx, "vm", "stop", lab.GuestName, "--timeout", "20s"); err != nil {
+	if _, err := l.B.RunVmctl(ctx, "vm", "stop", lab.GuestName, "--timeout", "20s"); err != nil {
 		return err
 	}
-	report, err := l.B.VerifyDisks(ctx, v.UUID)
+	report, err := l.B.VerifyStoppedGuestDisks(ctx, v.UUID)
 	if err != nil {
 		return err
 	}

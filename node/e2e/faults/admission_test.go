@@ -14,7 +14,7 @@ import (
 func TestStoppedGuestsTakeNoMemory(t *testing.T) {
 	regress(t, func(s *site) {
 		for _, h := range []*lab.Host{s.A, s.B} {
-			s.must(h.Configure("guest-memory: 600M\n"))
+			s.must(h.WriteAgentConfig("guest-memory: 600M\n"))
 		}
 		s.must(s.FormCluster(s.t.Context()))
 		if out, code := s.vmctl(s.B, "vm", "create", "theirs", "--memory", "32M"); code != 0 {
@@ -51,16 +51,16 @@ func TestStoppedGuestsTakeNoMemory(t *testing.T) {
 func TestNothingIsSilentlyDisabled(t *testing.T) {
 	refused := func(option string, dir func(*site) string) func(*site) string {
 		return func(s *site) string {
-			if !s.A.IsOff() {
+			if !s.A.HasAgentExited() {
 				s.must(s.A.KillAgent())
 			}
-			dirs := map[string]string{"state-dir": s.A.StateDir(), "runtime-dir": filepath.Dir(s.A.Socket()), "ram-dir": s.A.RAMDir()}
+			dirs := map[string]string{"state-dir": s.A.StateDir(), "runtime-dir": filepath.Dir(s.A.APISocket()), "ram-dir": s.A.RAMDir()}
 			dirs[option] = dir(s)
-			args := []string{"netns", "exec", s.A.Namespace(), s.Binary, "node", "run", "--name", "a", "--accel", "tcg"}
+			args := []string{"netns", "exec", s.A.NetNamespace(), s.Binary, "node", "run", "--name", "a", "--accel", "tcg"}
 			for flag, value := range dirs {
 				args = append(args, "--"+flag, value)
 			}
-			s.must(s.A.LaunchCommand(exec.Command("ip", args...)))
+			s.must(s.A.StartCommandAsAgent(exec.Command("ip", args...)))
 			exitProblem := s.eventually(defaultTimeout, func() string {
 				select {
 				case <-s.A.AgentExited():
@@ -69,14 +69,14 @@ func TestNothingIsSilentlyDisabled(t *testing.T) {
 					return "the agent runs"
 				}
 			})
-			if logTail := lab.Tail(s.A.LogFile(), 3); exitProblem == "" && !strings.Contains(logTail, "Set "+option+" back") {
+			if logTail := lab.TailFile(s.A.AgentLogPath(), 3); exitProblem == "" && !strings.Contains(logTail, "Set "+option+" back") {
 				return logTail
 			}
 			return exitProblem
 		}
 	}
 	regress(t, func(s *site) {
-		s.must(s.A.Configure("guest-memory: 600M\n"))
+		s.must(s.A.WriteAgentConfig("guest-memory: 600M\n"))
 		startStandalone(s)
 		s.startSmallGuest(s.A, "db")
 	}, []fault{
@@ -88,7 +88,7 @@ func TestNothingIsSilentlyDisabled(t *testing.T) {
 		}},
 		{"state-dir changes", "the agent runs", refused("state-dir", func(s *site) string { return filepath.Join(s.dir, "data") })},
 		{"ram-dir changes", "the agent runs", refused("ram-dir", func(s *site) string { return filepath.Join(s.A.RAMDir(), "other") })},
-		{"runtime-dir changes", "the agent runs", refused("runtime-dir", func(s *site) string { return filepath.Join(filepath.Dir(s.A.Socket()), "2") })},
+		{"runtime-dir changes", "the agent runs", refused("runtime-dir", func(s *site) string { return filepath.Join(filepath.Dir(s.A.APISocket()), "2") })},
 		{"the MAC filter is off without a warning", "it is done", func(s *site) string {
 			s.launchAgent(s.A, `set -- setpriv --bounding-set -bpf,-sys_admin "$@"; `, "--name", "a", "--jail=false")
 			if problem := s.expectServing(s.A); problem != "" {

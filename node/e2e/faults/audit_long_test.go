@@ -14,13 +14,13 @@ import (
 // Host b runs the latest release and is upgraded in the last case.
 func TestAuditAndS3WithOlderPeer(t *testing.T) {
 	t.Setenv("SUDO_USER", "anna")
-	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
+	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var target, ca string
 	runFaults(t, currentBinary, func(s *site) {
-		s.B.Upgrade(release)
+		s.B.SetAgentBinary(release)
 		s.must(s.FormCluster(s.t.Context()))
 		target, ca = s.serveStrictS3(true, "the-token")
 		s.startSmallGuest(s.A, "here", "--protection", "resume", "--disk", "1M")
@@ -39,7 +39,7 @@ func TestAuditAndS3WithOlderPeer(t *testing.T) {
 			return expectOutput("until it is upgraded", "backup", "place", "add", "cloud", target, "--ca-file", ca)(s) + expectSuccess("backup", "run", "here")(s)
 		}},
 		{"the bucket after the upgrade", "", func(s *site) string {
-			s.restartAgent(s.B, func() { s.B.Upgrade(currentBinary) })
+			s.restartAgent(s.B, func() { s.B.SetAgentBinary(currentBinary) })
 			return s.eventually(time.Minute, func() string {
 				if out, _ := s.vmctl(s.B, "backup", "place", "ls"); !strings.Contains(out, "ready") {
 					return out

@@ -37,7 +37,7 @@ func (s *site) consoleCall(token, method, path, body string) int {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, network, address string) (conn net.Conn, err error) {
-			return conn, lab.InNamespace(s.SwitchNS(), func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
+			return conn, lab.RunInNetNamespace(s.SwitchNamespace(), func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
 		},
 	}
 	request, err := http.NewRequestWithContext(s.t.Context(), method, "https://"+s.A.Addr+":7443"+path, strings.NewReader(body))
@@ -60,7 +60,7 @@ func (s *site) runOnTerminal(args ...string) string {
 	s.must(err)
 	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
 	s.must(err)
-	cmd := exec.CommandContext(s.t.Context(), s.Binary, append([]string{"--socket", s.A.Socket()}, args...)...)
+	cmd := exec.CommandContext(s.t.Context(), s.Binary, append([]string{"--socket", s.A.APISocket()}, args...)...)
 	cmd.Stdout, cmd.Stderr = terminal, terminal
 	s.must(cmd.Start())
 	terminal.Close()
@@ -75,7 +75,7 @@ func expectSecretRedacted(args ...string) func(*site) string {
 	return func(s *site) string {
 		out, code := s.vmctl(s.A, args...)
 		events, _ := s.vmctl(s.A, "events", "--output", "json", "--since", "1m")
-		if all := out + events + lab.Tail(s.A.LogFile(), 50); code == 0 || strings.Contains(all, "hunter") {
+		if all := out + events + lab.TailFile(s.A.AgentLogPath(), 50); code == 0 || strings.Contains(all, "hunter") {
 			return fmt.Sprintf("exit code %d: %s", code, all)
 		}
 		return ""

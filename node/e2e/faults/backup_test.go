@@ -178,14 +178,14 @@ func checkDiskRotation(s *site, secondKey string) string {
 // TestBackupsOfRelease checks that the current version and the latest release can share a
 // repository that the release created. Host a is upgraded; host b stays on the release.
 func TestBackupsOfRelease(t *testing.T) {
-	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
+	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var records []string
 	runFaults(t, currentBinary, func(s *site) {
-		s.A.Upgrade(release)
-		s.B.Upgrade(release)
+		s.A.SetAgentBinary(release)
+		s.B.SetAgentBinary(release)
 		s.must(s.FormCluster(s.t.Context()))
 		s.mustVmctl(s.A, "vm", "create", "db", "--memory", "32M", "--disk", "1M")
 		s.addBackupTarget(s.A, "nas", "key")
@@ -194,7 +194,7 @@ func TestBackupsOfRelease(t *testing.T) {
 		}
 		s.must(os.CopyFS(filepath.Join(s.dir, "copy"), os.DirFS(filepath.Join(s.dir, "nas"))))
 		s.mustVmctl(s.A, "backup", "rm", "db", s.listBackups(s.A)[0].ID) // its data remains until the next prune
-		s.restartAgent(s.A, func() { s.A.Upgrade(currentBinary) })
+		s.restartAgent(s.A, func() { s.A.SetAgentBinary(currentBinary) })
 	}, []fault{
 		{name: "a record is missing in a copy without a catalog", reproduce: func(s *site) string {
 			s.addBackupTarget(s.A, "copy", "key")

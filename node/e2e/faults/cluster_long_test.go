@@ -26,7 +26,7 @@ func formWithProtectedGuest(s *site) {
 // ip runs an ip(8) command in the network namespace of h.
 func (s *site) ip(h *lab.Host, line string) {
 	s.t.Helper()
-	if out, err := exec.CommandContext(s.t.Context(), "ip", append([]string{"-n", h.Namespace()}, strings.Fields(line)...)...).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(s.t.Context(), "ip", append([]string{"-n", h.NetNamespace()}, strings.Fields(line)...)...).CombinedOutput(); err != nil {
 		s.t.Fatalf("on %s: ip %s: %v: %s", h.Name, line, err, out)
 	}
 }
@@ -77,7 +77,7 @@ func TestStatusReporting(t *testing.T) {
 				}
 				return nil
 			}))
-			s.must(s.Heal(s.t.Context()))
+			s.must(s.HealFaults(s.t.Context()))
 			for alarmText := text(); alarmText != ""; alarmText = text() { // the alarm stays active for 3 s after the partition heals
 				var ages []time.Duration
 				for _, span := range durationRE.FindAllString(alarmText, -1) {
@@ -125,9 +125,9 @@ func TestStatusReporting(t *testing.T) {
 			s.must(s.B.LimitBandwidth(s.t.Context(), slow))
 			s.startSmallGuest(s.A, "copied", "--protection", "restart", "--disk", "image="+s.writeFile("data.raw", string(data)))
 			replica(copying)
-			s.must(s.B.Unplug(s.t.Context())) // the link stays slow after replugging
+			s.must(s.B.UnplugNetwork(s.t.Context())) // the link stays slow after replugging
 			replica(func(r api.Replica) bool { return r.Reason != "" })
-			s.must(s.B.Plug(s.t.Context()))
+			s.must(s.B.PlugNetwork(s.t.Context()))
 			if reason := replica(copying); reason != "" {
 				return "it is copied, and says " + reason
 			}
@@ -167,11 +167,11 @@ func TestProtectedStatus(t *testing.T) {
 nft add table ip filter
 nft 'add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }'
 nft add rule ip filter FORWARD oifname docker0 accept`
-			if out, err := exec.CommandContext(s.t.Context(), "ip", "netns", "exec", s.B.Namespace(), "sh", "-ec", rules).CombinedOutput(); err != nil {
+			if out, err := exec.CommandContext(s.t.Context(), "ip", "netns", "exec", s.B.NetNamespace(), "sh", "-ec", rules).CombinedOutput(); err != nil {
 				s.t.Fatalf("%v: %s", err, out)
 			}
 			problem := notProtected("firewall")(s)
-			s.must(s.Heal(s.t.Context()))
+			s.must(s.HealFaults(s.t.Context()))
 			expectSuccess("vm", "rm", "--force", "bridged")(s)
 			return problem
 		}},
@@ -181,7 +181,7 @@ nft add rule ip filter FORWARD oifname docker0 accept`
 			expectSuccess("vm", "rm", "--force", "there")(s)           // this guest would move to host a and be unprotected there
 			s.startSmallGuest(s.A, "here", "--protection", "restart", "--disk", "1M")
 			s.awaitProtected(s.A, "here")
-			down := exec.Command(s.Binary, "--socket", s.B.Socket(), "node", "shutdown")
+			down := exec.Command(s.Binary, "--socket", s.B.APISocket(), "node", "shutdown")
 			s.must(down.Start())
 			for began := time.Now(); problem == "" && time.Since(began) < 3*time.Second; {
 				if out, _ := s.vmctl(s.A, "status"); strings.HasPrefix(out, "PROTECTED") && strings.Contains(out, "shut down on purpose") {
@@ -205,13 +205,13 @@ func TestHostNetworkChanges(t *testing.T) {
 		{"the address is not there yet", "cannot assign requested address", func(s *site) string {
 			s.must(s.B.PowerCut(s.t.Context())) // leaves the cable unplugged, so DHCP would give no address
 			s.ip(s.B, "addr del "+s.B.Addr+"/24 dev br0")
-			s.must(s.B.Launch())
+			s.must(s.B.StartAgentNoWait())
 			problem := s.expectServing(s.B)
 			if problem == "" {
 				problem = s.eventually(defaultTimeout, s.checkRunning(s.B, "there"))
 			}
 			s.ip(s.B, "addr add "+s.B.Addr+"/24 dev br0")
-			s.must(s.B.Plug(s.t.Context()))
+			s.must(s.B.PlugNetwork(s.t.Context()))
 			if problem == "" {
 				problem = expectPeerReachable(s)
 			}
@@ -226,7 +226,7 @@ func TestHostNetworkChanges(t *testing.T) {
 			return s.expectServing(s.B)
 		}},
 		{"the address has changed", "is not protected", func(s *site) string {
-			if !s.B.IsOff() {
+			if !s.B.HasAgentExited() {
 				s.must(s.B.KillAgent())
 			}
 			s.ip(s.B, "addr del "+s.B.Addr+"/24 dev br0")
@@ -237,7 +237,7 @@ func TestHostNetworkChanges(t *testing.T) {
 			return s.eventually(defaultTimeout, func() string {
 				v, err := s.A.API().VM(s.t.Context(), "here")
 				s.must(err)
-				if err := lab.Synced(v); err != nil {
+				if err := lab.ReplicaSynced(v); err != nil {
 					return "the guest is not protected: " + err.Error()
 				}
 				return ""

@@ -18,7 +18,7 @@ func (s *site) awaitProtected(h *lab.Host, guest string) {
 	s.must(lab.Eventually(s.t.Context(), 30*time.Second, func() error {
 		v, err := h.API().VM(s.t.Context(), guest)
 		if err == nil {
-			err = lab.Synced(v)
+			err = lab.ReplicaSynced(v)
 		}
 		return err
 	}))
@@ -49,7 +49,7 @@ func TestSetupMistakes(t *testing.T) {
 			return expectOutput("`vmctl witness token` prints", "witness", "add", s.W.Addr+":7441", "--token", token(s, s.A, "cluster", "token"))(s)
 		}},
 		{"a fence agent that is not installed", "fence agent failed", func(s *site) string {
-			s.restartAgent(s.A, func() { s.must(s.A.Configure("fence: {agent: fence_nosuch}\n")) })
+			s.restartAgent(s.A, func() { s.must(s.A.WriteAgentConfig("fence: {agent: fence_nosuch}\n")) })
 			if problem := expectPeerReachable(s); problem != "" {
 				s.t.Fatal(problem)
 			}
@@ -58,7 +58,7 @@ func TestSetupMistakes(t *testing.T) {
 		{"an IPv6 address without brackets", "is not ADDR:PORT", func(s *site) string {
 			s.launchAgent(s.A, "", "--name", "a", "--listen", "2001:db8::1:7440")
 			<-s.A.AgentExited()
-			if logTail := lab.Tail(s.A.LogFile(), 3); !strings.Contains(logTail, "write [2001:db8::1]:7440") {
+			if logTail := lab.TailFile(s.A.AgentLogPath(), 3); !strings.Contains(logTail, "write [2001:db8::1]:7440") {
 				return logTail
 			}
 			return ""
@@ -70,14 +70,14 @@ func TestSetupMistakes(t *testing.T) {
 // shell runs prelude before it executes the agent.
 func (s *site) launchAgent(h *lab.Host, prelude string, flags ...string) {
 	s.t.Helper()
-	if !h.IsOff() {
+	if !h.HasAgentExited() {
 		s.must(h.KillAgent())
 	}
-	args := append([]string{"netns", "exec", h.Namespace(), "unshare", "--uts", "sh", "-c", prelude + `exec "$@"`, "sh", s.Binary, "node", "run",
-		"--state-dir", h.StateDir(), "--runtime-dir", filepath.Dir(h.Socket()), "--ram-dir", h.RAMDir(), "--accel", "tcg"}, flags...)
+	args := append([]string{"netns", "exec", h.NetNamespace(), "unshare", "--uts", "sh", "-c", prelude + `exec "$@"`, "sh", s.Binary, "node", "run",
+		"--state-dir", h.StateDir(), "--runtime-dir", filepath.Dir(h.APISocket()), "--ram-dir", h.RAMDir(), "--accel", "tcg"}, flags...)
 	cmd := exec.Command("ip", args...)
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(h.DefaultQEMU())+":"+os.Getenv("PATH"))
-	s.must(h.LaunchCommand(cmd))
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(h.DefaultQEMUPath())+":"+os.Getenv("PATH"))
+	s.must(h.StartCommandAsAgent(cmd))
 }
 
 // expectServing waits until the agent of h answers API requests. On timeout it returns the end of
@@ -85,7 +85,7 @@ func (s *site) launchAgent(h *lab.Host, prelude string, flags ...string) {
 func (s *site) expectServing(h *lab.Host) string {
 	return s.eventually(defaultTimeout, func() string {
 		if _, err := h.API().Status(s.t.Context()); err != nil {
-			return lab.Tail(h.LogFile(), 2)
+			return lab.TailFile(h.AgentLogPath(), 2)
 		}
 		return ""
 	})

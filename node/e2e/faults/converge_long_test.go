@@ -40,9 +40,9 @@ func TestMissedResize(t *testing.T) {
 func TestAgentKilledWhileUnprotecting(t *testing.T) {
 	regress(t, formWithRestartSafeLease, []fault{{"the mirrors stay", "resize disk", func(s *site) string {
 		g := newModelGuest(s, "unprotected")
-		s.must(s.A.Unplug(s.t.Context()))
+		s.must(s.A.UnplugNetwork(s.t.Context()))
 		g.protect("none")
-		s.restartAgent(s.A, func() { s.must(s.A.Plug(s.t.Context())) })
+		s.restartAgent(s.A, func() { s.must(s.A.PlugNetwork(s.t.Context())) })
 		if problem := s.eventually(settleTimeout, s.checkRunning(s.A, g.name)); problem != "" {
 			return problem
 		}
@@ -65,13 +65,13 @@ func TestAgentKilledWhileUnprotecting(t *testing.T) {
 // TestUpgradeRepairsReplica checks that upgrading the peer repairs a replica that the latest
 // release has broken.
 func TestUpgradeRepairsReplica(t *testing.T) {
-	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
+	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}
 	runFaults(t, currentBinary, func(s *site) {
-		s.A.Upgrade(release)
-		s.B.Upgrade(release)
+		s.A.SetAgentBinary(release)
+		s.B.SetAgentBinary(release)
 		formWithRestartSafeLease(s)
 	}, []fault{{name: "after a resize and an add", reproduce: func(s *site) string {
 		g := newModelGuest(s, "broken")
@@ -84,7 +84,7 @@ func TestUpgradeRepairsReplica(t *testing.T) {
 			return "the release has not broken the replica: " + strings.TrimSpace(out)
 		}
 		g.resize(0, diskStep)
-		s.B.Upgrade(currentBinary)
+		s.B.SetAgentBinary(currentBinary)
 		g.killAndRestartAgent(s.B)
 		return g.checkConverged()
 	}}})

@@ -72,7 +72,7 @@ type modelGuest struct {
 // formWithRestartSafeLease forms a cluster whose leases outlast an agent restart.
 func formWithRestartSafeLease(s *site) {
 	s.must(s.FormCluster(s.t.Context()))
-	_, err := s.A.CLI(s.t.Context(), "ha", "timing", "20s")
+	_, err := s.A.RunVmctl(s.t.Context(), "ha", "timing", "20s")
 	s.must(err)
 }
 
@@ -118,7 +118,7 @@ func (g *modelGuest) mustRun(args ...string) {
 }
 
 func (g *modelGuest) logs() string {
-	return fmt.Sprintf("log of a:\n%s\nlog of b:\n%s", lab.Tail(g.A.LogFile(), 25), lab.Tail(g.B.LogFile(), 25))
+	return fmt.Sprintf("log of a:\n%s\nlog of b:\n%s", lab.TailFile(g.A.AgentLogPath(), 25), lab.TailFile(g.B.AgentLogPath(), 25))
 }
 
 func (g *modelGuest) resize(i, extraBytes int) {
@@ -244,7 +244,7 @@ func (g *modelGuest) checkConverged() string {
 	if problem := g.eventually(settleTimeout, func() string {
 		var err error
 		if v, err = g.owner.API().VM(g.t.Context(), g.name); err == nil {
-			err = lab.Synced(v)
+			err = lab.ReplicaSynced(v)
 		}
 		for _, h := range []*lab.Host{g.owner, g.peer} {
 			if status, statusErr := h.API().Status(g.t.Context()); err == nil && (statusErr != nil || !status.Protected) {
@@ -296,7 +296,7 @@ func (g *modelGuest) compareDisks(v api.VM) string {
 // replicaImages returns the disk images that the peer's agent has open. It assumes that the cluster
 // has only one guest.
 func (g *modelGuest) replicaImages() (images []string) {
-	links, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", g.peer.Agent().Pid))
+	links, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", g.peer.AgentProcess().Pid))
 	g.must(err)
 	for _, link := range links {
 		if path, err := os.Readlink(link); err == nil && filepath.Ext(path) == ".raw" && !slices.Contains(images, path) {

@@ -70,7 +70,7 @@ func TestStandaloneHost(t *testing.T) {
 		}},
 		{"a bridge that comes late costs the guest its start", "is stopped", func(s *site) string {
 			bridge := func(verb string, more ...string) {
-				args := append([]string{"-n", s.A.Namespace(), "link", verb, "late0"}, more...)
+				args := append([]string{"-n", s.A.NetNamespace(), "link", verb, "late0"}, more...)
 				if out, err := exec.CommandContext(s.t.Context(), "ip", args...).CombinedOutput(); err != nil {
 					s.t.Fatalf("%v: %s", err, out)
 				}

@@ -77,7 +77,7 @@ exec QEMU "$@"
 func TestQEMUVariants(t *testing.T) {
 	with := func(script string) func(*site) string {
 		return func(s *site) string {
-			s.must(s.A.Install(filepath.Base(s.A.DefaultQEMU()), strings.ReplaceAll(script, "QEMU", s.A.DefaultQEMU())))
+			s.must(s.A.InstallScript(filepath.Base(s.A.DefaultQEMUPath()), strings.ReplaceAll(script, "QEMU", s.A.DefaultQEMUPath())))
 			s.restartAgent(s.A, func() {})
 			name := fmt.Sprint("guest", len(script))
 			return expectSuccess("vm", "create", name, "--memory", "32M", "--nic", "bridge=br0", "--start")(s)

@@ -32,7 +32,7 @@ func (s *site) serveFiles() (url string) {
 	runtime.LockOSThread()
 	home, err := netns.Get()
 	s.must(err)
-	host, err := netns.GetFromName(s.A.Namespace())
+	host, err := netns.GetFromName(s.A.NetNamespace())
 	s.must(err)
 	s.must(netns.Set(host))
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

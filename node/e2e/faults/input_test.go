@@ -98,28 +98,28 @@ func TestCreateInput(t *testing.T) {
 //   - The agent starts without alarms, and the function applied returns true for the node's status.
 func expectConfigResult(text, wantError string, applied func(api.Node) bool) func(*site) string {
 	return func(s *site) string {
-		if !s.A.IsOff() {
+		if !s.A.HasAgentExited() {
 			s.must(s.A.KillAgent())
 		}
-		s.must(s.A.Configure(text))
-		before := lab.Tail(s.A.LogFile(), 1000)
-		s.must(s.A.Launch())
+		s.must(s.A.WriteAgentConfig(text))
+		before := lab.TailFile(s.A.AgentLogPath(), 1000)
+		s.must(s.A.StartAgentNoWait())
 		var status api.Status
 		waitErr := lab.Eventually(s.t.Context(), 20*time.Second, func() (err error) {
-			if status, err = s.A.API().Status(s.t.Context()); s.A.IsOff() {
+			if status, err = s.A.API().Status(s.t.Context()); s.A.HasAgentExited() {
 				return nil
 			}
 			return err
 		})
 		s.must(waitErr)
-		messages := strings.TrimPrefix(lab.Tail(s.A.LogFile(), 1000), before)
+		messages := strings.TrimPrefix(lab.TailFile(s.A.AgentLogPath(), 1000), before)
 		for _, alarm := range status.Node.Alarms {
 			messages += alarm.Text
 		}
 		switch {
 		case wantError != "" && strings.Contains(messages, wantError):
 			return ""
-		case s.A.IsOff() || len(status.Node.Alarms) > 0:
+		case s.A.HasAgentExited() || len(status.Node.Alarms) > 0:
 			return messages
 		case !applied(status.Node):
 			return "the file is not taken as it is meant"

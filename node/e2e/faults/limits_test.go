@@ -21,7 +21,7 @@ const consoleAddr = "127.0.0.1:7443"
 
 // dialFromHostA dials from the network namespace of host a.
 func (s *site) dialFromHostA(ctx context.Context, network, address string) (conn net.Conn, err error) {
-	err = lab.InNamespace(s.A.Namespace(), func() (err error) {
+	err = lab.RunInNetNamespace(s.A.NetNamespace(), func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, network, address)
 		return err
 	})
@@ -52,7 +52,7 @@ func (s *site) consoleClient(role api.Role) func(ctx context.Context, path strin
 // agentPeakRSS returns the peak resident memory of the agent on host a, in MiB.
 func (s *site) agentPeakRSS() int {
 	s.t.Helper()
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.A.Agent().Pid))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.A.AgentProcess().Pid))
 	s.must(err)
 	peak, err := strconv.Atoi(string(regexp.MustCompile(`VmHWM:\s*(\d+)`).FindSubmatch(status)[1]))
 	s.must(err)

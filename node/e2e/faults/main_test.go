@@ -41,7 +41,7 @@ func buildAndRun(m *testing.M) (int, error) {
 		return 1, err
 	}
 	defer os.RemoveAll(dir)
-	if currentBinary, err = lab.BuildBinary(ctx, root, dir); err != nil {
+	if currentBinary, err = lab.BuildVmctl(ctx, root, dir); err != nil {
 		return 1, err
 	}
 	return m.Run(), nil
@@ -82,14 +82,14 @@ func regress(t *testing.T, prepare func(*site), faults []fault) {
 	compareWithRelease(t, lab.LatestRelease, prepare, faults)
 }
 
-func compareWithRelease(t *testing.T, release lab.Release, prepare func(*site), faults []fault) {
+func compareWithRelease(t *testing.T, release lab.ReleaseCommit, prepare func(*site), faults []fault) {
 	t.Helper()
 	t.Run("today", func(t *testing.T) { runFaults(t, currentBinary, prepare, faults) })
 	if !withReleases {
 		return
 	}
 	t.Run("released", func(t *testing.T) {
-		program, err := release.Binary(t.Context(), "../../..")
+		program, err := release.BuildVmctl(t.Context(), "../../..")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -137,7 +137,7 @@ func (s *site) vmctl(h *lab.Host, args ...string) (string, int) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, s.Binary, append([]string{"--socket", h.Socket()}, args...)...)
+	cmd := exec.CommandContext(ctx, s.Binary, append([]string{"--socket", h.APISocket()}, args...)...)
 	out, err := cmd.CombinedOutput()
 	if exit := (*exec.ExitError)(nil); err != nil && !errors.As(err, &exit) {
 		s.t.Fatalf("vmctl %s: %v: %s", strings.Join(args, " "), err, out)

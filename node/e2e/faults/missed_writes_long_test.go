@@ -150,7 +150,7 @@ func TestCopiesStayEqual(t *testing.T) {
 			u := startIdleGuest(s, "replaced")
 			defer u.remove()
 			full := filepath.Join(s.dir, "full.raw")
-			s.must(lab.WriteDataDisk(full, 16<<20, 0))
+			s.must(lab.WriteRandomBootDisk(full, 16<<20, 0))
 			u.stopAndAwaitSeals()
 			u.mustRun(s.A, "vm", "disk", "add", u.guest, "image="+full+",name=data")
 			u.resyncAfter(func() { u.mustRun(s.A, "vm", "start", u.guest) })

@@ -18,10 +18,10 @@ import (
 func (s *site) useNewerQEMU(h *lab.Host) {
 	s.t.Helper()
 	s.restartAgent(h, func() {
-		own, err := os.ReadFile(h.DefaultQEMU())
+		own, err := os.ReadFile(h.DefaultQEMUPath())
 		s.must(err)
 		h.NoJail = true
-		s.must(h.Install("qemu-system-x86_64", execProgramRE.ReplaceAllLiteralString(string(own), "exec "+os.Getenv("VMCTL_NEWER_QEMU"))))
+		s.must(h.InstallScript("qemu-system-x86_64", execProgramRE.ReplaceAllLiteralString(string(own), "exec "+os.Getenv("VMCTL_NEWER_QEMU"))))
 	})
 }
 

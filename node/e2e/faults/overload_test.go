@@ -51,7 +51,7 @@ func formWithFullEventLog(s *site) {
 
 // agentCPUTime returns the CPU time that the agent on host a has used.
 func (s *site) agentCPUTime() (used time.Duration) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.A.Agent().Pid))
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.A.AgentProcess().Pid))
 	s.must(err)
 	for _, field := range strings.Fields(string(stat))[13:15] {
 		ticks, err := strconv.Atoi(field)
@@ -67,14 +67,14 @@ var leaseTroubleRE = regexp.MustCompile(`event=(lease-expir[a-z]*|guard-failed|r
 // or replication by making the most expensive API calls. Meanwhile an administrator must be served,
 // and both the current and the released CLI must receive every event.
 func TestReadersDoNotStarveLeases(t *testing.T) {
-	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
+	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}
 	regress(t, formWithFullEventLog, []fault{{"400 readers", "refused none", func(s *site) string {
 		viewer, admin := s.consoleClient(api.Look), s.consoleClient(api.Administer)
 		paths := []string{"/v1/events", "/v1/events", "/v1/events?vm=nosuch", "/v1/ha/till", "/v1/status", "/openapi.json"}
-		logged, began, cpu := len(lab.ReadFileFrom(s.A.LogFile(), 0)), time.Now(), s.agentCPUTime()
+		logged, began, cpu := len(lab.ReadFileFrom(s.A.AgentLogPath(), 0)), time.Now(), s.agentCPUTime()
 		ctx, cancel := context.WithTimeout(s.t.Context(), 12*time.Second)
 		defer cancel()
 		var (
@@ -104,7 +104,7 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 			problems = append(problems, fmt.Sprintf("the administrator gets %v, %v", response, err))
 		}
 		for _, program := range []string{release, currentBinary} {
-			out, err := exec.CommandContext(s.t.Context(), program, "--socket", s.A.Socket(), "events", "--output", "json").Output()
+			out, err := exec.CommandContext(s.t.Context(), program, "--socket", s.A.APISocket(), "events", "--output", "json").Output()
 			if n := bytes.Count(out, []byte(`"kind":"filler"`)); err != nil || n != fillerEvents {
 				problems = append(problems, fmt.Sprintf("%s gets %d events: %v", program, n, err))
 			}
@@ -118,6 +118,6 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 		if statuses[http.StatusOK] == 0 || peak >= 300 {
 			problems = append(problems, fmt.Sprintf("answers %v, peak %d MiB", statuses, peak))
 		}
-		return strings.Join(append(problems, leaseTroubleRE.FindAllString(string(lab.ReadFileFrom(s.A.LogFile(), int64(logged))), 5)...), "; ")
+		return strings.Join(append(problems, leaseTroubleRE.FindAllString(string(lab.ReadFileFrom(s.A.AgentLogPath(), int64(logged))), 5)...), "; ")
 	}}})
 }

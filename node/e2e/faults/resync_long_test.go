@@ -33,7 +33,7 @@ func startWritingGuest(s *site, guest string, writeRange int64, flags ...string)
 	s.t.Helper()
 	u := userDisk{site: s, guest: guest, format: "raw"}
 	image := filepath.Join(s.dir, guest+".raw")
-	s.must(lab.WriteDataDisk(image, dataBytes, writeRange))
+	s.must(lab.WriteRandomBootDisk(image, dataBytes, writeRange))
 	u.mustRun(s.A, append([]string{"vm", "create", guest, "--memory", "32M", "--disk", "image=" + image, "--protection", "restart", "--start"}, flags...)...)
 	s.must(os.Remove(image))
 	s.awaitProtected(s.A, guest)
@@ -51,7 +51,7 @@ func (u userDisk) awaitRoles() (owner, peer *lab.Host) {
 			u.startIfGivenUp(owner)
 			v, err := owner.API().VM(u.t.Context(), u.guest)
 			if err == nil {
-				if err = lab.Synced(v); err == nil && v.Owner == owner.Name && v.PID != 0 {
+				if err = lab.ReplicaSynced(v); err == nil && v.Owner == owner.Name && v.PID != 0 {
 					return nil
 				}
 			}
@@ -158,13 +158,13 @@ func (u userDisk) lastEvent(h *lab.Host, kind string) (last api.Event) {
 // hosts have read more than half the size of the disk, or if the images differ.
 func (u userDisk) expectPartialRead(action func()) string {
 	u.t.Helper()
-	before, err := u.ReadCounters(u.t.Context())
+	before, err := u.SampleBytesRead(u.t.Context())
 	u.must(err)
 	action()
 	owner, peer := u.awaitRoles()
-	after, err := u.ReadCounters(u.t.Context())
+	after, err := u.SampleBytesRead(u.t.Context())
 	u.must(err)
-	if read := after.Since(before); read > dataBytes/2 {
+	if read := after.TotalSince(before); read > dataBytes/2 {
 		return fmt.Sprintf("all data was read: %d MiB; %s", read>>20, u.lastEvent(owner, "replica-synced").Message)
 	}
 	_, problem := u.compareImages(owner, peer)

@@ -27,7 +27,7 @@ var releasedPackage = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return lab.FirstRelease.Package(context.Background(), root)
+	return lab.FirstRelease.BuildDeb(context.Background(), root)
 })
 
 // formWithSystemdHost forms a cluster in which host a is a Debian container with systemd. Host a
@@ -36,29 +36,29 @@ func formWithSystemdHost(s *site) {
 	ctx := s.t.Context()
 	root, err := filepath.Abs("../../..")
 	s.must(err)
-	tree, err := container.DebianRootFS(ctx, filepath.Join(root, ".cache", "systemd"), container.Debian12)
+	tree, err := container.BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), container.Debian12)
 	s.must(err)
 	first, err := releasedPackage()
 	s.must(err)
 	s.upgradePackage = first
 	if s.Binary == currentBinary {
-		built, err := packages.Build(ctx, packages.Options{Root: root, Version: "0.2.0", Out: s.dir})
+		built, err := packages.Build(ctx, packages.BuildOptions{Root: root, Version: "0.2.0", Out: s.dir})
 		s.must(err)
 		s.upgradePackage = built.Deb
 	}
 	s.debian = &container.Host{Host: s.A, RootFS: tree}
-	s.must(s.debian.Provision(ctx, cmp.Or(first, s.upgradePackage)))
+	s.must(s.debian.BootAndInstallVmctl(ctx, cmp.Or(first, s.upgradePackage)))
 
 	s.must(s.B.PowerOn(ctx))
 	s.debianShell("vmctl cluster init lab")
-	_, err = s.B.CLI(ctx, "cluster", "join", s.A.Addr+":7440", "--token", strings.TrimSpace(s.debianShell("vmctl cluster token")))
+	_, err = s.B.RunVmctl(ctx, "cluster", "join", s.A.Addr+":7440", "--token", strings.TrimSpace(s.debianShell("vmctl cluster token")))
 	s.must(err)
 }
 
 // debianShell runs a shell script in the Debian container and returns its output.
 func (s *site) debianShell(script string, args ...any) string {
 	s.t.Helper()
-	out, err := s.debian.Shell(s.t.Context(), script, args...)
+	out, err := s.debian.RunShellf(s.t.Context(), script, args...)
 	s.must(err)
 	s.t.Logf("# "+script+"\n%s", append(args, out)...)
 	return out
@@ -119,7 +119,7 @@ func TestSystemd(t *testing.T) {
 	regressFirstRelease(t, formWithSystemdHost, []fault{
 		{"needrestart ends a protected guest after an upgrade", "on request", func(s *site) string {
 			return s.expectGuestSurvives("upgraded", func(unit string) {
-				out, err := s.debian.Install(s.t.Context(), s.upgradePackage)
+				out, err := s.debian.InstallPackage(s.t.Context(), s.upgradePackage)
 				s.must(err)
 				s.t.Log(out)
 				if out = s.debianShell("needrestart -r a"); !strings.Contains(out, unit) {

@@ -196,7 +196,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 // the user's file. After an upgrade, the disk's data must be intact, and it must be possible to
 // move the disk back to that file.
 func TestDiskAbandonedByRelease(t *testing.T) {
-	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
+	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -212,7 +212,7 @@ func TestDiskAbandonedByRelease(t *testing.T) {
 			guests = append(guests, u)
 		}
 		s.Binary = currentBinary
-		s.A.Upgrade(currentBinary) // b stays on the release
+		s.A.SetAgentBinary(currentBinary) // b stays on the release
 		s.must(s.A.KillAgent())
 		s.must(s.A.StartAgent(t.Context()))
 	}, []fault{
@@ -246,8 +246,8 @@ func TestCopyBackIsInterrupted(t *testing.T) {
 		u, hold := withUserDisk(s, "cut", "qcow2"), s.writeFile("hold", "")
 		tool, err := exec.LookPath("qemu-img")
 		s.must(err)
-		s.must(s.A.Install("qemu-img", fmt.Sprintf("[ $1 = convert ] && [ -e %q ] && exec sleep 600\nexec %q \"$@\"\n", hold, tool)))
-		s.must(s.A.Install("qemu-nbd", fmt.Sprintf("exec %q \"$@\"\n", filepath.Join(filepath.Dir(tool), "qemu-nbd")))) // the agent looks for qemu-nbd next to qemu-img
+		s.must(s.A.InstallScript("qemu-img", fmt.Sprintf("[ $1 = convert ] && [ -e %q ] && exec sleep 600\nexec %q \"$@\"\n", hold, tool)))
+		s.must(s.A.InstallScript("qemu-nbd", fmt.Sprintf("exec %q \"$@\"\n", filepath.Join(filepath.Dir(tool), "qemu-nbd")))) // the agent looks for qemu-nbd next to qemu-img
 		s.must(s.A.KillAgent())
 		s.must(s.A.StartAgent(s.t.Context()))
 		u.writePattern(s.A, 1)

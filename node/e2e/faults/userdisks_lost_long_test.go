@@ -35,7 +35,7 @@ func TestUserDeletesTheReplica(t *testing.T) {
 // start.
 func TestRestoreWithoutMemoryChangesNothing(t *testing.T) {
 	runFaults(t, currentBinary, func(s *site) {
-		s.must(s.A.Configure("guest-memory: 600M\n"))
+		s.must(s.A.WriteAgentConfig("guest-memory: 600M\n"))
 		startStandalone(s)
 	}, []fault{
 		{"a refused restore takes effect at the next start", "", func(s *site) string {

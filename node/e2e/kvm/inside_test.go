@@ -74,7 +74,7 @@ const waitTimeout = 2 * time.Minute
 var guestFiles = lab.GuestFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", AgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
 
 // kernelArgs selects a light workload, because guest work is expensive in an emulated host.
-var kernelArgs = lab.KernelCmdline() + " guest.rate=2 guest.dirty=64K"
+var kernelArgs = lab.GuestKernelCmdline() + " guest.rate=2 guest.dirty=64K"
 
 // pair is a two-host lab that runs one guest at a time.
 type pair struct {
@@ -83,7 +83,7 @@ type pair struct {
 	suiteCtx    context.Context // spans all steps, because the recorder outlives a step
 	owner, peer *lab.Host
 	vm          api.VM
-	recorder    *lab.Recorder
+	recorder    *lab.GuestRecorder
 	firstProof  lab.GuestStatus
 	powerCuts   int // power cuts that the guest has survived
 }
@@ -132,21 +132,21 @@ func (p *pair) dumpLogs() {
 	}
 	for _, h := range p.Hosts() {
 		fmt.Printf("--- log of %s\n", h.Name)
-		for line := range strings.Lines(lab.Tail(h.LogFile(), 400)) {
+		for line := range strings.Lines(lab.TailFile(h.AgentLogPath(), 400)) {
 			if !strings.Contains(line, "the lease connection is down") { // logged every second after a power cut
 				fmt.Print(line)
 			}
 		}
 		qemuLogs, _ := filepath.Glob(filepath.Join(h.StateDir(), "guests", "*", "qemu.log")) // the pattern is valid
 		for _, path := range qemuLogs {
-			fmt.Printf("--- %s\n%s", path, lab.Tail(path, 40))
+			fmt.Printf("--- %s\n%s", path, lab.TailFile(path, 40))
 		}
-		if console := h.ConsoleTail(p.vm.UUID); console != "" {
+		if console := h.SerialLogTail(p.vm.UUID); console != "" {
 			fmt.Printf("--- the guest's console on %s\n%s\n", h.Name, console)
 		}
 	}
 	if p.recorder != nil {
-		fmt.Printf("--- stints %+v\n", p.recorder.Stints())
+		fmt.Printf("--- stints %+v\n", p.recorder.RunPeriods())
 	}
 }
 
@@ -167,7 +167,7 @@ func (p *pair) checkKVMDetected() {
 	p.Lab, err = lab.New(p.Context(), "/inner/vmctl", p.Logf)
 	p.must(err)
 	p.owner, p.peer = p.A, p.B
-	p.must(errors.Join(p.A.MountHugePageRAM(1<<30), p.B.MountHugePageRAM(1<<30)))
+	p.must(errors.Join(p.A.MountHugePageTmpfs(1<<30), p.B.MountHugePageTmpfs(1<<30)))
 
 	// The agent must detect KVM by itself, however slowly KVM responds.
 	p.Lab.Accel = "auto"
@@ -191,9 +191,9 @@ func (p *pair) create(flags ...string) {
 	var err error
 	p.vm, err = p.owner.CreateGuest(p.Context(), guestFiles, append(flags, "--protection", "resume", "--interval", "2")...)
 	p.must(err)
-	p.recorder, err = p.StartRecorder(p.suiteCtx, p.vm.UUID)
+	p.recorder, err = p.StartGuestRecorder(p.suiteCtx, p.vm.UUID)
 	p.must(err)
-	p.firstProof, err = p.WaitForGuest(p.Context(), waitTimeout)
+	p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout)
 	p.must(err)
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.owner.ActiveQEMUPID(p.Context(), p.vm.UUID)))
 	p.must(err)
@@ -207,7 +207,7 @@ func (p *pair) create(flags ...string) {
 // state.
 func (p *pair) awaitSynced() api.VM {
 	p.Helper()
-	v, err := p.owner.WaitState(p.Context(), waitTimeout, lab.SyncedSince(time.Now()))
+	v, err := p.owner.WaitForGuestState(p.Context(), waitTimeout, lab.ReplicaSyncedSince(time.Now()))
 	if err != nil {
 		p.Fatalf("%v: %+v, checkpoint %+v, replica %+v", err, v.Protection, v.Checkpoint, v.Replica)
 	}
@@ -216,7 +216,7 @@ func (p *pair) awaitSynced() api.VM {
 
 func (p *pair) awaitStandby() {
 	p.Helper()
-	_, err := p.owner.WaitState(p.Context(), waitTimeout, lab.StandbyReady)
+	_, err := p.owner.WaitForGuestState(p.Context(), waitTimeout, lab.StandbyQEMUReady)
 	p.must(err)
 }
 
@@ -224,15 +224,15 @@ func (p *pair) awaitStandby() {
 // checkpoint in saved. It then swaps owner and peer.
 func (p *pair) expectResumed(since time.Time, saved api.VM) {
 	p.Helper()
-	runPeriod, err := p.recorder.WaitForStint(p.Context(), p.peer.Name, since, waitTimeout)
+	runPeriod, err := p.recorder.WaitForRunPeriod(p.Context(), p.peer.Name, since, waitTimeout)
 	p.must(err)
 	p.Logf("on %s after %v", p.peer.Name, runPeriod.First.Sub(since).Round(time.Millisecond))
-	proof, err := p.WaitForGuest(p.Context(), waitTimeout)
+	proof, err := p.WaitForGuestResponse(p.Context(), waitTimeout)
 	p.must(err)
 	if proof.Token != p.firstProof.Token || proof.Broken || proof.Counter < runPeriod.From {
 		p.Fatalf("not the guest that was started, or broken: first %+v, then %+v", p.firstProof, proof)
 	}
-	if minCounter := p.recorder.CounterAt(saved.Checkpoint.Time.Time); runPeriod.From < minCounter {
+	if minCounter := p.recorder.StepCounterAt(saved.Checkpoint.Time.Time); runPeriod.From < minCounter {
 		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.From, saved.Checkpoint.Sequence, minCounter)
 	}
 	p.owner, p.peer = p.peer, p.owner
@@ -287,7 +287,7 @@ func (p *pair) startProtectedGuest() {
 func (p *pair) checkDirtyTracking() {
 	v := p.afterCheckpoints(p.awaitSynced(), 3)
 	p.Logf("pause %v ms, %d bytes", v.Checkpoint.PauseMS, v.Checkpoint.Bytes)
-	out, err := p.owner.CLI(p.Context(), "vm", "verify", lab.GuestName)
+	out, err := p.owner.RunVmctl(p.Context(), "vm", "verify", lab.GuestName)
 	if p.Logf("%s: %s", v.Protection.DirtyTracking, out); err != nil || !strings.HasPrefix(v.Protection.DirtyTracking, "uffd") || p.lastEventMessage("memory-compared") != "" {
 		p.Errorf("the dirty pages are not tracked: %s %s; %v", v.Protection.DirtyTrackingReason, p.lastEventMessage("memory-compared"), err)
 	}
@@ -318,21 +318,21 @@ func (p *pair) checkClock() {
 
 func (p *pair) checkSwitchover() {
 	saved, since := p.awaitSynced(), time.Now()
-	_, err := p.owner.CLI(p.Context(), "node", "maintenance", "on")
+	_, err := p.owner.RunVmctl(p.Context(), "node", "maintenance", "on")
 	p.must(err)
 	p.expectResumed(since, saved)
-	runPeriods := p.recorder.Stints()
+	runPeriods := p.recorder.RunPeriods()
 	if turn := runPeriods[len(runPeriods)-2:]; turn[1].From <= turn[0].To {
 		p.Errorf("work was lost: %+v", turn)
 	}
-	_, err = p.peer.CLI(p.Context(), "node", "maintenance", "off")
+	_, err = p.peer.RunVmctl(p.Context(), "node", "maintenance", "off")
 	p.must(err)
 }
 
 func (p *pair) checkReboot() {
 	p.awaitSynced()
 	since := time.Now()
-	p.must(lab.InNamespace(p.SwitchNS(), func() error {
+	p.must(lab.RunInNetNamespace(p.SwitchNamespace(), func() error {
 		conn, err := net.DialTimeout("tcp", lab.GuestAddr+":80", 5*time.Second)
 		if err != nil {
 			return err
@@ -342,18 +342,18 @@ func (p *pair) checkReboot() {
 		_, readErr := io.ReadAll(conn)
 		return errors.Join(err, readErr)
 	}))
-	runPeriod, err := p.recorder.WaitForStint(p.Context(), p.owner.Name, since, waitTimeout)
+	runPeriod, err := p.recorder.WaitForRunPeriod(p.Context(), p.owner.Name, since, waitTimeout)
 	p.must(err)
-	if p.firstProof, err = p.WaitForGuest(p.Context(), waitTimeout); err != nil || p.firstProof.Token != runPeriod.Token || p.firstProof.Broken || p.firstProof.Boots != 2 {
+	if p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout); err != nil || p.firstProof.Token != runPeriod.Token || p.firstProof.Broken || p.firstProof.Boots != 2 {
 		p.Fatalf("after its reboot: %+v, %v", p.firstProof, err)
 	}
 	p.Logf("booted after %v", runPeriod.First.Sub(since).Round(time.Millisecond))
 }
 
 func (p *pair) checkFailoverWithoutStandby() {
-	_, err := p.owner.CLI(p.Context(), "vm", "set", lab.GuestName, "--standby=false")
+	_, err := p.owner.RunVmctl(p.Context(), "vm", "set", lab.GuestName, "--standby=false")
 	p.must(err)
-	_, err = p.owner.WaitState(p.Context(), waitTimeout, func(v api.VM) error {
+	_, err = p.owner.WaitForGuestState(p.Context(), waitTimeout, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.Standby != api.StandbyOff {
 			return fmt.Errorf("a standby although there is to be none: %+v", v.Replica)
 		}
@@ -375,7 +375,7 @@ func (p *pair) removeGuest() {
 	}
 	p.awaitSynced()
 	for _, args := range [][]string{{"vm", "stop", lab.GuestName, "--timeout", "60s"}, {"vm", "rm", lab.GuestName}} {
-		_, err := p.owner.CLI(p.Context(), args...)
+		_, err := p.owner.RunVmctl(p.Context(), args...)
 		p.must(err)
 	}
 }
@@ -390,7 +390,7 @@ func (p *pair) checkFastPath() {
 			p.Errorf("QEMU was started without %s", option)
 		}
 	}
-	if log := lab.Tail(filepath.Join(p.owner.StateDir(), "guests", p.vm.UUID, "qemu.log"), 20); strings.Contains(log, "vhost") {
+	if log := lab.TailFile(filepath.Join(p.owner.StateDir(), "guests", p.vm.UUID, "qemu.log"), 20); strings.Contains(log, "vhost") {
 		p.Errorf("QEMU complains of vhost-net: %s", log)
 	}
 	p.checkDirtyTracking()
@@ -405,19 +405,19 @@ func (p *pair) checkLimits() {
 	p.owner.Cgroups = true
 	p.must(p.owner.KillAgent())
 	p.must(p.owner.StartAgent(ctx))
-	g, err := lab.NewShell(ctx, p.owner, "hog", lab.GuestAddr, guestFiles, "--max-cpus", "2", "--memory-max", "300M")
+	g, err := lab.StartShellGuest(ctx, p.owner, "hog", lab.GuestAddr, guestFiles, "--max-cpus", "2", "--memory-max", "300M")
 	p.must(err)
 	set := func(flags ...string) {
-		_, err := p.owner.CLI(ctx, append([]string{"vm", "set", "hog"}, flags...)...)
+		_, err := p.owner.RunVmctl(ctx, append([]string{"vm", "set", "hog"}, flags...)...)
 		p.must(err)
 	}
 	set("--cpus", "2")
-	p.must(g.Expect(ctx, "echo 1 >/sys/devices/system/cpu/cpu1/online; nproc", "2"))
+	p.must(g.WaitForOutput(ctx, "echo 1 >/sys/devices/system/cpu/cpu1/online; nproc", "2"))
 	set("--cpus", "1")
-	p.must(g.Expect(ctx, "nproc; (while :; do :; done &)", "1"))
+	p.must(g.WaitForOutput(ctx, "nproc; (while :; do :; done &)", "1"))
 	set("--cpu-limit", "0.3")
 	pid := p.owner.QEMUPID(ctx, g.UUID)
-	busy := lab.CPUUsage(pid, 5*time.Second)
+	busy := lab.MeasureCPUUsage(pid, 5*time.Second)
 	if p.Logf("it takes %.3f of 0.3 processors", busy); busy > 0.33 || busy < 0.1 {
 		p.Error("that is not its limit")
 	}
@@ -432,12 +432,12 @@ func (p *pair) checkLimits() {
 // so the function retries that command on a temporary guest.
 func (p *pair) awaitCPUReports() {
 	p.Helper()
-	_, err := p.owner.CLI(p.Context(), "vm", "create", "probe", "--memory", "64M", "--disk", "1M")
+	_, err := p.owner.RunVmctl(p.Context(), "vm", "create", "probe", "--memory", "64M", "--disk", "1M")
 	p.must(err)
 	p.must(lab.Eventually(p.Context(), waitTimeout, func() error {
-		_, err := p.owner.CLI(p.Context(), "vm", "set", "probe", "--cpu", "auto")
+		_, err := p.owner.RunVmctl(p.Context(), "vm", "set", "probe", "--cpu", "auto")
 		return err
 	}))
-	_, err = p.owner.CLI(p.Context(), "vm", "rm", "probe", "--force")
+	_, err = p.owner.RunVmctl(p.Context(), "vm", "rm", "probe", "--force")
 	p.must(err)
 }

@@ -32,7 +32,7 @@ func (p *pair) readCounter(path, key string) (n int64) {
 // afterCheckpoints waits until the guest is n checkpoints past from, and returns its state.
 func (p *pair) afterCheckpoints(from api.VM, n uint64) api.VM {
 	p.Helper()
-	v, err := p.owner.WaitState(p.Context(), waitTimeout, func(v api.VM) error {
+	v, err := p.owner.WaitForGuestState(p.Context(), waitTimeout, func(v api.VM) error {
 		if v.Checkpoint == nil || v.Checkpoint.Sequence < from.Checkpoint.Sequence+n {
 			return fmt.Errorf("there are no %d checkpoints yet", n)
 		}
@@ -63,7 +63,7 @@ func (p *pair) checkSwap() {
 		if _, _, errno := unix.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(process), uintptr(unsafe.Pointer(&ram[0])), uintptr(len(ram)), unix.MADV_PAGEOUT, 0, 0); errno != 0 {
 			p.Fatal("page out the guest's RAM:", errno)
 		}
-		_, err := p.WaitForGuest(p.Context(), waitTimeout)
+		_, err := p.WaitForGuestResponse(p.Context(), waitTimeout)
 		p.must(err)
 		v = p.afterCheckpoints(v, 1)
 	}
@@ -80,13 +80,13 @@ func (p *pair) checkSwap() {
 func (p *pair) checkReadOnlyGuest() {
 	const name = "reader"
 	p.awaitCPUReports()
-	out, err := p.owner.CLI(p.Context(), "--output", "json", "vm", "create", name, "--os", "windows", "--firmware", "bios", "--cpus", "1", "--memory", "64M",
+	out, err := p.owner.RunVmctl(p.Context(), "--output", "json", "vm", "create", name, "--os", "windows", "--firmware", "bios", "--cpus", "1", "--memory", "64M",
 		"--display", "none", "--tablet=false", "--disk", "image=/inner/reader.raw", "--protection", "resume", "--interval", "1", "--start")
 	p.must(err)
 	p.must(json.Unmarshal([]byte(out), &p.vm))
 	cli := func(args ...string) {
 		p.Helper()
-		_, err := p.owner.CLI(p.Context(), args...)
+		_, err := p.owner.RunVmctl(p.Context(), args...)
 		p.must(err)
 	}
 	serial := func(h *lab.Host) string {
@@ -124,8 +124,8 @@ func (p *pair) checkReadOnlyGuest() {
 	}
 	awaitProtected := func() api.VM {
 		p.Helper()
-		since := lab.SyncedSince(time.Now())
-		return awaitState(func(v api.VM) error { return errors.Join(since(v), lab.StandbyReady(v)) })
+		since := lab.ReplicaSyncedSince(time.Now())
+		return awaitState(func(v api.VM) error { return errors.Join(since(v), lab.StandbyQEMUReady(v)) })
 	}
 	expectCounting("its boot")
 	awaitCheckpoints := func(from api.VM, n uint64) api.VM {

@@ -178,7 +178,7 @@ func createWorkDisk(ctx context.Context, root, dir string) error {
 	if err := os.Mkdir(files, 0o755); err != nil {
 		return err
 	}
-	_, guest, err := lab.Build(ctx, root, files)
+	_, guest, err := lab.BuildVmctlAndGuest(ctx, root, files)
 	if err != nil {
 		return err
 	}

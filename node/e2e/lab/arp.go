@@ -24,7 +24,7 @@ type ARPProbe struct {
 }
 
 // StartARPProbe starts sending ARP requests for the given IP address.
-func StartARPProbe(l *Lab, addr string) (*ARPProbe, error) {
+func StartARPProbe(l *Lab, targetIP string) (*ARPProbe, error) {
 	p := &ARPProbe{done: make(chan struct{}), lastReply: time.Now()}
 	var iface *net.Interface
 	err := l.inSwitch(func() (err error) {
@@ -42,7 +42,7 @@ func StartARPProbe(l *Lab, addr string) (*ARPProbe, error) {
 		_ = p.socket.Close()
 		return nil, err
 	}
-	go p.run(iface.HardwareAddr, net.ParseIP(addr).To4())
+	go p.run(iface.HardwareAddr, net.ParseIP(targetIP).To4())
 	return p, nil
 }
 
@@ -63,9 +63,9 @@ func (p *ARPProbe) run(ownMAC net.HardwareAddr, addr net.IP) {
 	}
 }
 
-// Responders returns the MAC addresses that have replied, in order, with consecutive duplicates
+// ResponderMACs returns the MAC addresses that have replied, in order, with consecutive duplicates
 // removed.
-func (p *ARPProbe) Responders() []string {
+func (p *ARPProbe) ResponderMACs() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.responders)

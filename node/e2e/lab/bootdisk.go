@@ -31,14 +31,14 @@ var bootCode = []byte{
 
 // WriteBootDisk creates a raw image that boots on any BIOS, prints the given message on the serial
 // port and halts. The first 2 MiB hold data and the rest is a hole.
-func WriteBootDisk(path, message string, size int64) (err error) {
+func WriteBootDisk(path, serialMessage string, size int64) (err error) {
 	const data = 2 << 20
-	if len(bootCode)+len(message)+1 > 440 || size < data {
-		return fmt.Errorf("a text of %d bytes does not fit into a first sector, or the disk is too small", len(message))
+	if len(bootCode)+len(serialMessage)+1 > 440 || size < data {
+		return fmt.Errorf("a text of %d bytes does not fit into a first sector, or the disk is too small", len(serialMessage))
 	}
 	start := make([]byte, data)
 	_, _ = rand.NewChaCha8([32]byte{7}).Read(start[512:])
-	copy(start[copy(start, bootCode):], message)
+	copy(start[copy(start, bootCode):], serialMessage)
 	start[510], start[511] = 0x55, 0xaa
 	file, err := os.Create(path)
 	if err != nil {

@@ -29,11 +29,11 @@ func (l *Lab) inSwitch(f func() error) error {
 	return inNamespace(l.switchNS(), f)
 }
 
-// InNamespace runs f on a thread in the named network namespace.
-func InNamespace(name string, f func() error) error { return inNamespace(name, f) }
+// RunInNetNamespace runs f on a thread in the named network namespace.
+func RunInNetNamespace(name string, f func() error) error { return inNamespace(name, f) }
 
-// SwitchNS returns the name of the switch's network namespace, where the clients of guests run.
-func (l *Lab) SwitchNS() string { return l.switchNS() }
+// SwitchNamespace returns the name of the switch's network namespace, where the clients of guests run.
+func (l *Lab) SwitchNamespace() string { return l.switchNS() }
 
 func inNamespace(name string, f func() error) error {
 	done := make(chan error, 1)
@@ -60,8 +60,8 @@ func inNamespace(name string, f func() error) error {
 	return <-done
 }
 
-// QueryGuest fetches the test guest's status over HTTP, as a client on the switch.
-func (l *Lab) QueryGuest(ctx context.Context) (GuestStatus, error) {
+// QueryGuestStatus fetches the test guest's status over HTTP, as a client on the switch.
+func (l *Lab) QueryGuestStatus(ctx context.Context) (GuestStatus, error) {
 	return queryStatus(ctx, l.switchNS(), GuestAddr)
 }
 
@@ -134,10 +134,10 @@ func getJSON(ctx context.Context, namespace, guest string, reply any) error {
 	return json.NewDecoder(response.Body).Decode(reply)
 }
 
-// WaitForGuest polls the test guest until it responds, and returns its status.
-func (l *Lab) WaitForGuest(ctx context.Context, timeout time.Duration) (status GuestStatus, err error) {
+// WaitForGuestResponse polls the test guest until it responds, and returns its status.
+func (l *Lab) WaitForGuestResponse(ctx context.Context, timeout time.Duration) (status GuestStatus, err error) {
 	err = eventually(ctx, fastPollInterval, timeout, func() (err error) {
-		status, err = l.QueryGuest(ctx)
+		status, err = l.QueryGuestStatus(ctx)
 		return err
 	})
 	return status, err

@@ -15,9 +15,9 @@ import (
 // CorruptCheckpoint overwrites the device state of the latest checkpoint on this host so that no
 // QEMU can load it, and returns the checkpoint's sequence number. All checksums stay valid, as if
 // QEMU had saved garbage. The host's agent must not be running.
-func (h *Host) CorruptCheckpoint(uuid string) (sequence uint64, err error) {
+func (h *Host) CorruptCheckpoint(guestUUID string) (sequence uint64, err error) {
 	const magic = "vmctl replica 1\n"
-	path := filepath.Join(h.StateDir(), "guests", uuid, "replica", "checkpoint")
+	path := filepath.Join(h.StateDir(), "guests", guestUUID, "replica", "checkpoint")
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return 0, err

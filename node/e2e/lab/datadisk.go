@@ -41,15 +41,15 @@ var writerCode = []byte{
 	0xeb, 0xca, // jmp tick
 }
 
-// WriteDataDisk creates a raw image full of random data. A guest that boots from the image writes
+// WriteRandomBootDisk creates a raw image full of random data. A guest that boots from the image writes
 // to random offsets below guestWriteRange, or halts if guestWriteRange is 0.
-func WriteDataDisk(path string, size, written int64) (err error) {
+func WriteRandomBootDisk(path string, size, guestWriteRange int64) (err error) {
 	sector := make([]byte, 512)
 	copy(sector, bootCode)
-	if written > 0 {
+	if guestWriteRange > 0 {
 		copy(sector, writerCode)
 		copy(sector[0x100:], []byte{0x10, 0, 8, 0, 0x00, 0x80, 0, 0})
-		binary.LittleEndian.PutUint32(sector[0x110:], uint32(written/4096-1))
+		binary.LittleEndian.PutUint32(sector[0x110:], uint32(guestWriteRange/4096-1))
 	}
 	sector[510], sector[511] = 0x55, 0xaa
 	file, err := os.Create(path)
@@ -72,18 +72,18 @@ func DropPageCache(path string) error {
 	return errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
 }
 
-// ReadCounters maps the PID of each process in a lab to the bytes it has read from files and
+// BytesReadByPID maps the PID of each process in a lab to the bytes it has read from files and
 // sockets.
-type ReadCounters map[int]processReads
+type BytesReadByPID map[int]processReads
 
 type processReads struct {
 	parent int
 	bytes  int64
 }
 
-// ReadCounters returns how many bytes each process that is now running in the lab has read.
-func (l *Lab) ReadCounters(ctx context.Context) (ReadCounters, error) {
-	reads := ReadCounters{}
+// SampleBytesRead returns how many bytes each process that is now running in the lab has read.
+func (l *Lab) SampleBytesRead(ctx context.Context) (BytesReadByPID, error) {
+	reads := BytesReadByPID{}
 	for _, h := range l.hosts() {
 		processes, err := h.Processes(ctx)
 		if err != nil {
@@ -102,9 +102,9 @@ func (l *Lab) ReadCounters(ctx context.Context) (ReadCounters, error) {
 	return reads, nil
 }
 
-// Since returns the bytes read after the earlier sample by the processes that are still running and
+// TotalSince returns the bytes read after the earlier sample by the processes that are still running and
 // by their children.
-func (r ReadCounters) Since(before ReadCounters) (sum int64) {
+func (r BytesReadByPID) TotalSince(before BytesReadByPID) (sum int64) {
 	for _, now := range r {
 		sum += now.bytes
 	}

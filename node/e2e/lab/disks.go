@@ -20,20 +20,20 @@ func (h *Host) diskDir(uuid string) string {
 	return filepath.Join(h.StateDir(), "guests", uuid, "disks")
 }
 
-// VerifyDisks checks the disks of a guest that is not running on this host. See checkDisks.
-func (h *Host) VerifyDisks(ctx context.Context, uuid string) (summary string, err error) {
-	return h.verify(ctx, func(dir string) error { return h.copyDisks(ctx, uuid, dir) })
+// VerifyStoppedGuestDisks checks the disks of a guest that is not running on this host. See checkDisks.
+func (h *Host) VerifyStoppedGuestDisks(ctx context.Context, guestUUID string) (summary string, err error) {
+	return h.verify(ctx, func(dir string) error { return h.copyDisks(ctx, guestUUID, dir) })
 }
 
-// VerifyRunningDisks checks the disks of the test guest, which must be running on this host. The
+// VerifyRunningGuestDisks checks the disks of the test guest, which must be running on this host. The
 // guest is paused while the disks are copied, so the copies are consistent with each other.
-func (h *Host) VerifyRunningDisks(ctx context.Context, uuid string) (summary string, err error) {
+func (h *Host) VerifyRunningGuestDisks(ctx context.Context, guestUUID string) (summary string, err error) {
 	return h.verify(ctx, func(dir string) error {
-		if _, err := h.CLI(ctx, "vm", "pause", GuestName); err != nil {
+		if _, err := h.RunVmctl(ctx, "vm", "pause", GuestName); err != nil {
 			return err
 		}
-		err := errors.Join(h.copyDisks(ctx, uuid, dir), copyRelocatedDisks(ctx, h, uuid, dir))
-		_, cmdErr := h.CLI(context.WithoutCancel(ctx), "vm", "unpause", GuestName)
+		err := errors.Join(h.copyDisks(ctx, guestUUID, dir), copyRelocatedDisks(ctx, h, guestUUID, dir))
+		_, cmdErr := h.RunVmctl(context.WithoutCancel(ctx), "vm", "unpause", GuestName)
 		return errors.Join(err, cmdErr)
 	})
 }
@@ -100,7 +100,7 @@ func checkDisks(ctx context.Context, dir string) (summary string, err error) {
 			}
 			path, summaries = raw, append(summaries, result)
 		}
-		check := testguest.VerifyLog
+		check := testguest.VerifyWorkloadLog
 		if strings.HasPrefix(e.Name(), "disk0") {
 			check = testguest.VerifyDisk
 		}
@@ -145,11 +145,11 @@ func checkQcow2(ctx context.Context, path string) (raw, summary string, err erro
 	return raw, fmt.Sprintf("qemu-img check: sound, %d clusters leaked of %d", report.Leaks, report.Allocated), nil
 }
 
-// CreateFilledDisk copies the guest's disk into dir and adds a file of random data to the copy,
+// CopyDiskWithRandomData copies the guest's disk into dir and adds a file of random data to the copy,
 // because a resync has to compare data but can skip holes. It returns the path of the copy.
-func (f GuestFiles) CreateFilledDisk(ctx context.Context, dir string, size int64) (path string, err error) {
+func (f GuestFiles) CopyDiskWithRandomData(ctx context.Context, dir string, dataBytes int64) (path string, err error) {
 	disk, load := filepath.Join(dir, "laden.raw"), filepath.Join(dir, "load")
-	data := make([]byte, size)
+	data := make([]byte, dataBytes)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	if err := os.WriteFile(load, data, 0o644); err != nil {
 		return "", err
@@ -160,7 +160,7 @@ func (f GuestFiles) CreateFilledDisk(ctx context.Context, dir string, size int64
 	}
 	out, err := exec.CommandContext(ctx, "debugfs", "-w", "-R", "write "+load+" load", disk).CombinedOutput()
 	if err != nil || !bytes.Contains(out, []byte("Allocated inode")) { // debugfs exits with 0 even on failure
-		return "", fmt.Errorf("write a file of %d bytes on the guest's disk: %w: %s", size, err, out)
+		return "", fmt.Errorf("write a file of %d bytes on the guest's disk: %w: %s", dataBytes, err, out)
 	}
 	return disk, nil
 }

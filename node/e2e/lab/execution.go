@@ -70,7 +70,7 @@ func firstRun(trace string) (time.Time, error) {
 // checkOverlap examines QEMUs whose vCPU threads used CPU time in the same sampling interval. It
 // records split brain if all of them had executed guest code by then, and a benign overlap
 // otherwise.
-func (r *Recorder) checkOverlap(at time.Time, both []busyQEMU) {
+func (r *GuestRecorder) checkOverlap(at time.Time, both []busyQEMU) {
 	text, executions := at.Format(time.StampMilli)+": vCPUs ran on both hosts", 0
 	for _, q := range both {
 		why, executed := q.hasExecuted(at)
@@ -97,14 +97,16 @@ exec QEMU "$@"
 // traceDir returns the directory that holds the traces of the host's QEMUs and the wrapper script.
 func (h *Host) traceDir() string { return h.dir + ".qemu" }
 
-// DefaultQEMU returns the path of the QEMU wrapper that the host runs unless Install overrides it.
-func (h *Host) DefaultQEMU() string { return filepath.Join(h.traceDir(), "bin", "qemu-system-x86_64") }
+// DefaultQEMUPath returns the path of the QEMU wrapper that the host runs unless Install overrides it.
+func (h *Host) DefaultQEMUPath() string {
+	return filepath.Join(h.traceDir(), "bin", "qemu-system-x86_64")
+}
 
 func (h *Host) installQEMU() error {
-	qemu, err := exec.LookPath(filepath.Base(h.DefaultQEMU()))
+	qemu, err := exec.LookPath(filepath.Base(h.DefaultQEMUPath()))
 	if err != nil {
 		return err
 	}
 	script := strings.NewReplacer("QEMU", qemu, "DIR", h.traceDir()).Replace(tracingQEMUScript)
-	return errors.Join(os.MkdirAll(filepath.Dir(h.DefaultQEMU()), 0o755), os.WriteFile(h.DefaultQEMU(), []byte(script), 0o755), os.Chmod(h.traceDir(), 0o777))
+	return errors.Join(os.MkdirAll(filepath.Dir(h.DefaultQEMUPath()), 0o755), os.WriteFile(h.DefaultQEMUPath(), []byte(script), 0o755), os.Chmod(h.traceDir(), 0o777))
 }

@@ -8,16 +8,16 @@ import (
 	"strconv"
 )
 
-// FakeLoad makes a host's agent see idle CPUs and 4 GiB of memory, of which the given fraction is
+// FakeHostLoad makes a host's agent see idle CPUs and 4 GiB of memory, of which the given fraction is
 // in use, until the agent exits. Without it, both hosts see the load of the real machine.
-func FakeLoad(ctx context.Context, h *Host, usedFraction float64) error {
+func FakeHostLoad(ctx context.Context, h *Host, usedMemoryFraction float64) error {
 	const kilobytes = 4 << 20
-	pid := strconv.Itoa(h.Agent().Pid)
+	pid := strconv.Itoa(h.AgentProcess().Pid)
 	own, _ := os.Readlink("/proc/self/ns/mnt")
 	if agents, err := os.Readlink("/proc/" + pid + "/ns/mnt"); err != nil || agents == own {
 		return fmt.Errorf("feign the load of %s: its agent has no mounts of its own (%v)", h.Name, err)
 	}
-	free := int(kilobytes * (1 - usedFraction))
+	free := int(kilobytes * (1 - usedMemoryFraction))
 	for name, text := range map[string]string{
 		"stat":    "cpu  0 0 0 0 0 0 0 0 0 0\ncpu0 0\ncpu1 0\n",
 		"meminfo": fmt.Sprintf("MemTotal: %d kB\nMemFree: %d kB\nMemAvailable: %[2]d kB\n", kilobytes, free),

@@ -18,11 +18,11 @@ func (h *Host) setLink(ctx context.Context, state string) error {
 	return runScript(ctx, []string{"ip -n " + h.lab.switchNS() + " link set p" + h.Name + " " + state})
 }
 
-// Unplug disconnects the host from the switch.
-func (h *Host) Unplug(ctx context.Context) error { return h.setLink(ctx, "down") }
+// UnplugNetwork disconnects the host from the switch.
+func (h *Host) UnplugNetwork(ctx context.Context) error { return h.setLink(ctx, "down") }
 
-// Plug reconnects the host to the switch.
-func (h *Host) Plug(ctx context.Context) error { return h.setLink(ctx, "up") }
+// PlugNetwork reconnects the host to the switch.
+func (h *Host) PlugNetwork(ctx context.Context) error { return h.setLink(ctx, "up") }
 
 // dropFrom drops all packets that arrive from another host.
 func (h *Host) dropFrom(ctx context.Context, from *Host) error {
@@ -31,9 +31,9 @@ func (h *Host) dropFrom(ctx context.Context, from *Host) error {
 	return h.runInNamespace(ctx, "nft", "add table inet lab; add chain inet lab in { type filter hook input priority 0; }; add rule inet lab in ip saddr "+from.Addr+" drop")
 }
 
-// DropFrom drops all packets that arrive from another host, in that direction only, until Lab.Heal
+// DropPacketsFrom drops all packets that arrive from another host, in that direction only, until Lab.Heal
 // is called.
-func (h *Host) DropFrom(ctx context.Context, from *Host) error { return h.dropFrom(ctx, from) }
+func (h *Host) DropPacketsFrom(ctx context.Context, from *Host) error { return h.dropFrom(ctx, from) }
 
 // LimitBandwidth limits the host's link to the given bits per second in each direction.
 func (h *Host) LimitBandwidth(ctx context.Context, bitsPerSecond int) error {
@@ -82,9 +82,9 @@ type Process struct {
 	Args []string
 }
 
-// Is reports whether the process is of the given kind: "qemu", or a vmctl subcommand such as
+// IsKind reports whether the process is of the given kind: "qemu", or a vmctl subcommand such as
 // "node", "witness" or "guard".
-func (p Process) Is(kind string) bool {
+func (p Process) IsKind(kind string) bool {
 	if kind == "qemu" {
 		return strings.Contains(filepath.Base(p.Args[0]), "qemu-system")
 	}
@@ -104,8 +104,8 @@ func SignalProcess(pid int, s syscall.Signal) error {
 	return nil
 }
 
-// IsStopped reports whether every thread of a process is stopped by a signal.
-func IsStopped(pid int) bool {
+// IsStoppedBySignal reports whether every thread of a process is stopped by a signal.
+func IsStoppedBySignal(pid int) bool {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 	if err != nil || len(tasks) == 0 {
 		return false
@@ -165,8 +165,8 @@ func (h *Host) pids(foreign map[int]bool) ([]int, error) {
 	return pids, nil
 }
 
-// Taps returns the names of the host's tap devices.
-func (h *Host) Taps(ctx context.Context) ([]string, error) {
+// TapDevices returns the names of the host's tap devices.
+func (h *Host) TapDevices(ctx context.Context) ([]string, error) {
 	out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "tun").Output()
 	if err != nil {
 		return nil, fmt.Errorf("tap devices of host %s: %w", h.Name, err)
@@ -184,9 +184,9 @@ func (l *Lab) Hosts() []*Host { return l.hosts() }
 // RAMDir returns the directory that holds the RAM files of the host's guests.
 func (h *Host) RAMDir() string { return h.ram }
 
-// IsOff reports whether the host's agent has exited. On the witness host, it reports on the witness
+// HasAgentExited reports whether the host's agent has exited. On the witness host, it reports on the witness
 // process.
-func (h *Host) IsOff() bool {
+func (h *Host) HasAgentExited() bool {
 	select {
 	case <-h.exited:
 		return true

@@ -38,7 +38,7 @@ esac
 // other. ConfigureWebhook resets the config to one without fencing.
 func (l *Lab) ConfigureFencing() error {
 	agent := filepath.Join(l.Dir, "fence_lab")
-	if err := os.WriteFile(agent, fmt.Appendf(nil, fenceAgent, l.ID, l.FenceLog()), 0o755); err != nil {
+	if err := os.WriteFile(agent, fmt.Appendf(nil, fenceAgent, l.ID, l.FenceLogPath()), 0o755); err != nil {
 		return err
 	}
 	for h, other := range map[*Host]*Host{l.A: l.B, l.B: l.A} {
@@ -47,12 +47,12 @@ func (l *Lab) ConfigureFencing() error {
 			return err
 		}
 		text := fmt.Sprintf("%sfence:\n  agent: %s\n  options:\n    plug: %s\n  timeout: 20s\n", before, agent, other.Name)
-		if err := h.Configure(text); err != nil {
+		if err := h.WriteAgentConfig(text); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// FenceLog returns the path of a file with one line for each request to the fencing device.
-func (l *Lab) FenceLog() string { return filepath.Join(l.Dir, "shots") }
+// FenceLogPath returns the path of a file with one line for each request to the fencing device.
+func (l *Lab) FenceLogPath() string { return filepath.Join(l.Dir, "shots") }

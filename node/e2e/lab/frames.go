@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Frame is an Ethernet frame as it leaves a guest's NIC.
-type Frame struct {
+// EthernetFrame is an Ethernet frame as it leaves a guest's NIC.
+type EthernetFrame struct {
 	VLAN     int // 0 if untagged
 	Protocol int
 	Payload  []byte // the bytes after the EtherType
@@ -56,20 +56,20 @@ func CaptureFrames(ctx context.Context, h *Host, bridge string) (*FrameCapture, 
 	return f, nil
 }
 
-// Next waits for the next frame with the given EtherType. It returns false on timeout.
-func (f *FrameCapture) Next(protocol int, timeout time.Duration) (captured Frame, ok bool) {
+// NextFrame waits for the next frame with the given EtherType. It returns false on timeout.
+func (f *FrameCapture) NextFrame(etherType int, timeout time.Duration) (captured EthernetFrame, ok bool) {
 	data, aux := make([]byte, 64<<10), make([]byte, 256)
 	for began := time.Now(); time.Since(began) < timeout; {
 		n, length, _, _, err := unix.Recvmsg(f.fd, data, aux, 0)
 		if err != nil || n < 14 {
 			continue // receive timeout or short frame
 		}
-		frame := Frame{Protocol: int(binary.BigEndian.Uint16(data[12:])), Payload: data[14:n], VLAN: vlanTag(aux[:length])}
-		if frame.Protocol == protocol {
+		frame := EthernetFrame{Protocol: int(binary.BigEndian.Uint16(data[12:])), Payload: data[14:n], VLAN: vlanTag(aux[:length])}
+		if frame.Protocol == etherType {
 			return frame, true
 		}
 	}
-	return Frame{}, false
+	return EthernetFrame{}, false
 }
 
 // vlanTag returns the VLAN tag from a struct tpacket_auxdata control message, or 0.

@@ -8,24 +8,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RecordAddr returns the UDP address to which a test guest sends a status record after each step of
+// GuestStatusUDPAddr returns the UDP address to which a test guest sends a status record after each step of
 // its workload.
-func RecordAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
+func GuestStatusUDPAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
 
-// FirstRecordAfterGap calls interruptGuest, which must interrupt and resume the guest on h. It
+// MeasureGuestResumeTime calls interruptGuest, which must interrupt and resume the guest on h. It
 // watches the guest's UDP status records meanwhile, and returns the arrival time of the record that
 // followed the longest silence.
-func (l *Lab) FirstRecordAfterGap(ctx context.Context, h *Host, timeout time.Duration, do func() error) (first time.Time, err error) {
+func (l *Lab) MeasureGuestResumeTime(ctx context.Context, h *Host, timeout time.Duration, interruptGuest func() error) (resumedAt time.Time, err error) {
 	fd, err := l.sniff("p" + h.Name)
 	if err != nil {
-		return first, err
+		return resumedAt, err
 	}
 	defer unix.Close(fd)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	last, longest, packet := time.Now(), time.Duration(0), make([]byte, 4096)
 	done := make(chan error, 1)
-	go func() { done <- do() }()
+	go func() { done <- interruptGuest() }()
 	for ctx.Err() == nil {
 		n, _, err := unix.Recvfrom(fd, packet, 0)
 		if err != nil || recordPayload(packet[:n]) == nil {
@@ -33,17 +33,17 @@ func (l *Lab) FirstRecordAfterGap(ctx context.Context, h *Host, timeout time.Dur
 		}
 		now := time.Now()
 		if now.Sub(last) > longest {
-			first, longest = now, now.Sub(last)
+			resumedAt, longest = now, now.Sub(last)
 		}
 		last = now
 		select {
 		case err := <-done:
-			return first, err
+			return resumedAt, err
 		default:
 		}
 	}
 	if err := <-done; err != nil {
-		return first, err
+		return resumedAt, err
 	}
-	return first, fmt.Errorf("the guest on host %s says nothing: %w", h.Name, ctx.Err())
+	return resumedAt, fmt.Errorf("the guest on host %s says nothing: %w", h.Name, ctx.Err())
 }

@@ -9,15 +9,15 @@ import (
 	"vmctl/vm/guard"
 )
 
-// HasStandby reports whether the guest's guard on this host supervises a standby QEMU.
-func (h *Host) HasStandby(ctx context.Context, uuid string) bool {
-	status, err := h.guardStatus(ctx, uuid)
+// HasStandbyQEMU reports whether the guest's guard on this host supervises a standby QEMU.
+func (h *Host) HasStandbyQEMU(ctx context.Context, guestUUID string) bool {
+	status, err := h.guardStatus(ctx, guestUUID)
 	return err == nil && status.Standby
 }
 
-// IsFrozen reports whether the guest's guard on this host has frozen the guest.
-func (h *Host) IsFrozen(ctx context.Context, uuid string) bool {
-	status, err := h.guardStatus(ctx, uuid)
+// IsGuestFrozen reports whether the guest's guard on this host has frozen the guest.
+func (h *Host) IsGuestFrozen(ctx context.Context, guestUUID string) bool {
+	status, err := h.guardStatus(ctx, guestUUID)
 	return err == nil && status.Frozen
 }
 
@@ -25,7 +25,7 @@ func (h *Host) IsFrozen(ctx context.Context, uuid string) bool {
 func (h *Host) guardStatus(ctx context.Context, uuid string) (guard.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.Socket()), h.ram, uuid).GuardConfig())
+	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.APISocket()), h.ram, uuid).GuardConfigPath())
 	if err != nil {
 		return guard.Status{}, err
 	}
@@ -33,10 +33,10 @@ func (h *Host) guardStatus(ctx context.Context, uuid string) (guard.Status, erro
 	return client.Status(ctx)
 }
 
-// WaitForStandbyClaim waits until a failover has assigned the standby QEMU on this host to the new
+// WaitForStandbyActivation waits until a failover has assigned the standby QEMU on this host to the new
 // owner's epoch, which happens before the guest resumes. It polls the guard without sleeping.
-func (h *Host) WaitForStandbyClaim(ctx context.Context, uuid string) error {
-	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.Socket()), h.ram, uuid).GuardConfig())
+func (h *Host) WaitForStandbyActivation(ctx context.Context, guestUUID string) error {
+	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.APISocket()), h.ram, guestUUID).GuardConfigPath())
 	if err != nil {
 		return err
 	}

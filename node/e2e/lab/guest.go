@@ -32,13 +32,13 @@ const (
 	BenchStepsPerSecond = 20
 )
 
-// KernelCmdline returns the test guest's kernel command line, which sets the guest's IP address,
+// GuestKernelCmdline returns the test guest's kernel command line, which sets the guest's IP address,
 // the destination of its UDP status records and its workload. One step of the workload is the same
 // amount of work in tests and benchmarks.
-func KernelCmdline() string { return kernelCmdline(StepsPerSecond) + " guest.memory=8M" }
+func GuestKernelCmdline() string { return kernelCmdline(StepsPerSecond) + " guest.memory=8M" }
 
-// BenchCmdline returns the test guest's kernel command line for benchmarks.
-func BenchCmdline() string { return kernelCmdline(BenchStepsPerSecond) }
+// BenchKernelCmdline returns the test guest's kernel command line for benchmarks.
+func BenchKernelCmdline() string { return kernelCmdline(BenchStepsPerSecond) }
 
 func kernelCmdline(rate int) string {
 	return fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.record=%s:%d guest.rate=%d guest.dirty=%dK",
@@ -48,25 +48,25 @@ func kernelCmdline(rate int) string {
 // CreateGuest creates and starts the test guest on the host, passing the given flags to `vmctl vm
 // create`. The guest gets little more memory than it needs to boot, because both hosts store every
 // page.
-func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, flags ...string) (v api.VM, err error) {
+func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, createFlags ...string) (v api.VM, err error) {
 	memory := "96M"
-	if slices.Contains(flags, files.AgentInitrd) { // this initrd is larger and may not unpack in 96M
+	if slices.Contains(createFlags, files.AgentInitrd) { // this initrd is larger and may not unpack in 96M
 		memory = "112M"
 	}
-	return h.create(ctx, GuestName, memory, files, KernelCmdline(), append(flags, "--nic", "bridge=br0")...)
+	return h.create(ctx, GuestName, memory, files, GuestKernelCmdline(), append(createFlags, "--nic", "bridge=br0")...)
 }
 
 // CreateBenchGuest is like CreateGuest, with the memory size and workload of benchmarks.
-func (h *Host) CreateBenchGuest(ctx context.Context, files GuestFiles, flags ...string) (v api.VM, err error) {
-	return h.create(ctx, GuestName, benchMemory, files, BenchCmdline(), append(flags, "--nic", "bridge=br0")...)
+func (h *Host) CreateBenchGuest(ctx context.Context, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+	return h.create(ctx, GuestName, benchMemory, files, BenchKernelCmdline(), append(createFlags, "--nic", "bridge=br0")...)
 }
 
 const benchMemory = "128M"
 
-// CreateExtraGuest creates and starts an additional guest that runs the benchmark workload. It has
+// CreateBenchGuestWithoutNIC creates and starts an additional guest that runs the benchmark workload. It has
 // no network, because the test guest's address is taken.
-func (h *Host) CreateExtraGuest(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
-	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchStepsPerSecond), flags...)
+func (h *Host) CreateBenchGuestWithoutNIC(ctx context.Context, name string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchStepsPerSecond), createFlags...)
 }
 
 func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles, cmdline string, flags ...string) (v api.VM, err error) {
@@ -78,29 +78,29 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles
 			args = append(args, defaultFlag...)
 		}
 	}
-	out, err := h.CLI(ctx, args...)
+	out, err := h.RunVmctl(ctx, args...)
 	if err != nil {
 		return v, err
 	}
 	return v, json.Unmarshal([]byte(out), &v)
 }
 
-// CreateGuestAt creates and starts an additional guest with its own address on the switch and extra
+// CreateGuestWithIP creates and starts an additional guest with its own address on the switch and extra
 // kernel arguments.
-func CreateGuestAt(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestFiles, flags ...string) (v api.VM, err error) {
+func CreateGuestWithIP(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
 	cmdline := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelArgs, address, subnetSuffix, StepsPerSecond, kernelArgs)
-	return h.create(ctx, name, benchMemory, files, cmdline, append(flags, "--nic", "bridge=br0")...)
+	return h.create(ctx, name, benchMemory, files, cmdline, append(createFlags, "--nic", "bridge=br0")...)
 }
 
 // CreateIdleGuest creates and starts an additional guest that has no network and does only one
 // small step of work per second.
-func (h *Host) CreateIdleGuest(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
-	return h.create(ctx, name, benchMemory, files, testguest.KernelArgs+" panic=-1 guest.rate=1 guest.dirty=64K", flags...)
+func (h *Host) CreateIdleGuest(ctx context.Context, name string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+	return h.create(ctx, name, benchMemory, files, testguest.KernelArgs+" panic=-1 guest.rate=1 guest.dirty=64K", createFlags...)
 }
 
-// CheckBooted fails until a guest on this host has finished booting.
-func (h *Host) CheckBooted(uuid string) error {
-	console, err := os.ReadFile(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"))
+// CheckGuestBooted fails until a guest on this host has finished booting.
+func (h *Host) CheckGuestBooted(guestUUID string) error {
+	console, err := os.ReadFile(filepath.Join(h.StateDir(), "guests", guestUUID, "serial.log"))
 	if err == nil && !bytes.Contains(console, []byte("workload: token")) {
 		err = errors.New("the guest is booting")
 	}
@@ -110,9 +110,9 @@ func (h *Host) CheckBooted(uuid string) error {
 // ShowGuest returns the test guest as the host's agent sees it.
 func (h *Host) ShowGuest(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
 
-// WaitState polls the host's agent for the test guest's state until condition returns nil, and
+// WaitForGuestState polls the host's agent for the test guest's state until condition returns nil, and
 // returns the last state that the agent reported.
-func (h *Host) WaitState(ctx context.Context, timeout time.Duration, condition func(api.VM) error) (v api.VM, err error) {
+func (h *Host) WaitForGuestState(ctx context.Context, timeout time.Duration, condition func(api.VM) error) (v api.VM, err error) {
 	err = Eventually(ctx, timeout, func() error {
 		var err error
 		if v, err = h.ShowGuest(ctx); err != nil {
@@ -123,9 +123,9 @@ func (h *Host) WaitState(ctx context.Context, timeout time.Duration, condition f
 	return v, err
 }
 
-// Synced is a WaitState condition: the guest runs, its replica is in sync and, if its protection
+// ReplicaSynced is a WaitForGuestState condition: the guest runs, its replica is in sync and, if its protection
 // level uses checkpoints, the peer has one.
-func Synced(v api.VM) error {
+func ReplicaSynced(v api.VM) error {
 	switch {
 	case v.State != "running":
 		return fmt.Errorf("the guest is %s: %s", v.State, v.Reason)
@@ -137,27 +137,27 @@ func Synced(v api.VM) error {
 	return nil
 }
 
-// StandbyReady is a WaitState condition: a standby QEMU is ready on the peer.
-func StandbyReady(v api.VM) error {
+// StandbyQEMUReady is a WaitForGuestState condition: a standby QEMU is ready on the peer.
+func StandbyQEMUReady(v api.VM) error {
 	if v.Replica == nil || v.Replica.Standby != api.StandbyReady {
 		return fmt.Errorf("no standby waits: %+v", v.Replica)
 	}
 	return nil
 }
 
-// SyncedSince returns a condition like Synced that also requires the latest checkpoint, if there is
+// ReplicaSyncedSince returns a condition like Synced that also requires the latest checkpoint, if there is
 // one, to be newer than t. The replica then holds the guest's state as of t rather than as of boot.
-func SyncedSince(t time.Time) func(api.VM) error {
+func ReplicaSyncedSince(t time.Time) func(api.VM) error {
 	return func(v api.VM) error {
-		if err := Synced(v); err != nil || v.Checkpoint == nil || v.Checkpoint.Time.After(t) {
+		if err := ReplicaSynced(v); err != nil || v.Checkpoint == nil || v.Checkpoint.Time.After(t) {
 			return err
 		}
 		return errors.New("there is no checkpoint since")
 	}
 }
 
-// InState returns a WaitState condition that requires the given guest state.
-func InState(state string) func(api.VM) error {
+// GuestInState returns a WaitForGuestState condition that requires the given guest state.
+func GuestInState(state string) func(api.VM) error {
 	return func(v api.VM) error {
 		if v.State != state {
 			return fmt.Errorf("the guest is %s, not %s: %s", v.State, state, v.Reason)
@@ -166,36 +166,36 @@ func InState(state string) func(api.VM) error {
 	}
 }
 
-// ConsoleTail returns the last lines of a guest's serial log on this host, or "" if there is no
+// SerialLogTail returns the last lines of a guest's serial log on this host, or "" if there is no
 // log.
-func (h *Host) ConsoleTail(uuid string) string {
-	path := filepath.Join(h.StateDir(), "guests", uuid, "serial.log")
+func (h *Host) SerialLogTail(guestUUID string) string {
+	path := filepath.Join(h.StateDir(), "guests", guestUUID, "serial.log")
 	if _, err := os.Stat(path); err != nil {
 		return ""
 	}
-	return Tail(path, 20)
+	return TailFile(path, 20)
 }
 
-// Build builds what every lab needs from the sources in repoRoot. It writes vmctl to outDir, and
+// BuildVmctlAndGuest builds what every lab needs from the sources in repoRoot. It writes vmctl to outDir, and
 // the test guest to the repository's cache.
-func Build(ctx context.Context, root, dir string) (binary string, files GuestFiles, err error) {
-	if binary, err = BuildBinary(ctx, root, dir); err != nil {
+func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files GuestFiles, err error) {
+	if binary, err = BuildVmctl(ctx, repoRoot, outDir); err != nil {
 		return "", files, err
 	}
-	image, err := testguest.Build(ctx, filepath.Join(root, ".cache", "guest"))
+	image, err := testguest.Build(ctx, filepath.Join(repoRoot, ".cache", "guest"))
 	return binary, GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, AgentInitrd: image.AgentInitrd, Disk: image.DiskBase}, err
 }
 
-// BuildBinary builds vmctl into outDir. If VMCTL_RACE is set it enables the race detector, whose
+// BuildVmctl builds vmctl into outDir. If VMCTL_RACE is set it enables the race detector, whose
 // reports go to the hosts' logs.
-func BuildBinary(ctx context.Context, root, dir string) (path string, err error) {
-	binary := filepath.Join(dir, "vmctl")
+func BuildVmctl(ctx context.Context, repoRoot, outDir string) (path string, err error) {
+	binary := filepath.Join(outDir, "vmctl")
 	args, cgo := []string{"build", "-trimpath", "-ldflags", "-s -w", "-o", binary}, "0"
 	if os.Getenv("VMCTL_RACE") != "" {
 		args, cgo = append(args, "-race"), "1"
 	}
 	cmd := exec.CommandContext(ctx, "go", append(args, ".")...)
-	cmd.Dir = root
+	cmd.Dir = repoRoot
 	cmd.Env = append(cmd.Environ(), "CGO_ENABLED="+cgo)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build vmctl: %w: %s", err, out)

@@ -48,14 +48,14 @@ type Host struct {
 // Dir returns the directory that holds the host's files.
 func (h *Host) Dir() string { return h.dir }
 
-// LogFile returns the path of the file that receives the agent's output.
-func (h *Host) LogFile() string { return h.dir + ".log" }
+// AgentLogPath returns the path of the file that receives the agent's output.
+func (h *Host) AgentLogPath() string { return h.dir + ".log" }
 
-// Socket returns the path of the agent's API socket.
-func (h *Host) Socket() string { return filepath.Join(h.dir, "r", "vmctl.sock") }
+// APISocket returns the path of the agent's API socket.
+func (h *Host) APISocket() string { return filepath.Join(h.dir, "r", "vmctl.sock") }
 
 // API returns a client for the host's agent.
-func (h *Host) API() *api.Client { return api.NewClient(h.Socket()) }
+func (h *Host) API() *api.Client { return api.NewClient(h.APISocket()) }
 
 // PowerOn brings the host's network link up, starts its agent and waits until the agent serves
 // requests. On the witness host, the witness takes the place of the agent.
@@ -66,15 +66,15 @@ func (h *Host) PowerOn(ctx context.Context) error {
 // StartAgent starts the host's agent and waits until it serves requests. On the witness host, it
 // starts the witness.
 func (h *Host) StartAgent(ctx context.Context) error {
-	if err := h.Launch(); err != nil {
+	if err := h.StartAgentNoWait(); err != nil {
 		return err
 	}
 	return Eventually(ctx, 20*time.Second, h.checkServing)
 }
 
-// Launch starts the host's agent without waiting for it. On the witness host, it starts the
+// StartAgentNoWait starts the host's agent without waiting for it. On the witness host, it starts the
 // witness.
-func (h *Host) Launch() error {
+func (h *Host) StartAgentNoWait() error {
 	bootID, err := h.kernel.boot(h.dir + ".boot")
 	if err != nil {
 		return err
@@ -96,18 +96,18 @@ func (h *Host) Launch() error {
 	if err := h.installQEMU(); err != nil {
 		return err
 	}
-	path := h.binDir() + ":" + filepath.Dir(h.DefaultQEMU()) + ":" + os.Getenv("PATH")
+	path := h.binDir() + ":" + filepath.Dir(h.DefaultQEMUPath()) + ":" + os.Getenv("PATH")
 	agent.Env = append(os.Environ(), "PATH="+path, "VMCTL_JAIL_PATHS="+h.binDir()+":"+h.traceDir(), fmt.Sprint("VMCTL_JAIL=", !h.NoJail))
-	return h.LaunchCommand(agent)
+	return h.StartCommandAsAgent(agent)
 }
 
-// Upgrade selects the vmctl binary for the next start of the host's agent.
-func (h *Host) Upgrade(binary string) { h.binary = binary }
+// SetAgentBinary selects the vmctl binary for the next start of the host's agent.
+func (h *Host) SetAgentBinary(binary string) { h.binary = binary }
 
-// LaunchCommand starts a command as the host's agent. The command must enter the host's network
+// StartCommandAsAgent starts a command as the host's agent. The command must enter the host's network
 // namespace itself, or a power cut will not kill it.
-func (h *Host) LaunchCommand(agent *exec.Cmd) error {
-	log, err := os.OpenFile(h.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+func (h *Host) StartCommandAsAgent(agent *exec.Cmd) error {
+	log, err := os.OpenFile(h.AgentLogPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
@@ -126,10 +126,10 @@ func (h *Host) LaunchCommand(agent *exec.Cmd) error {
 // binDir returns the directory of the host's own programs, which comes first in its PATH.
 func (h *Host) binDir() string { return h.dir + "-bin" }
 
-// Install installs a bash script on the host under a program's name. As in a package upgrade, the
+// InstallScript installs a bash script on the host under a program's name. As in a package upgrade, the
 // file is replaced atomically and running processes keep the old one.
-func (h *Host) Install(name, script string) error {
-	path := filepath.Join(h.binDir(), name)
+func (h *Host) InstallScript(programName, script string) error {
+	path := filepath.Join(h.binDir(), programName)
 	if err := os.MkdirAll(h.binDir(), 0o755); err != nil {
 		return err
 	}
@@ -139,23 +139,23 @@ func (h *Host) Install(name, script string) error {
 	return os.Rename(path+".new", path)
 }
 
-// Configure replaces the agent's config file. It takes effect at the agent's next start.
-func (h *Host) Configure(text string) error {
+// WriteAgentConfig replaces the agent's config file. It takes effect at the agent's next start.
+func (h *Host) WriteAgentConfig(yaml string) error {
 	h.config = h.dir + ".yaml"
-	return os.WriteFile(h.config, []byte(text), 0o600)
+	return os.WriteFile(h.config, []byte(yaml), 0o600)
 }
 
-// AppendConfig appends text to the agent's existing config file.
-func (h *Host) AppendConfig(text string) error {
+// AppendAgentConfig appends text to the agent's existing config file.
+func (h *Host) AppendAgentConfig(yaml string) error {
 	before, err := os.ReadFile(h.config)
 	if err != nil {
 		return err
 	}
-	return h.Configure(string(before) + text)
+	return h.WriteAgentConfig(string(before) + yaml)
 }
 
-// Namespace returns the name of the host's network namespace, which survives a power cut.
-func (h *Host) Namespace() string { return h.ns }
+// NetNamespace returns the name of the host's network namespace, which survives a power cut.
+func (h *Host) NetNamespace() string { return h.ns }
 
 // AgentExited returns a channel that is closed when the most recently started agent has exited.
 func (h *Host) AgentExited() <-chan struct{} { return h.exited }
@@ -169,8 +169,8 @@ func (h *Host) checkServing() error {
 	return err
 }
 
-// Agent returns the agent's process.
-func (h *Host) Agent() *os.Process { return h.agent.Process }
+// AgentProcess returns the agent's process.
+func (h *Host) AgentProcess() *os.Process { return h.agent.Process }
 
 // KillAgent sends SIGKILL to the agent and waits until it has exited. Guests keep running.
 func (h *Host) KillAgent() error {
@@ -179,8 +179,8 @@ func (h *Host) KillAgent() error {
 	return err
 }
 
-// Signal sends a signal to the agent.
-func (h *Host) Signal(s syscall.Signal) error { return h.agent.Process.Signal(s) }
+// SignalAgent sends a signal to the agent.
+func (h *Host) SignalAgent(s syscall.Signal) error { return h.agent.Process.Signal(s) }
 
 // PowerCut kills every process of the host and takes its link down at the same time. The RAM and
 // runtime directories are cleared, as by a reboot.
@@ -220,7 +220,7 @@ func (h *Host) kill(ctx context.Context) (failed error) {
 // because the taps of a QEMU that just exited may disappear concurrently.
 func (h *Host) dropTaps(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
-		taps, err := h.Taps(ctx)
+		taps, err := h.TapDevices(ctx)
 		for _, tap := range taps {
 			err = errors.Join(err, h.runInNamespace(ctx, "ip", "link", "del", tap))
 		}
@@ -246,21 +246,21 @@ func (h *Host) dropServicePorts(ctx context.Context) error {
 
 // ActiveQEMUPID returns the PID of the guest's QEMU on this host, or 0 if there is none or it is a
 // standby.
-func (h *Host) ActiveQEMUPID(ctx context.Context, uuid string) int {
-	if h.HasStandby(ctx, uuid) {
+func (h *Host) ActiveQEMUPID(ctx context.Context, guestUUID string) int {
+	if h.HasStandbyQEMU(ctx, guestUUID) {
 		return 0
 	}
-	return h.QEMUPID(ctx, uuid)
+	return h.QEMUPID(ctx, guestUUID)
 }
 
 // QEMUPID returns the PID of the guest's QEMU on this host, even if it is a standby, or 0 if there
 // is none.
-func (h *Host) QEMUPID(_ context.Context, uuid string) int {
+func (h *Host) QEMUPID(_ context.Context, guestUUID string) int {
 	pids, err := h.pids(nil)
 	if err != nil {
 		return 0
 	}
-	return h.findQEMU(pids, uuid)
+	return h.findQEMU(pids, guestUUID)
 }
 
 func (h *Host) findQEMU(pids []int, uuid string) int {
@@ -273,10 +273,10 @@ func (h *Host) findQEMU(pids []int, uuid string) int {
 	return 0
 }
 
-// CLI runs vmctl against the host's agent and returns its standard output. An error includes the
+// RunVmctl runs vmctl against the host's agent and returns its standard output. An error includes the
 // standard error output.
-func (h *Host) CLI(ctx context.Context, args ...string) (stdout string, err error) {
-	cmd := exec.CommandContext(ctx, h.lab.Binary, append([]string{"--socket", h.Socket()}, args...)...)
+func (h *Host) RunVmctl(ctx context.Context, args ...string) (stdout string, err error) {
+	cmd := exec.CommandContext(ctx, h.lab.Binary, append([]string{"--socket", h.APISocket()}, args...)...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -286,8 +286,8 @@ func (h *Host) CLI(ctx context.Context, args ...string) (stdout string, err erro
 	return string(out), nil
 }
 
-// VmctlInNamespace runs vmctl in the host's network namespace, for example to start a second agent.
-func (h *Host) VmctlInNamespace(ctx context.Context, args ...string) error {
+// RunVmctlInNetNamespace runs vmctl in the host's network namespace, for example to start a second agent.
+func (h *Host) RunVmctlInNetNamespace(ctx context.Context, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	return h.runInNamespace(ctx, append([]string{h.lab.Binary}, args...)...)

@@ -15,17 +15,17 @@ fi
 exec QEMU "$@"
 `
 
-// InstallSwitchableQEMU installs a QEMU wrapper that SetIncompatibleQEMU can make unable to load
+// InstallIncompatibleQEMUToggle installs a QEMU wrapper that SetIncompatibleQEMU can make unable to load
 // the other host's device state.
-func (h *Host) InstallSwitchableQEMU() error {
-	return h.Install(filepath.Base(h.DefaultQEMU()), strings.Replace(switchableQEMUScript, "QEMU", h.DefaultQEMU(), 1))
+func (h *Host) InstallIncompatibleQEMUToggle() error {
+	return h.InstallScript(filepath.Base(h.DefaultQEMUPath()), strings.Replace(switchableQEMUScript, "QEMU", h.DefaultQEMUPath(), 1))
 }
 
 // SetIncompatibleQEMU sets whether the host's QEMU is unable to load the other host's device state.
-// It requires InstallSwitchableQEMU, and takes effect when the next QEMU starts.
-func (h *Host) SetIncompatibleQEMU(on bool) error {
-	flagFile := filepath.Join(h.binDir(), filepath.Base(h.DefaultQEMU())) + ".another"
-	if on {
+// It requires InstallIncompatibleQEMUToggle, and takes effect when the next QEMU starts.
+func (h *Host) SetIncompatibleQEMU(incompatible bool) error {
+	flagFile := filepath.Join(h.binDir(), filepath.Base(h.DefaultQEMUPath())) + ".another"
+	if incompatible {
 		return os.WriteFile(flagFile, nil, 0o600)
 	}
 	return os.Remove(flagFile)

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Tail returns the last lines of a file, or the error text if the file cannot be read.
-func Tail(path string, lines int) string {
+// TailFile returns the last lines of a file, or the error text if the file cannot be read.
+func TailFile(path string, lines int) string {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return err.Error() + "\n"

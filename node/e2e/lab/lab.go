@@ -39,12 +39,12 @@ type Lab struct {
 }
 
 // New creates a lab's network with all hosts powered off. The hosts run the given vmctl binary.
-func New(ctx context.Context, binary string, log func(string, ...any)) (_ *Lab, err error) {
+func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (_ *Lab, err error) {
 	id := make([]byte, 3)
 	if _, err := rand.Read(id); err != nil {
 		return nil, err
 	}
-	l := &Lab{ID: "vl" + hex.EncodeToString(id), Binary: binary, Log: log}
+	l := &Lab{ID: "vl" + hex.EncodeToString(id), Binary: vmctlPath, Log: log}
 	if l.Dir, err = os.MkdirTemp("", l.ID+"-"); err != nil {
 		return nil, err
 	}
@@ -150,14 +150,14 @@ func (l *Lab) FormCluster(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, err := l.A.CLI(ctx, "cluster", "init", "lab"); err != nil {
+	if _, err := l.A.RunVmctl(ctx, "cluster", "init", "lab"); err != nil {
 		return err
 	}
-	token, err := l.A.CLI(ctx, "cluster", "token")
+	token, err := l.A.RunVmctl(ctx, "cluster", "token")
 	if err != nil {
 		return err
 	}
-	if _, err := l.B.CLI(ctx, "cluster", "join", l.A.Addr+":7440", "--token", strings.TrimSpace(token)); err != nil {
+	if _, err := l.B.RunVmctl(ctx, "cluster", "join", l.A.Addr+":7440", "--token", strings.TrimSpace(token)); err != nil {
 		return err
 	}
 	return l.AddWitness(ctx)
@@ -165,11 +165,11 @@ func (l *Lab) FormCluster(ctx context.Context) error {
 
 // AddWitness makes w the cluster's witness.
 func (l *Lab) AddWitness(ctx context.Context) error {
-	token, err := l.W.CLI(ctx, "witness", "token", "--state-dir", l.W.dir)
+	token, err := l.W.RunVmctl(ctx, "witness", "token", "--state-dir", l.W.dir)
 	if err != nil {
 		return err
 	}
-	_, err = l.A.CLI(ctx, "witness", "add", fmt.Sprintf("%s:%d", l.W.Addr, witnessPort), "--token", strings.TrimSpace(token))
+	_, err = l.A.RunVmctl(ctx, "witness", "add", fmt.Sprintf("%s:%d", l.W.Addr, witnessPort), "--token", strings.TrimSpace(token))
 	return err
 }
 
@@ -178,12 +178,12 @@ func (l *Lab) Partition(ctx context.Context, x, y *Host) error {
 	return errors.Join(x.dropFrom(ctx, y), y.dropFrom(ctx, x))
 }
 
-// Heal removes all partitions and bandwidth limits, frees the space taken by FillDisk and FillRAM,
+// HealFaults removes all partitions and bandwidth limits, frees the space taken by FillStateDir and FillRAMDir,
 // and brings all links up.
-func (l *Lab) Heal(ctx context.Context) error {
+func (l *Lab) HealFaults(ctx context.Context) error {
 	var failed error
 	for _, h := range l.hosts() {
-		failed = errors.Join(failed, h.runInNamespace(ctx, "nft", "flush", "ruleset"), h.setLink(ctx, "up"), h.RemoveBandwidthLimit(ctx), h.RemoveBallast())
+		failed = errors.Join(failed, h.runInNamespace(ctx, "nft", "flush", "ruleset"), h.setLink(ctx, "up"), h.RemoveBandwidthLimit(ctx), h.RemoveFillerFiles())
 	}
 	return failed
 }

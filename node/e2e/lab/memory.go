@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// MemoryUsage returns the anonymous and shared resident memory of a process plus the page cache
+// ResidentAndCachedBytes returns the anonymous and shared resident memory of a process plus the page cache
 // used by the given file, in bytes. It does not rely on cgroup accounting.
-func MemoryUsage(pid int, path string) (used int64, err error) {
+func ResidentAndCachedBytes(pid int, cachedFile string) (used int64, err error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
@@ -23,9 +23,9 @@ func MemoryUsage(pid int, path string) (used int64, err error) {
 		}
 		used += kilobytes << 10
 	}
-	out, err := exec.Command("fincore", "--bytes", "--noheadings", "--output", "RES", path).Output()
+	out, err := exec.Command("fincore", "--bytes", "--noheadings", "--output", "RES", cachedFile).Output()
 	if err != nil {
-		return 0, fmt.Errorf("ask what is cached of %s: %w", path, err)
+		return 0, fmt.Errorf("ask what is cached of %s: %w", cachedFile, err)
 	}
 	cached, err := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)
 	return used + cached, err

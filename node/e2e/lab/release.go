@@ -10,30 +10,30 @@ import (
 	"path/filepath"
 )
 
-// Release is the commit of a released version. Later versions must open its stored data and
+// ReleaseCommit is the commit of a released version. Later versions must open its stored data and
 // interoperate with it as a peer.
-type Release string
+type ReleaseCommit string
 
 // The released versions, oldest first.
 const (
-	FirstRelease  Release = "a99b0c0"
-	LatestRelease Release = "74ae0454"
+	FirstRelease  ReleaseCommit = "a99b0c0"
+	LatestRelease ReleaseCommit = "74ae0454"
 )
 
-// Binary builds the release's vmctl from the Git history in repoRoot, and caches it there.
-func (r Release) Binary(ctx context.Context, root string) (path string, err error) {
-	return r.build(ctx, root, "vmctl", `CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$4" .`)
+// BuildVmctl builds the release's vmctl from the Git history in repoRoot, and caches it there.
+func (r ReleaseCommit) BuildVmctl(ctx context.Context, repoRoot string) (path string, err error) {
+	return r.build(ctx, repoRoot, "vmctl", `CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$4" .`)
 }
 
-// Package builds the release's Debian package.
-func (r Release) Package(ctx context.Context, root string) (path string, err error) {
-	return r.build(ctx, root, "vmctl.deb", `ln -s "$1/.cache" .cache && go run ./packaging/package/build -version 0.1.0 -out out &&
+// BuildDeb builds the release's Debian package.
+func (r ReleaseCommit) BuildDeb(ctx context.Context, repoRoot string) (path string, err error) {
+	return r.build(ctx, repoRoot, "vmctl.deb", `ln -s "$1/.cache" .cache && go run ./packaging/package/build -version 0.1.0 -out out &&
 		cp out/vmctl_0.1.0_amd64.deb "$4"`)
 }
 
-// File returns a file of the release's sources.
-func (r Release) File(ctx context.Context, root, path string) ([]byte, error) {
-	out, err := exec.CommandContext(ctx, "git", "-C", root, "show", string(r)+":"+path).Output()
+// ReadSourceFile returns a file of the release's sources.
+func (r ReleaseCommit) ReadSourceFile(ctx context.Context, repoRoot, path string) ([]byte, error) {
+	out, err := exec.CommandContext(ctx, "git", "-C", repoRoot, "show", string(r)+":"+path).Output()
 	if err != nil {
 		return nil, fmt.Errorf("read %s of release %s: %w; %s", path, r, err, needsHistory)
 	}
@@ -44,7 +44,7 @@ const needsHistory = "the tests need a clone with its history (git fetch --unsha
 
 // build runs script in a copy of the release's sources, unless the result is cached. The script
 // must write the file $4.
-func (r Release) build(ctx context.Context, root, name, script string) (string, error) {
+func (r ReleaseCommit) build(ctx context.Context, root, name, script string) (string, error) {
 	root, err := filepath.Abs(root)
 	if err != nil {
 		return "", err

@@ -9,14 +9,14 @@ import (
 	"net"
 )
 
-// Screen is a screenshot of a guest, row by row at 32 bits per pixel.
-type Screen struct {
+// Screenshot is a screenshot of a guest, row by row at 32 bits per pixel.
+type Screenshot struct {
 	Width, Height int
 	Pixels        []byte
 }
 
 // ColourCount returns the number of distinct colours on the screen.
-func (s Screen) ColourCount() int {
+func (s Screenshot) ColourCount() int {
 	seen := map[[4]byte]bool{}
 	for at := 0; at+4 <= len(s.Pixels); at += 4 {
 		seen[[4]byte(s.Pixels[at:])] = true
@@ -26,9 +26,9 @@ func (s Screen) ColourCount() int {
 
 // CaptureScreen connects to a VNC socket as a viewer and reads the whole framebuffer (RFC 6143, no
 // authentication, raw encoding).
-func CaptureScreen(ctx context.Context, socket string) (s Screen, err error) {
+func CaptureScreen(ctx context.Context, vncSocket string) (s Screenshot, err error) {
 	var dialer net.Dialer
-	conn, err := dialer.DialContext(ctx, "unix", socket)
+	conn, err := dialer.DialContext(ctx, "unix", vncSocket)
 	if err != nil {
 		return s, err
 	}
@@ -40,7 +40,7 @@ func CaptureScreen(ctx context.Context, socket string) (s Screen, err error) {
 	return s, err
 }
 
-func readScreen(conn net.Conn) (s Screen, err error) {
+func readScreen(conn net.Conn) (s Screenshot, err error) {
 	read := func(n int) []byte {
 		data := make([]byte, n)
 		if err == nil {

@@ -12,30 +12,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Shell is a test guest that runs no workload, only a shell on its serial console.
-type Shell struct {
+// ShellGuest is a test guest that runs no workload, only a shell on its serial console.
+type ShellGuest struct {
 	Host       *Host // where the guest runs
 	Name, UUID string
 }
 
-// NewShell creates and starts a guest that runs only a shell, and waits for its prompt. The guest
+// StartShellGuest creates and starts a guest that runs only a shell, and waits for its prompt. The guest
 // has the NICs that the `vmctl vm create` flags give it, and the first NIC gets address.
-func NewShell(ctx context.Context, h *Host, name, address string, files GuestFiles, flags ...string) (*Shell, error) {
-	cmdline := strings.Replace(KernelCmdline(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
+func StartShellGuest(ctx context.Context, h *Host, name, address string, files GuestFiles, createFlags ...string) (*ShellGuest, error) {
+	cmdline := strings.Replace(GuestKernelCmdline(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
 	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", cmdline, "--start"}
-	if _, err := h.CLI(ctx, append(args, flags...)...); err != nil {
+	if _, err := h.RunVmctl(ctx, append(args, createFlags...)...); err != nil {
 		return nil, err
 	}
 	v, err := h.API().VM(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	s := &Shell{h, name, v.UUID}
+	s := &ShellGuest{h, name, v.UUID}
 	_, err = s.waitForOutputBetween(ctx, "", "ready> ")
 	return s, err
 }
 
-func (s *Shell) waitForOutputBetween(ctx context.Context, first, last string) (output string, err error) {
+func (s *ShellGuest) waitForOutputBetween(ctx context.Context, first, last string) (output string, err error) {
 	err = Eventually(ctx, 2*time.Minute, func() error {
 		log := ReadFileFrom(filepath.Join(s.Host.StateDir(), "guests", s.UUID, "serial.log"), 0)
 		_, rest, _ := strings.Cut(string(log), first)
@@ -50,7 +50,7 @@ func (s *Shell) waitForOutputBetween(ctx context.Context, first, last string) (o
 
 // Run runs a command in the guest and returns its output, with each run of white space collapsed to
 // one space.
-func (s *Shell) Run(ctx context.Context, command string) (output string, err error) {
+func (s *ShellGuest) Run(ctx context.Context, command string) (output string, err error) {
 	var console io.ReadWriteCloser
 	if err := Eventually(ctx, 10*time.Second, func() (err error) { console, err = s.Host.API().Console(ctx, s.Name); return err }); err != nil {
 		return "", err
@@ -65,8 +65,8 @@ func (s *Shell) Run(ctx context.Context, command string) (output string, err err
 	return s.waitForOutputBetween(ctx, mark+"[", mark+"]")
 }
 
-// Expect repeats a command, for up to a minute, until its output equals want.
-func (s *Shell) Expect(ctx context.Context, command, want string) error {
+// WaitForOutput repeats a command, for up to a minute, until its output equals want.
+func (s *ShellGuest) WaitForOutput(ctx context.Context, command, want string) error {
 	return Eventually(ctx, time.Minute, func() error {
 		output, err := s.Run(ctx, command)
 		if err == nil && output != want {
@@ -76,8 +76,8 @@ func (s *Shell) Expect(ctx context.Context, command, want string) error {
 	})
 }
 
-// CPUUsage returns the average number of CPUs that a process uses over the next span.
-func CPUUsage(pid int, span time.Duration) (cpus float64) {
+// MeasureCPUUsage returns the average number of CPUs that a process uses over the next span.
+func MeasureCPUUsage(pid int, span time.Duration) (cpus float64) {
 	cpuTime := func() int64 {
 		var t unix.Timespec
 		_ = unix.ClockGettime(int32(^pid<<3|2), &t) // the process's CPU clock; 0 if it has exited

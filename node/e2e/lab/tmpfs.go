@@ -9,33 +9,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MountSmallDisk mounts a tmpfs of size bytes on the host's state directory. It must be called
+// MountStateTmpfs mounts a tmpfs of size bytes on the host's state directory. It must be called
 // before the host first starts. The tmpfs survives a power cut.
-func (h *Host) MountSmallDisk(size int64) error { return h.mountSmall(h.StateDir(), size) }
+func (h *Host) MountStateTmpfs(size int64) error { return h.mountSmall(h.StateDir(), size) }
 
-// MountSmallRAM mounts a tmpfs of size bytes on the host's RAM directory. It must be called before
+// MountRAMTmpfs mounts a tmpfs of size bytes on the host's RAM directory. It must be called before
 // the host first starts. A power cut empties the tmpfs.
-func (h *Host) MountSmallRAM(size int64) error {
+func (h *Host) MountRAMTmpfs(size int64) error {
 	h.ramSize = size
 	return h.mountSmall(h.ram, size)
 }
 
-// MountHugePageRAM is MountSmallRAM with transparent huge pages, like the tmpfs that an agent
+// MountHugePageTmpfs is MountRAMTmpfs with transparent huge pages, like the tmpfs that an agent
 // mounts for itself.
-func (h *Host) MountHugePageRAM(size int64) error {
+func (h *Host) MountHugePageTmpfs(size int64) error {
 	h.hugeRAM = true
-	return h.MountSmallRAM(size)
+	return h.MountRAMTmpfs(size)
 }
 
-// MountHugePageRAM gives both hosts a tmpfs with huge pages, sized for guests with guestRAM bytes
+// MountHugePageTmpfsOnNodes gives both hosts a tmpfs with huge pages, sized for guests with guestRAM bytes
 // of RAM in total.
-func (l *Lab) MountHugePageRAM(guestRAM int64) error {
-	return errors.Join(l.A.MountHugePageRAM(2*guestRAM+1<<30), l.B.MountHugePageRAM(2*guestRAM+1<<30))
+func (l *Lab) MountHugePageTmpfsOnNodes(guestRAM int64) error {
+	return errors.Join(l.A.MountHugePageTmpfs(2*guestRAM+1<<30), l.B.MountHugePageTmpfs(2*guestRAM+1<<30))
 }
 
-// MountSmallDir mounts a tmpfs of size bytes on the subdirectory "small" of the host, for example
+// MountScratchTmpfs mounts a tmpfs of size bytes on the subdirectory "small" of the host, for example
 // as a target of disk relocation. It must be called before the host first starts.
-func MountSmallDir(h *Host, size int64) error {
+func MountScratchTmpfs(h *Host, size int64) error {
 	return h.mountSmall(filepath.Join(h.dir, "small"), size)
 }
 
@@ -64,23 +64,23 @@ func (h *Host) clearRAM() error {
 	return h.mountSmall(h.ram, h.ramSize)
 }
 
-// FillDisk uses up all free space in the tmpfs that MountSmallDisk mounted, until RemoveBallast is
+// FillStateDir uses up all free space in the tmpfs that MountStateTmpfs mounted, until RemoveFillerFiles is
 // called.
-func (h *Host) FillDisk() error { return h.fill(h.StateDir()) }
+func (h *Host) FillStateDir() error { return h.fill(h.StateDir()) }
 
-// FillRAM uses up all free space in the host's RAM directory until RemoveBallast is called.
-func (h *Host) FillRAM() error { return h.fill(h.ram) }
+// FillRAMDir uses up all free space in the host's RAM directory until RemoveFillerFiles is called.
+func (h *Host) FillRAMDir() error { return h.fill(h.ram) }
 
-// FillRAMExcept is like FillRAM but leaves the given number of bytes free.
-func (h *Host) FillRAMExcept(bytes int64) error {
-	if err := h.FillRAM(); err != nil {
+// FillRAMDirExcept is like FillRAMDir but leaves the given number of bytes free.
+func (h *Host) FillRAMDirExcept(freeBytes int64) error {
+	if err := h.FillRAMDir(); err != nil {
 		return err
 	}
 	info, err := os.Stat(ballastPath(h.ram))
 	if err != nil {
 		return err
 	}
-	return os.Truncate(ballastPath(h.ram), max(0, info.Size()-bytes))
+	return os.Truncate(ballastPath(h.ram), max(0, info.Size()-freeBytes))
 }
 
 func (h *Host) fill(dir string) error {
@@ -112,8 +112,8 @@ func (h *Host) fill(dir string) error {
 	return nil
 }
 
-// RemoveBallast frees the space taken by FillDisk and FillRAM.
-func (h *Host) RemoveBallast() error {
+// RemoveFillerFiles frees the space taken by FillStateDir and FillRAMDir.
+func (h *Host) RemoveFillerFiles() error {
 	var failed error
 	for _, dir := range []string{h.StateDir(), h.ram} {
 		if err := os.Remove(ballastPath(dir)); err != nil && !errors.Is(err, os.ErrNotExist) {

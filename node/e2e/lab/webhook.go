@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// Webhook is an HTTP server on the switch that records the hosts' notifications.
-type Webhook struct {
+// WebhookReceiver is an HTTP server on the switch that records the hosts' notifications.
+type WebhookReceiver struct {
 	server *http.Server
 	done   chan struct{}
 
@@ -25,10 +25,10 @@ type Webhook struct {
 
 const webhookPort = 9001
 
-// StartWebhook starts a Webhook and configures both nodes to notify it from the next start of their
+// StartWebhookReceiver starts a Webhook and configures both nodes to notify it from the next start of their
 // agents.
-func (l *Lab) StartWebhook() (*Webhook, error) {
-	e := &Webhook{done: make(chan struct{})}
+func (l *Lab) StartWebhookReceiver() (*WebhookReceiver, error) {
+	e := &WebhookReceiver{done: make(chan struct{})}
 	e.server = &http.Server{Handler: http.HandlerFunc(e.handle), ReadHeaderTimeout: 10 * time.Second}
 	var listener net.Listener
 	err := l.inSwitch(func() (err error) {
@@ -50,11 +50,11 @@ func (l *Lab) StartWebhook() (*Webhook, error) {
 // takes effect at the next start of their agents.
 func (l *Lab) ConfigureWebhook() error {
 	text := fmt.Sprintf("notify: [{webhook: 'http://%s:%d/'}]\n", SwitchAddr, webhookPort)
-	return errors.Join(l.A.Configure(text), l.B.Configure(text))
+	return errors.Join(l.A.WriteAgentConfig(text), l.B.WriteAgentConfig(text))
 }
 
 // handle records one notification as "node kind state".
-func (e *Webhook) handle(w http.ResponseWriter, r *http.Request) {
+func (e *WebhookReceiver) handle(w http.ResponseWriter, r *http.Request) {
 	var d struct {
 		Node, Kind, State string
 		Time              time.Time
@@ -71,13 +71,13 @@ func (e *Webhook) handle(w http.ResponseWriter, r *http.Request) {
 	e.received = append(e.received, d.Node+" "+d.Kind+" "+d.State)
 }
 
-// Count returns how often a host has sent a notification of this kind and state. The state of an
+// CountNotifications returns how often a host has sent a notification of this kind and state. The state of an
 // alarm is "on" or "off".
-func (e *Webhook) Count(h *Host, kind, state string) (n int) {
+func (e *WebhookReceiver) CountNotifications(h *Host, eventKind, alarmState string) (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, line := range e.received {
-		if line == h.Name+" "+kind+" "+state {
+		if line == h.Name+" "+eventKind+" "+alarmState {
 			n++
 		}
 	}
@@ -86,7 +86,7 @@ func (e *Webhook) Count(h *Host, kind, state string) (n int) {
 
 // ActiveAlarms returns the alarms, as "node kind", that were reported as raised and not yet as
 // cleared.
-func (e *Webhook) ActiveAlarms() (open []string) {
+func (e *WebhookReceiver) ActiveAlarms() (open []string) {
 	on := map[string]bool{}
 	for _, line := range e.Notifications() {
 		if alarm, ok := strings.CutSuffix(line, " on"); ok {
@@ -100,21 +100,21 @@ func (e *Webhook) ActiveAlarms() (open []string) {
 
 // Reset discards the recorded notifications. Notifications of earlier events that arrive later are
 // ignored too, because agents delay repeated events.
-func (e *Webhook) Reset() {
+func (e *WebhookReceiver) Reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.since, e.received = time.Now(), nil
 }
 
 // Notifications returns all recorded notifications in order, as "node kind state".
-func (e *Webhook) Notifications() []string {
+func (e *WebhookReceiver) Notifications() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return slices.Clone(e.received)
 }
 
 // Close stops the server.
-func (e *Webhook) Close() {
+func (e *WebhookReceiver) Close() {
 	_ = e.server.Close()
 	<-e.done
 }

@@ -47,24 +47,24 @@ func NewFixture(t *testing.T, db *store.DB) *Fixture {
 	return d
 }
 
-// Kinds lists the active alarms as "guest/kind", or as "kind" for node alarms.
-func (d *Fixture) Kinds() (list []string) {
+// ActiveAlarmKinds lists the active alarms as "guest/kind", or as "kind" for node alarms.
+func (d *Fixture) ActiveAlarmKinds() (list []string) {
 	for _, a := range d.Alarms.List() {
 		list = append(list, strings.TrimPrefix(a.VM+"/", "/")+a.Kind)
 	}
 	return list
 }
 
-// Want checks the active alarms, and the notifications sent since the previous call.
-func (d *Fixture) Want(t *testing.T, step string, kinds, notified []string) {
+// WantAlarmsAndNotifications checks the active alarms, and the notifications sent since the previous call.
+func (d *Fixture) WantAlarmsAndNotifications(t *testing.T, stepName string, activeAlarms, notifications []string) {
 	t.Helper()
-	if got := d.Kinds(); !slices.Equal(got, kinds) {
-		t.Errorf("%s: active alarms are %q, want %q", step, got, kinds)
+	if got := d.ActiveAlarmKinds(); !slices.Equal(got, activeAlarms) {
+		t.Errorf("%s: active alarms are %q, want %q", stepName, got, activeAlarms)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !slices.Equal(d.Notified, notified) {
-		t.Errorf("%s: notifications were %q, want %q", step, d.Notified, notified)
+	if !slices.Equal(d.Notified, notifications) {
+		t.Errorf("%s: notifications were %q, want %q", stepName, d.Notified, notifications)
 	}
 	d.Notified = nil
 }

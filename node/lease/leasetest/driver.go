@@ -11,9 +11,9 @@ import (
 	"vmctl/store"
 )
 
-// New runs the lease state machine of the named node until the test ends. Its decisions about
+// StartDriver runs the lease state machine of the named node until the test ends. Its decisions about
 // guests and its outgoing messages are discarded.
-func New(t *testing.T, db *store.DB, self string, cluster ha.Cluster) *lease.Driver {
+func StartDriver(t *testing.T, db *store.DB, selfName string, cluster ha.ClusterConfig) *lease.Driver {
 	t.Helper()
 	err := db.Update(func(tx *store.Tx) error {
 		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, cluster)
@@ -23,17 +23,17 @@ func New(t *testing.T, db *store.DB, self string, cluster ha.Cluster) *lease.Dri
 		t.Fatal(err)
 	}
 	d := lease.NewDriver(db, slog.New(slog.DiscardHandler))
-	if _, err := d.Load(self, 1); err != nil {
+	if _, err := d.Load(selfName, 1); err != nil {
 		t.Fatal(err)
 	}
-	d.Guests, d.OnNotice, d.Send, d.OnClusterChange = noGuests{}, func(ha.Action) {}, func(ha.NodeID, ha.Message) {}, func(ha.Cluster) {}
+	d.Guests, d.OnNotice, d.Send, d.OnClusterChange = noGuests{}, func(ha.Action) {}, func(ha.NodeID, ha.Message) {}, func(ha.ClusterConfig) {}
 	t.Cleanup(task.Start(t.Context(), d.Run))
 	return d
 }
 
 type noGuests struct{}
 
-func (noGuests) SetOwner(ha.Record)                           {}
+func (noGuests) SetOwner(ha.GuestRecord)                      {}
 func (noGuests) Renew(ha.Renew)                               {}
 func (noGuests) TakeOver(ha.TakeOver)                         {}
 func (noGuests) Yield(ha.Yield)                               {}

@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Main runs a package's tests, or acts as a guard when the test binary is started as one.
-func Main(m *testing.M) {
+// MainOrGuard runs a package's tests, or acts as a guard when the test binary is started as one.
+func MainOrGuard(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		if err := guard.Main(context.Background(), os.Args[2], slog.New(slog.DiscardHandler)); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -23,15 +23,15 @@ func Main(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// Guard starts a guard that supervises an idle dummy process until the test ends.
-func Guard(t *testing.T, launch guard.Launch) *guard.Client {
+// StartGuard starts a guard that supervises an idle dummy process until the test ends.
+func StartGuard(t *testing.T, launch guard.LaunchConfig) *guard.Client {
 	t.Helper()
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	launch.Guest, launch.Argv = guard.Guest{Name: "web", UUID: "u"}, []string{"sleep", "600"}
-	var session guard.SessionLauncher
+	launch.Guest, launch.Argv = guard.GuestIdentity{Name: "web", UUID: "u"}, []string{"sleep", "600"}
+	var session guard.SetsidLauncher
 	client, err := guard.Start(t.Context(), exe, launch, &session)
 	if err != nil {
 		t.Fatal(err)
@@ -39,14 +39,14 @@ func Guard(t *testing.T, launch guard.Launch) *guard.Client {
 	t.Cleanup(func() {
 		_ = client.KillNow()
 		_ = client.Close()
-		session.Wait()
+		session.WaitForChildren()
 	})
 	return client
 }
 
-// Dir creates a temporary directory with a path short enough for Unix sockets, and returns a
+// ShortTempDir creates a temporary directory with a path short enough for Unix sockets, and returns a
 // function that builds paths in it.
-func Dir(t *testing.T) (path func(name string) string) {
+func ShortTempDir(t *testing.T) (path func(name string) string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "g")
 	if err != nil {

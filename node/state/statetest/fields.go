@@ -12,9 +12,9 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// Fields mirrors private fields of state.State, so that a test can begin in any state without the
+// StateFields mirrors private fields of state.State, so that a test can begin in any state without the
 // lease core, the database writes and the QEMU process that lead there.
-type Fields struct {
+type StateFields struct {
 	Record      records.Guest
 	Local       records.LocalState
 	Owner       ha.NodeID
@@ -24,28 +24,28 @@ type Fields struct {
 	Failover    *ha.TakeOver
 	Detached    bool
 	Attached    bool
-	Plan        *scheduler.Start
+	Plan        *scheduler.AttemptStart
 	Machine     *state.Machine
 	Protector   *checkpoint.Protector
 	Replica     *checkpoint.Replica
 	Probed      bool
 	Starting    bool
 	Failure     string
-	Phase       state.Phase
+	Phase       state.ReplicationPhase
 	Reason      string
 	MeasuringFT bool
 	ImageSize   int64
-	Standby     records.Standby
+	Standby     records.StandbyStatus
 }
 
 // State returns a state with the given fields.
-func (f Fields) State() (s state.State) {
+func (f StateFields) State() (s state.State) {
 	f.pair(&s, func(mirror, field reflect.Value) { field.Set(mirror) })
 	return s
 }
 
 // pair calls do for each field of f and the field of s that it mirrors.
-func (f *Fields) pair(s *state.State, do func(mirror, field reflect.Value)) {
+func (f *StateFields) pair(s *state.State, do func(mirror, field reflect.Value)) {
 	mirrors, fields := reflect.ValueOf(f).Elem(), reflect.ValueOf(s).Elem()
 	for i := range mirrors.NumField() {
 		name := mirrors.Type().Field(i).Name
@@ -54,23 +54,23 @@ func (f *Fields) pair(s *state.State, do func(mirror, field reflect.Value)) {
 	}
 }
 
-// Holder is a *state.Guest or a type that embeds one.
-type Holder interface {
+// StateHolder is a *state.Guest or a type that embeds one.
+type StateHolder interface {
 	Await(context.Context, func(*state.State) bool) error
-	Wake()
+	WakeWaiters()
 }
 
-// Set changes the guest's state in memory and wakes all waiters.
-func Set(g Holder, change func(*Fields)) {
-	SetQuietly(g, change)
-	g.Wake()
+// SetState changes the guest's state in memory and wakes all waiters.
+func SetState(g StateHolder, change func(*StateFields)) {
+	SetStateWithoutWaking(g, change)
+	g.WakeWaiters()
 }
 
-// SetQuietly changes the guest's state in memory without waking waiters. It calls change under the
+// SetStateWithoutWaking changes the guest's state in memory without waking waiters. It calls change under the
 // guest's lock.
-func SetQuietly(g Holder, change func(*Fields)) {
+func SetStateWithoutWaking(g StateHolder, change func(*StateFields)) {
 	_ = g.Await(context.Background(), func(s *state.State) bool {
-		var f Fields
+		var f StateFields
 		f.pair(s, func(mirror, field reflect.Value) { mirror.Set(field) })
 		change(&f)
 		f.pair(s, func(mirror, field reflect.Value) { field.Set(mirror) })

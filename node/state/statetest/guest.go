@@ -20,17 +20,17 @@ const ID = "11111111-2222-4333-8444-555555555555"
 type Guest struct {
 	*state.Guest
 	Desk *eventstest.Fixture
-	Host state.Host
+	Host state.NodeDeps
 }
 
-// New returns a Guest that owner owns at epoch 1.
-func New(t *testing.T, owner ha.NodeID) *Guest {
+// NewGuest returns a Guest that owner owns at epoch 1.
+func NewGuest(t *testing.T, owner ha.NodeID) *Guest {
 	t.Helper()
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	g := &Guest{Desk: eventstest.NewFixture(t, db)}
-	g.Host = state.Host{
+	g.Host = state.NodeDeps{
 		Name: "a", DB: db, Log: slog.New(slog.DiscardHandler), OnRecordWritten: func() {},
 		Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 	}
@@ -42,16 +42,16 @@ func New(t *testing.T, owner ha.NodeID) *Guest {
 
 // SetLocal sets the guest's local state in memory, as if a previous agent had left it.
 func (g *Guest) SetLocal(local records.LocalState) {
-	Set(g, func(s *Fields) { s.Local = local })
+	SetState(g, func(s *StateFields) { s.Local = local })
 }
 
 // SetDisks sets the disks of the guest's spec.
 func (g *Guest) SetDisks(disks ...vm.Disk) {
-	Set(g, func(s *Fields) { s.Record.Spec.Disks = disks })
+	SetState(g, func(s *StateFields) { s.Record.Spec.Disks = disks })
 }
 
-// Core is a fake lease core that only records events.
-type Core struct{ Events []ha.Event }
+// FakeLeaseCore is a fake lease core that only records events.
+type FakeLeaseCore struct{ Events []ha.Event }
 
-// Submit implements state.EventSink.
-func (c *Core) Submit(event ha.Event) { c.Events = append(c.Events, event) }
+// Submit implements state.LeaseEventSink.
+func (c *FakeLeaseCore) Submit(event ha.Event) { c.Events = append(c.Events, event) }

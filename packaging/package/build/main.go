@@ -24,11 +24,11 @@ func main() {
 }
 
 func run(ctx context.Context, version, out string) error {
-	root, err := packages.FindRoot()
+	root, err := packages.FindModuleRoot()
 	if err != nil {
 		return err
 	}
-	built, err := packages.Build(ctx, packages.Options{Root: root, Version: version, Out: out, Log: os.Stderr})
+	built, err := packages.Build(ctx, packages.BuildOptions{Root: root, Version: version, Out: out, Log: os.Stderr})
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ type dirtyConfig struct {
 // argument.
 func (b *generator) dirty(memory int, o dirtyConfig) error {
 	if b.writer == nil {
-		b.writer = &dirtier{memory: work.AlignedBuffer(max(memory, work.PageSize) / work.PageSize * work.PageSize), configs: make(chan dirtyConfig)}
+		b.writer = &dirtier{memory: work.PageAlignedBuffer(max(memory, work.PageSize) / work.PageSize * work.PageSize), configs: make(chan dirtyConfig)}
 		for at := 0; at < len(b.writer.memory); at += work.PageSize {
 			b.writer.fillPage(at)
 		}

@@ -18,15 +18,15 @@ func main() {
 	}
 }
 
-// Result is the JSON response to a load request.
-type Result struct {
+// loadResult is the JSON response to a load request.
+type loadResult struct {
 	Took []float64 `json:"took"` // latency of each operation in microseconds, by the guest's clock
 }
 
 func run() error {
 	b := &generator{}
 	mux := http.NewServeMux()
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { respond(w, Result{}, nil) })
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { respond(w, loadResult{}, nil) })
 	mux.HandleFunc("/write", func(w http.ResponseWriter, r *http.Request) {
 		result, err := b.write(intParam(r, "size"), intParam(r, "depth"), r.FormValue("random") == "true", durationParam(r))
 		respond(w, result, err)
@@ -36,10 +36,10 @@ func run() error {
 		respond(w, result, err)
 	})
 	mux.HandleFunc("/dirty", func(w http.ResponseWriter, r *http.Request) {
-		respond(w, Result{}, b.dirty(intParam(r, "memory"), dirtyConfig{intParam(r, "rate"), intParam(r, "together")}))
+		respond(w, loadResult{}, b.dirty(intParam(r, "memory"), dirtyConfig{intParam(r, "rate"), intParam(r, "together")}))
 	})
 	mux.HandleFunc("/talk", func(w http.ResponseWriter, r *http.Request) {
-		respond(w, Result{}, startDatagrams(r.FormValue("to"), intParam(r, "rate")))
+		respond(w, loadResult{}, startDatagrams(r.FormValue("to"), intParam(r, "rate")))
 	})
 	mux.HandleFunc("/poweroff", func(w http.ResponseWriter, _ *http.Request) { _ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) })
 	return http.ListenAndServe(":80", mux)
@@ -62,7 +62,7 @@ func durationParam(r *http.Request) time.Duration {
 	return time.Duration(s * float64(time.Second))
 }
 
-func respond(w http.ResponseWriter, result Result, err error) {
+func respond(w http.ResponseWriter, result loadResult, err error) {
 	if err != nil {
 		fmt.Println("burden:", err)
 		http.Error(w, err.Error(), http.StatusInternalServerError)

@@ -67,7 +67,7 @@ func (s *sqlite) do(statements, sentinel string) error {
 
 // transactions commits transactions sequentially for span. Each inserts a row into one table and
 // updates a random row in another.
-func (b *generator) transactions(span time.Duration) (result Result, err error) {
+func (b *generator) transactions(span time.Duration) (result loadResult, err error) {
 	if b.sqlite == nil {
 		if b.sqlite, err = openSQLite(); err != nil {
 			return result, err

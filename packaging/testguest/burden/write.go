@@ -16,19 +16,19 @@ import (
 const disk = "/dev/vdb"
 
 // write issues direct, synchronous writes of size bytes at the given queue depth for span.
-func (b *generator) write(size, depth int, random bool, span time.Duration) (Result, error) {
+func (b *generator) write(size, depth int, random bool, span time.Duration) (loadResult, error) {
 	file, err := os.OpenFile(disk, os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, 0)
 	if err != nil {
-		return Result{}, err
+		return loadResult{}, err
 	}
 	defer file.Close()
 	end, err := file.Seek(0, 2)
 	if err != nil || size <= 0 || depth <= 0 || int64(size) > end {
-		return Result{}, errors.Join(errors.New("size or depth makes no sense"), err)
+		return loadResult{}, errors.Join(errors.New("size or depth makes no sense"), err)
 	}
 	slots := end / int64(size)
 	var mu sync.Mutex
-	var result Result
+	var result loadResult
 	next := int64(0)
 	nextOffset := func(took time.Duration) int64 {
 		mu.Lock()
@@ -46,7 +46,7 @@ func (b *generator) write(size, depth int, random bool, span time.Duration) (Res
 	began := time.Now()
 	for range depth {
 		writers.Go(func() {
-			content := work.AlignedBuffer(size)
+			content := work.PageAlignedBuffer(size)
 			for i := range content {
 				content[i] = byte(rand.Uint32())
 			}

@@ -29,7 +29,7 @@ func main() {
 	case len(os.Args) == 3 && os.Args[1] == "guard":
 		err = guard.Main(ctx, os.Args[2], log)
 	case len(os.Args) == 2 && os.Args[1] == "watchdog":
-		err = watchdog.Main(ctx, watchdog.Config{Device: device, Socket: socket, StopTimeout: 300 * time.Millisecond, Open: watchdog.Open, Log: log})
+		err = watchdog.RunDaemon(ctx, watchdog.DaemonConfig{Device: device, Socket: socket, StopTimeout: 300 * time.Millisecond, Open: watchdog.OpenAndArm, Log: log})
 	default:
 		err = runSteps(ctx)
 	}
@@ -42,7 +42,7 @@ func main() {
 func report(format string, args ...any) { fmt.Printf("trial: "+format+"\n", args...) }
 
 func runSteps(ctx context.Context) error {
-	report("device %+v", watchdog.Inspect(device))
+	report("device %+v", watchdog.InspectDevice(device))
 	daemon := exec.Command("/proc/self/exe", "watchdog")
 	daemon.Stdout, daemon.Stderr = os.Stdout, os.Stderr
 	if err := daemon.Start(); err != nil {
@@ -91,7 +91,7 @@ func testDisarm(ctx context.Context, agent *watchdog.Client) error {
 		return err
 	}
 	time.Sleep(observeTime)
-	report("disarmed for %v, active: %v", observeTime, watchdog.Inspect(device).Active)
+	report("disarmed for %v, active: %v", observeTime, watchdog.InspectDevice(device).Active)
 	return nil
 }
 
@@ -113,22 +113,22 @@ func testStuckGuard(ctx context.Context, agent *watchdog.Client) error {
 	}
 	report("guard stopped")
 	for range 200 {
-		report("alive %d ms after the deadline", (guard.Now()-s.Deadline)/1e6)
+		report("alive %d ms after the deadline", (guard.BoottimeNS()-s.Deadline)/1e6)
 		time.Sleep(50 * time.Millisecond)
 	}
 	return errors.New("the host was not reset")
 }
 
 func startGuard(ctx context.Context, agent *watchdog.Client, name string) (*guard.Client, error) {
-	guest, err := guard.Start(ctx, "/proc/self/exe", guard.Launch{
-		Guest: guard.Guest{Name: name, UUID: name}, Argv: []string{"/bin/busybox", "sleep", "600"},
+	guest, err := guard.Start(ctx, "/proc/self/exe", guard.LaunchConfig{
+		Guest: guard.GuestIdentity{Name: name, UUID: name}, Argv: []string{"/bin/busybox", "sleep", "600"},
 		ConfigPath: "/" + name + ".json", LogPath: "/" + name + ".log", Socket: "/" + name + ".sock", ExitPath: "/" + name + ".exit",
-		Epoch: 1, DeadlineNS: guard.Now() + lease,
-	}, &guard.SessionLauncher{})
+		Epoch: 1, DeadlineNS: guard.BoottimeNS() + lease,
+	}, &guard.SetsidLauncher{})
 	if err != nil {
 		return nil, err
 	}
-	if s, err := agent.Watch(ctx, guest.Launch().ConfigPath); err != nil || s.Refused != "" {
+	if s, err := agent.WatchGuard(ctx, guest.Launch().ConfigPath); err != nil || s.Refused != "" {
 		return nil, fmt.Errorf("%s, %w", s.Refused, err)
 	}
 	return guest, retry(func() error { return checkArmed(ctx, agent, true) })
@@ -136,7 +136,7 @@ func startGuard(ctx context.Context, agent *watchdog.Client, name string) (*guar
 
 func renewFor(ctx context.Context, guest *guard.Client, duration time.Duration) error {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		if err := guest.Renew(ctx, 1, guard.Now()+lease); err != nil {
+		if err := guest.Renew(ctx, 1, guard.BoottimeNS()+lease); err != nil {
 			return err
 		}
 	}

@@ -7,42 +7,42 @@ import (
 	"encoding/hex"
 )
 
-// Token identifies one boot of a guest. It is generated at startup and never restored from disk, so
+// BootToken identifies one boot of a guest. It is generated at startup and never restored from disk, so
 // a guest that presents the same token was resumed rather than rebooted.
-type Token [16]byte
+type BootToken [16]byte
 
-// NewToken returns a random token.
-func NewToken() Token {
-	var t Token
+// NewBootToken returns a random token.
+func NewBootToken() BootToken {
+	var t BootToken
 	_, _ = rand.Read(t[:]) // never fails on Linux
 	return t
 }
 
-func (t Token) String() string { return hex.EncodeToString(t[:]) }
+func (t BootToken) String() string { return hex.EncodeToString(t[:]) }
 
-// Chain is the current value of a hash chain over all steps of the workload so far.
-type Chain [sha256.Size]byte
+// ChainHash is the current value of a hash chain over all steps of the workload so far.
+type ChainHash [sha256.Size]byte
 
-func (c Chain) String() string { return hex.EncodeToString(c[:]) }
+func (c ChainHash) String() string { return hex.EncodeToString(c[:]) }
 
-// Sample is a 32-byte excerpt of the guest's memory.
-type Sample [32]byte
+// MemorySample is a 32-byte excerpt of the guest's memory.
+type MemorySample [32]byte
 
-// StartChain returns the value with which the hash chain starts after a boot. last is the chain's
+// InitialChainHash returns the value with which the hash chain starts after a boot. last is the chain's
 // value in the last record on disk, or zero if the disks are empty.
-func StartChain(last Chain, token Token) Chain {
+func InitialChainHash(last ChainHash, token BootToken) ChainHash {
 	h := sha256.New()
 	h.Write([]byte("start"))
 	h.Write(last[:])
 	h.Write(token[:])
-	return Chain(h.Sum(nil))
+	return ChainHash(h.Sum(nil))
 }
 
-// NextChain returns the value of the hash chain after one more step of the workload.
-func NextChain(previous Chain, counter uint64, sample Sample) Chain {
+// NextChainHash returns the value of the hash chain after one more step of the workload.
+func NextChainHash(previous ChainHash, stepCounter uint64, sample MemorySample) ChainHash {
 	h := sha256.New()
 	h.Write(previous[:])
-	h.Write(binary.LittleEndian.AppendUint64(nil, counter))
+	h.Write(binary.LittleEndian.AppendUint64(nil, stepCounter))
 	h.Write(sample[:])
-	return Chain(h.Sum(nil))
+	return ChainHash(h.Sum(nil))
 }

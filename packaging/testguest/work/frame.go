@@ -17,34 +17,34 @@ const (
 	FrameVLAN     = 42
 )
 
-// Frame returns the numbered Ethernet test frame of one of the FrameKinds.
-func Frame(kind string, n int, from []byte) []byte {
+// BuildEthernetFrame returns the numbered Ethernet test frame of one of the FrameKinds.
+func BuildEthernetFrame(kind string, number int, sourceMAC []byte) []byte {
 	to := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 	if kind == "multicast" {
 		to = []byte{0x01, 0x00, 0x5e, 0x01, 0x02, 0x03}
 	}
-	frame := append(to, from...)
+	frame := append(to, sourceMAC...)
 	if kind == "vlan" {
 		frame = append(frame, 0x81, 0, 0, FrameVLAN)
 	}
 	frame = binary.BigEndian.AppendUint16(frame, FrameProtocol)
-	return append(frame, FramePayload(kind, n)...)
+	return append(frame, framePayload(kind, number)...)
 }
 
-// FramePayload returns the payload of the n-th frame of a kind: the kind, the number, and filler
+// framePayload returns the payload of the n-th frame of a kind: the kind, the number, and filler
 // derived from both.
-func FramePayload(kind string, n int) []byte {
+func framePayload(kind string, n int) []byte {
 	content := binary.BigEndian.AppendUint32(append([]byte(kind), 0), uint32(n))
 	return append(content, bytes.Repeat([]byte{byte(n), byte(n >> 8), 7}, FrameKinds[kind]/3)...)
 }
 
-// FrameNumber returns the frame number in a payload built by FramePayload. ok is false if the
+// ParseFrameNumber returns the frame number in a payload built by framePayload. ok is false if the
 // payload is of another kind, truncated or corrupt.
-func FrameNumber(kind string, content []byte) (n int, ok bool) {
+func ParseFrameNumber(kind string, payload []byte) (n int, ok bool) {
 	head := append([]byte(kind), 0)
-	if !bytes.HasPrefix(content, head) || len(content) < len(head)+4 {
+	if !bytes.HasPrefix(payload, head) || len(payload) < len(head)+4 {
 		return 0, false
 	}
-	n = int(binary.BigEndian.Uint32(content[len(head):]))
-	return n, bytes.Equal(content, FramePayload(kind, n))
+	n = int(binary.BigEndian.Uint32(payload[len(head):]))
+	return n, bytes.Equal(payload, framePayload(kind, n))
 }

@@ -11,30 +11,30 @@ const LogSlots = 4096
 // LogSize is the size of a log in bytes.
 const LogSize = LogSlots * RecordSize
 
-// History summarizes the records in a log.
-type History struct {
-	Records int    // number of records currently in the log
-	First   Record // oldest
-	Last    Record // newest; zero in an empty log
+// LogSummary summarizes the records in a log.
+type LogSummary struct {
+	Records int       // number of records currently in the log
+	First   LogRecord // oldest
+	Last    LogRecord // newest; zero in an empty log
 }
 
-// ReadHistory validates a complete log from the disk of a stopped guest. Every record must be valid
+// ValidateLog validates a complete log from the disk of a stopped guest. Every record must be valid
 // and follow its predecessor, with no gaps and nothing after the last record. The only tolerated
 // damage is an append torn by a crash, because its two sectors may reach the disk in either order.
-func ReadHistory(log []byte) (History, error) {
+func ValidateLog(log []byte) (LogSummary, error) {
 	slots := uint64(len(log) / RecordSize)
-	records := make([]*Record, slots)
-	var h History
+	records := make([]*LogRecord, slots)
+	var h LogSummary
 	for i := range slots {
 		sector := log[i*RecordSize:][:RecordSize]
 		if isZero(sector) {
 			continue
 		}
-		r, err := ParseRecord(sector)
+		r, err := parseRecord(sector)
 		if err != nil {
 			return h, fmt.Errorf("slot %d of the log: %w", i, err)
 		}
-		if err := r.Check(); err != nil {
+		if err := r.CheckConsistent(); err != nil {
 			return h, err
 		}
 		if slot(r.Sequence, slots) != i {
@@ -54,7 +54,7 @@ func ReadHistory(log []byte) (History, error) {
 
 // walk follows the chain backwards from the newest record, and fails unless it reaches every record
 // in the log.
-func (h *History) walk(records []*Record) error {
+func (h *LogSummary) walk(records []*LogRecord) error {
 	slots := uint64(len(records))
 	h.First = h.Last
 	visited := 1

@@ -6,53 +6,53 @@ import (
 	"io"
 )
 
-// File is a block device or a file, opened for direct I/O.
-type File interface {
+// DirectIOFile is a block device or a file, opened for direct I/O.
+type DirectIOFile interface {
 	io.ReaderAt
 	io.WriterAt
 }
 
-// Log appends records to a File. Before each append it verifies that the file still matches the
+// RecordLog appends records to a File. Before each append it verifies that the file still matches the
 // state in the guest's memory.
-type Log struct {
+type RecordLog struct {
 	name     string
-	file     File
+	file     DirectIOFile
 	slots    uint64
-	last     Record
-	previous Record // the predecessor of last, if this process wrote last
-	buffer   []byte // page-aligned buffer for direct I/O of up to three sectors
+	last     LogRecord
+	previous LogRecord // the predecessor of last, if this process wrote last
+	buffer   []byte    // page-aligned buffer for direct I/O of up to three sectors
 }
 
-// OpenLog reads and validates the log in file. The caller supplies one page-aligned page, which the
+// OpenRecordLog reads and validates the log in file. The caller supplies one page-aligned page, which the
 // log uses as the buffer for all later I/O.
-func OpenLog(name string, file File, slots int, buffer []byte) (*Log, History, error) {
-	content := AlignedBuffer(slots * RecordSize)
+func OpenRecordLog(name string, file DirectIOFile, slots int, alignedPage []byte) (*RecordLog, LogSummary, error) {
+	content := PageAlignedBuffer(slots * RecordSize)
 	if _, err := file.ReadAt(content, 0); err != nil {
-		return nil, History{}, fmt.Errorf("%s: read the log: %w", name, err)
+		return nil, LogSummary{}, fmt.Errorf("%s: read the log: %w", name, err)
 	}
-	h, err := ReadHistory(content)
+	h, err := ValidateLog(content)
 	if err != nil {
 		return nil, h, fmt.Errorf("%s: %w", name, err)
 	}
-	l := &Log{name: name, file: file, slots: uint64(slots), last: h.Last, buffer: buffer}
+	l := &RecordLog{name: name, file: file, slots: uint64(slots), last: h.Last, buffer: alignedPage}
 	// A crash may have lost the zero sector after the last record.
-	clear(buffer[:RecordSize])
-	if err := l.write(slot(h.Last.Sequence+1, l.slots), buffer[:RecordSize]); err != nil {
+	clear(alignedPage[:RecordSize])
+	if err := l.write(slot(h.Last.Sequence+1, l.slots), alignedPage[:RecordSize]); err != nil {
 		return nil, h, err
 	}
 	return l, h, nil
 }
 
-// Last returns the newest record.
-func (l *Log) Last() Record { return l.last }
+// LastRecord returns the newest record.
+func (l *RecordLog) LastRecord() LogRecord { return l.last }
 
 // Append verifies the file with Check and then writes r, followed by a zero sector.
-func (l *Log) Append(r Record) error {
-	if err := l.Check(); err != nil {
+func (l *RecordLog) Append(r LogRecord) error {
+	if err := l.VerifyTail(); err != nil {
 		return err
 	}
 	at := slot(r.Sequence, l.slots)
-	r.Append(l.buffer[:0])
+	r.AppendEncoded(l.buffer[:0])
 	clear(l.buffer[RecordSize : 2*RecordSize])
 	if err := l.write(at, l.buffer[:2*RecordSize]); err != nil {
 		return err
@@ -61,24 +61,24 @@ func (l *Log) Append(r Record) error {
 	return nil
 }
 
-// Check reads the last two records and the following slot back from the disk, and fails if they
+// VerifyTail reads the last two records and the following slot back from the disk, and fails if they
 // differ from what was written. Checking only the last record would miss a stale disk: a write that
 // was in flight when the disk was replaced lands on the replacement. Adjacent slots are read
 // together, because each read takes a millisecond under emulation.
-func (l *Log) Check() error {
+func (l *RecordLog) VerifyTail() error {
 	if l.last.Sequence == 0 {
 		return l.checkNext(slot(1, l.slots))
 	}
-	at, expected := slot(l.last.Sequence, l.slots), []Record{l.last}
+	at, expected := slot(l.last.Sequence, l.slots), []LogRecord{l.last}
 	if at > 0 && l.previous.Sequence > 0 {
-		at, expected = at-1, []Record{l.previous, l.last}
+		at, expected = at-1, []LogRecord{l.previous, l.last}
 	}
 	sectors := l.buffer[:min(uint64(len(expected))+1, l.slots-at)*RecordSize]
 	if err := l.read(at, sectors); err != nil {
 		return err
 	}
 	for _, r := range expected {
-		if have := sectors[:RecordSize]; !bytes.Equal(have, r.Append(nil)) {
+		if have := sectors[:RecordSize]; !bytes.Equal(have, r.AppendEncoded(nil)) {
 			return fmt.Errorf("%s and memory are of different instants: memory wrote record %d (counter %d), the disk holds %s",
 				l.name, r.Sequence, r.Counter, describeSector(have))
 		}
@@ -91,7 +91,7 @@ func (l *Log) Check() error {
 }
 
 // checkNext reads the slot after the last record and verifies that it is zero.
-func (l *Log) checkNext(at uint64) error {
+func (l *RecordLog) checkNext(at uint64) error {
 	sector := l.buffer[:RecordSize]
 	if err := l.read(at, sector); err != nil {
 		return err
@@ -100,7 +100,7 @@ func (l *Log) checkNext(at uint64) error {
 }
 
 // checkZero returns an error unless sector, the slot after the last record, is zero.
-func (l *Log) checkZero(sector []byte) error {
+func (l *RecordLog) checkZero(sector []byte) error {
 	if !isZero(sector) {
 		return fmt.Errorf("%s and memory are of different instants: after record %d (counter %d) the disk holds %s",
 			l.name, l.last.Sequence, l.last.Counter, describeSector(sector))
@@ -108,7 +108,7 @@ func (l *Log) checkZero(sector []byte) error {
 	return nil
 }
 
-func (l *Log) read(at uint64, sectors []byte) error {
+func (l *RecordLog) read(at uint64, sectors []byte) error {
 	if _, err := l.file.ReadAt(sectors, int64(at*RecordSize)); err != nil {
 		return fmt.Errorf("%s: read slot %d of the log: %w", l.name, at, err)
 	}
@@ -116,7 +116,7 @@ func (l *Log) read(at uint64, sectors []byte) error {
 }
 
 // write writes sectors starting at slot at, wrapping around at the end of the log.
-func (l *Log) write(at uint64, sectors []byte) error {
+func (l *RecordLog) write(at uint64, sectors []byte) error {
 	for len(sectors) > 0 {
 		n := min(uint64(len(sectors)), (l.slots-at)*RecordSize)
 		if _, err := l.file.WriteAt(sectors[:n], int64(at*RecordSize)); err != nil {
@@ -131,7 +131,7 @@ func describeSector(sector []byte) string {
 	if isZero(sector) {
 		return "nothing"
 	}
-	r, err := ParseRecord(sector)
+	r, err := parseRecord(sector)
 	if err != nil {
 		return err.Error()
 	}

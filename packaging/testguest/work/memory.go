@@ -8,29 +8,29 @@ import (
 // PageSize is the size of a page of guest memory.
 const PageSize = 4096
 
-// Memory is a buffer whose pages are rewritten round-robin. A page's expected content is derived
+// SelfCheckingMemory is a buffer whose pages are rewritten round-robin. A page's expected content is derived
 // from the boot token, the page number and the total number of pages written, so a page from
 // another point in time is detected.
-type Memory struct {
-	token   Token
+type SelfCheckingMemory struct {
+	token   BootToken
 	bytes   []byte
 	pages   uint64
 	written uint64 // pages rewritten since the start
 	next    uint64 // the page that Sweep checks next
 }
 
-// NewMemory fills the given buffer with its initial content. The buffer must consist of one or more
+// NewSelfCheckingMemory fills the given buffer with its initial content. The buffer must consist of one or more
 // whole pages.
-func NewMemory(token Token, bytes []byte) *Memory {
-	m := &Memory{token: token, bytes: bytes, pages: uint64(len(bytes) / PageSize)}
+func NewSelfCheckingMemory(token BootToken, buffer []byte) *SelfCheckingMemory {
+	m := &SelfCheckingMemory{token: token, bytes: buffer, pages: uint64(len(buffer) / PageSize)}
 	for page := range m.pages {
 		fillPage(m.page(page), token, page, 0)
 	}
 	return m
 }
 
-// Dirty verifies and then rewrites the next n pages.
-func (m *Memory) Dirty(n int) error {
+// DirtyPages verifies and then rewrites the next n pages.
+func (m *SelfCheckingMemory) DirtyPages(n int) error {
 	for range n {
 		page := m.written % m.pages
 		if err := m.check(page); err != nil {
@@ -42,8 +42,8 @@ func (m *Memory) Dirty(n int) error {
 	return nil
 }
 
-// Sweep verifies the next n pages round-robin, so that every page is checked periodically.
-func (m *Memory) Sweep(n int) error {
+// VerifyPages verifies the next n pages round-robin, so that every page is checked periodically.
+func (m *SelfCheckingMemory) VerifyPages(n int) error {
 	for range n {
 		if err := m.check(m.next); err != nil {
 			return err
@@ -53,18 +53,18 @@ func (m *Memory) Sweep(n int) error {
 	return nil
 }
 
-// Sample returns the excerpt of memory that the next step adds to the hash chain. previous, the
+// SampleForChain returns the excerpt of memory that the next step adds to the hash chain. previous, the
 // chain's current value, selects the excerpt.
-func (m *Memory) Sample(previous Chain) Sample {
+func (m *SelfCheckingMemory) SampleForChain(previous ChainHash) MemorySample {
 	page, offset := samplePosition(previous, m.pages)
-	return Sample(m.page(page)[offset:])
+	return MemorySample(m.page(page)[offset:])
 }
 
-func (m *Memory) page(page uint64) []byte {
+func (m *SelfCheckingMemory) page(page uint64) []byte {
 	return m.bytes[page*PageSize:][:PageSize]
 }
 
-func (m *Memory) check(page uint64) error {
+func (m *SelfCheckingMemory) check(page uint64) error {
 	age := generation(page, m.pages, m.written)
 	seed := seed(m.token, page, age)
 	bytes := m.page(page)
@@ -76,10 +76,10 @@ func (m *Memory) check(page uint64) error {
 	return nil
 }
 
-// ExpectedSample returns the excerpt that an intact memory of the given number of pages yields for
+// expectedSample returns the excerpt that an intact memory of the given number of pages yields for
 // the hash chain. written is the total number of page writes so far.
-func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
-	var s Sample
+func expectedSample(token BootToken, previous ChainHash, pages, written uint64) MemorySample {
+	var s MemorySample
 	page, offset := samplePosition(previous, pages)
 	seed := seed(token, page, generation(page, pages, written))
 	for i := 0; i < len(s); i += 8 {
@@ -90,7 +90,7 @@ func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
 
 // samplePosition derives the position of the next memory sample from the hash chain, which makes
 // the position unpredictable. A sample is 32 bytes long and aligned.
-func samplePosition(c Chain, pages uint64) (page uint64, offset int) {
+func samplePosition(c ChainHash, pages uint64) (page uint64, offset int) {
 	page = binary.LittleEndian.Uint64(c[:]) % pages
 	offset = int(binary.LittleEndian.Uint64(c[8:]) % (PageSize / 32) * 32)
 	return page, offset
@@ -102,14 +102,14 @@ func generation(page, pages, written uint64) uint64 {
 	return (written + pages - 1 - page) / pages
 }
 
-func fillPage(bytes []byte, token Token, page, generation uint64) {
+func fillPage(bytes []byte, token BootToken, page, generation uint64) {
 	seed := seed(token, page, generation)
 	for i := 0; i < PageSize; i += 8 {
 		binary.LittleEndian.PutUint64(bytes[i:], word(seed, i))
 	}
 }
 
-func seed(token Token, page, generation uint64) uint64 {
+func seed(token BootToken, page, generation uint64) uint64 {
 	s := mix(binary.LittleEndian.Uint64(token[:]) + page)
 	return mix(s^binary.LittleEndian.Uint64(token[8:])) ^ mix(generation)
 }

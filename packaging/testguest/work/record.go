@@ -17,22 +17,22 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // ErrInvalidRecord means that a sector holds no record or a damaged one.
 var ErrInvalidRecord = errors.New("not a record")
 
-// Record is one entry of the on-disk log.
-type Record struct {
+// LogRecord is one entry of the on-disk log.
+type LogRecord struct {
 	Sequence uint64 // record number since the disk was empty, starting at 1
 	Boot     uint32 // boot number since the disk was empty, starting at 1
 	Every    uint32 // steps between two records
 	Counter  uint64 // steps since this boot
-	Token    Token
-	Written  uint64 // total number of pages rewritten
-	Pages    uint32 // memory size in pages
-	Previous Chain  // chain before this step
-	Chain    Chain  // chain after this step
-	Sample   Sample // memory excerpt hashed into this step's link
+	Token    BootToken
+	Written  uint64       // total number of pages rewritten
+	Pages    uint32       // memory size in pages
+	Previous ChainHash    // chain before this step
+	Chain    ChainHash    // chain after this step
+	Sample   MemorySample // memory excerpt hashed into this step's link
 }
 
-// Append appends the record's encoding, RecordSize bytes, to b.
-func (r Record) Append(b []byte) []byte {
+// AppendEncoded appends the record's encoding, RecordSize bytes, to b.
+func (r LogRecord) AppendEncoded(b []byte) []byte {
 	start := len(b)
 	le := binary.LittleEndian
 	b = append(b, magic[:]...)
@@ -50,10 +50,10 @@ func (r Record) Append(b []byte) []byte {
 	return le.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
-// ParseRecord decodes a sector and verifies its magic number and checksum. Use Record.Check to
+// parseRecord decodes a sector and verifies its magic number and checksum. Use Record.Check to
 // validate the content.
-func ParseRecord(sector []byte) (Record, error) {
-	var r Record
+func parseRecord(sector []byte) (LogRecord, error) {
+	var r LogRecord
 	if len(sector) != RecordSize {
 		return r, fmt.Errorf("%w: %d bytes", ErrInvalidRecord, len(sector))
 	}
@@ -68,31 +68,31 @@ func ParseRecord(sector []byte) (Record, error) {
 	r.Boot = le.Uint32(sector[16:])
 	r.Every = le.Uint32(sector[20:])
 	r.Counter = le.Uint64(sector[24:])
-	r.Token = Token(sector[32:])
+	r.Token = BootToken(sector[32:])
 	r.Written = le.Uint64(sector[48:])
 	r.Pages = le.Uint32(sector[56:])
-	r.Previous = Chain(sector[60:])
-	r.Chain = Chain(sector[92:])
-	r.Sample = Sample(sector[124:])
+	r.Previous = ChainHash(sector[60:])
+	r.Chain = ChainHash(sector[92:])
+	r.Sample = MemorySample(sector[124:])
 	return r, nil
 }
 
-// Check returns an error unless the record is self-consistent: its memory sample must match the
+// CheckConsistent returns an error unless the record is self-consistent: its memory sample must match the
 // expected memory content, and its hash chain value must follow from that sample.
-func (r Record) Check() error {
+func (r LogRecord) CheckConsistent() error {
 	switch {
 	case r.Sequence == 0 || r.Boot == 0 || r.Every == 0 || r.Pages == 0 || r.Counter == 0 || r.Counter%uint64(r.Every) != 0:
 		return fmt.Errorf("record %d: impossible numbers (boot %d, counter %d, every %d, pages %d)", r.Sequence, r.Boot, r.Counter, r.Every, r.Pages)
-	case r.Sample != ExpectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written):
+	case r.Sample != expectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written):
 		return fmt.Errorf("record %d: the memory sample is not of this instant (counter %d, %d pages written)", r.Sequence, r.Counter, r.Written)
-	case r.Chain != NextChain(r.Previous, r.Counter, r.Sample):
+	case r.Chain != NextChainHash(r.Previous, r.Counter, r.Sample):
 		return fmt.Errorf("record %d: the chain does not follow from its own link (counter %d)", r.Sequence, r.Counter)
 	}
 	return nil
 }
 
 // CheckFollows returns an error unless r is a valid successor of earlier.
-func (r Record) CheckFollows(earlier Record) error {
+func (r LogRecord) CheckFollows(earlier LogRecord) error {
 	if r.Sequence != earlier.Sequence+1 {
 		return fmt.Errorf("record %d follows record %d", r.Sequence, earlier.Sequence)
 	}
@@ -109,7 +109,7 @@ func (r Record) CheckFollows(earlier Record) error {
 		if r.Token == earlier.Token || r.Counter != uint64(r.Every) {
 			return fmt.Errorf("record %d: a new boot begins with token %v, counter %d", r.Sequence, r.Token, r.Counter)
 		}
-		last = StartChain(earlier.Chain, r.Token)
+		last = InitialChainHash(earlier.Chain, r.Token)
 	default:
 		return fmt.Errorf("record %d: boot %d follows boot %d", r.Sequence, r.Boot, earlier.Boot)
 	}

@@ -2,24 +2,24 @@ package work
 
 import "time"
 
-// Status is the JSON document that the guest serves over HTTP and on UDP port 7.
-type Status struct {
-	Token   string    `json:"token"`
-	Counter uint64    `json:"counter"`
-	Chain   string    `json:"chain"`
-	Boots   uint32    `json:"boots"`          // boots since the disk was empty, including this one
-	Uptime  float64   `json:"uptime_seconds"` // by the guest's clock
-	Broken  bool      `json:"broken"`
-	Reason  string    `json:"reason,omitempty"`
-	Memory  MemStatus `json:"memory"`
-	Disk    LogStatus `json:"disk"`
-	Clock   time.Time `json:"clock"`
+// GuestStatus is the JSON document that the guest serves over HTTP and on UDP port 7.
+type GuestStatus struct {
+	Token   string       `json:"token"`
+	Counter uint64       `json:"counter"`
+	Chain   string       `json:"chain"`
+	Boots   uint32       `json:"boots"`          // boots since the disk was empty, including this one
+	Uptime  float64      `json:"uptime_seconds"` // by the guest's clock
+	Broken  bool         `json:"broken"`
+	Reason  string       `json:"reason,omitempty"`
+	Memory  MemoryStatus `json:"memory"`
+	Disk    LogStatus    `json:"disk"`
+	Clock   time.Time    `json:"clock"`
 	// Sizes maps disk names to their sizes in bytes, as the guest's kernel sees them.
 	Sizes map[string]int64 `json:"sizes"`
 }
 
-// MemStatus reports the size of the workload's memory and the number of pages rewritten.
-type MemStatus struct {
+// MemoryStatus reports the size of the workload's memory and the number of pages rewritten.
+type MemoryStatus struct {
 	Pages   uint64 `json:"pages"`
 	Written uint64 `json:"written"`
 }
@@ -31,8 +31,8 @@ type LogStatus struct {
 	Counter uint64 `json:"counter"` // counter of the last record; 0 if it is from an earlier boot
 }
 
-// Datagram is the JSON message that the guest sends to the recorder at every step.
-type Datagram struct {
+// StepDatagram is the JSON message that the guest sends to the recorder at every step.
+type StepDatagram struct {
 	Token   string `json:"token"`
 	Counter uint64 `json:"counter"`
 	Chain   string `json:"chain"`

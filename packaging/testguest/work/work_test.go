@@ -28,16 +28,16 @@ func newDisk() *disk { return &disk{content: make([]byte, testSlots*RecordSize)}
 // boot starts a worker with 32 pages of memory on the given disks.
 func boot(t *testing.T, every int, disks ...*disk) *Worker {
 	t.Helper()
-	var logs []*Log
+	var logs []*RecordLog
 	for _, d := range disks {
-		l, _, err := OpenLog("disk", d, testSlots, AlignedBuffer(PageSize))
+		l, _, err := OpenRecordLog("disk", d, testSlots, PageAlignedBuffer(PageSize))
 		if err != nil {
 			t.Fatal(err)
 		}
 		logs = append(logs, l)
 	}
-	token := NewToken()
-	return NewWorker(token, NewMemory(token, AlignedBuffer(32*PageSize)), every, logs)
+	token := NewBootToken()
+	return NewWorker(token, NewSelfCheckingMemory(token, PageAlignedBuffer(32*PageSize)), every, logs)
 }
 
 func runSteps(t *testing.T, w *Worker, n int) {
@@ -50,9 +50,9 @@ func runSteps(t *testing.T, w *Worker, n int) {
 	}
 }
 
-func history(t *testing.T, d *disk) History {
+func history(t *testing.T, d *disk) LogSummary {
 	t.Helper()
-	h, err := ReadHistory(d.content)
+	h, err := ValidateLog(d.content)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +112,7 @@ func TestInconsistentStateIsDetected(t *testing.T) {
 			runSteps(t, w, 1)
 			*w.memory, w.chain, w.counter = memory, chain, counter
 			w.logs[0].last, w.logs[1].last = last, last
-			w.logs[0].previous, w.logs[1].previous = Record{}, Record{}
+			w.logs[0].previous, w.logs[1].previous = LogRecord{}, LogRecord{}
 		},
 		"second disk older": func(t *testing.T, w *Worker, a, b *disk) {
 			saved := slices.Clone(b.content)
@@ -159,7 +159,7 @@ func TestInconsistentStateIsDetected(t *testing.T) {
 				t.Fatal("not noticed")
 			}
 			if name == "chain older" { // only the on-disk log reveals this
-				if _, err := ReadHistory(a.content); err == nil || !strings.Contains(err.Error(), "chain is broken") {
+				if _, err := ValidateLog(a.content); err == nil || !strings.Contains(err.Error(), "chain is broken") {
 					t.Fatalf("not noticed: %v", err)
 				}
 				return
@@ -187,21 +187,21 @@ func TestCorruptLogIsRejected(t *testing.T) {
 		"missing later":    {40, func(log []byte) { clear(log[at(36):at(37)]) }, "lead to it"},
 		"wrong slot":       {5, func(log []byte) { copy(log[at(9):], log[at(5):at(6)]) }, "slot"},
 		"rewritten record": {9, func(log []byte) {
-			r, _ := ParseRecord(log[at(5):at(6)])
+			r, _ := parseRecord(log[at(5):at(6)])
 			r.Chain[0]++
-			r.Append(log[at(5):at(5)])
+			r.AppendEncoded(log[at(5):at(5)])
 		}, "own link"},
 		"forged chain": {9, func(log []byte) {
-			r, _ := ParseRecord(log[at(9):at(10)])
+			r, _ := parseRecord(log[at(9):at(10)])
 			r.Previous[20]++
-			r.Sample = ExpectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written)
-			r.Chain = NextChain(r.Previous, r.Counter, r.Sample)
-			r.Append(log[at(9):at(9)])
+			r.Sample = expectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written)
+			r.Chain = NextChainHash(r.Previous, r.Counter, r.Sample)
+			r.AppendEncoded(log[at(9):at(9)])
 		}, "chain is broken"},
 		"memory of another instant": {9, func(log []byte) {
-			r, _ := ParseRecord(log[at(9):at(10)])
+			r, _ := parseRecord(log[at(9):at(10)])
 			r.Written -= 32
-			r.Append(log[at(9):at(9)])
+			r.AppendEncoded(log[at(9):at(9)])
 		}, "not of this instant"},
 	}
 	for name, test := range tests {
@@ -209,10 +209,10 @@ func TestCorruptLogIsRejected(t *testing.T) {
 			d := newDisk()
 			runSteps(t, boot(t, 1, d), test.steps)
 			test.corrupt(d.content)
-			if _, err := ReadHistory(d.content); err == nil || !strings.Contains(err.Error(), test.wantErr) {
+			if _, err := ValidateLog(d.content); err == nil || !strings.Contains(err.Error(), test.wantErr) {
 				t.Errorf("got %v, want an error with %q", err, test.wantErr)
 			}
-			if _, _, err := OpenLog("disk", d, testSlots, AlignedBuffer(PageSize)); err == nil {
+			if _, _, err := OpenRecordLog("disk", d, testSlots, PageAlignedBuffer(PageSize)); err == nil {
 				t.Error("a guest would boot from it")
 			}
 		})
@@ -273,22 +273,22 @@ func TestGeneration(t *testing.T) {
 }
 
 func FuzzParseRecord(f *testing.F) {
-	token := NewToken()
-	m := NewMemory(token, AlignedBuffer(PageSize))
-	r := Record{Sequence: 1, Boot: 1, Every: 1, Counter: 1, Token: token, Pages: 1, Sample: m.Sample(Chain{})}
-	r.Chain = NextChain(r.Previous, 1, r.Sample)
-	f.Add(r.Append(nil))
+	token := NewBootToken()
+	m := NewSelfCheckingMemory(token, PageAlignedBuffer(PageSize))
+	r := LogRecord{Sequence: 1, Boot: 1, Every: 1, Counter: 1, Token: token, Pages: 1, Sample: m.SampleForChain(ChainHash{})}
+	r.Chain = NextChainHash(r.Previous, 1, r.Sample)
+	f.Add(r.AppendEncoded(nil))
 	f.Add(make([]byte, RecordSize))
 	f.Fuzz(func(t *testing.T, sector []byte) {
-		r, err := ParseRecord(sector)
+		r, err := parseRecord(sector)
 		if err != nil {
 			if !errors.Is(err, ErrInvalidRecord) {
 				t.Fatal(err)
 			}
 			return
 		}
-		_ = r.Check()
-		again, err := ParseRecord(r.Append(nil))
+		_ = r.CheckConsistent()
+		again, err := parseRecord(r.AppendEncoded(nil))
 		if err != nil || again != r {
 			t.Fatalf("%+v came back as %+v, %v", r, again, err)
 		}

@@ -4,30 +4,30 @@ import "fmt"
 
 // Worker executes the workload's steps. It is not safe for concurrent use.
 type Worker struct {
-	token   Token
-	memory  *Memory
-	logs    []*Log
+	token   BootToken
+	memory  *SelfCheckingMemory
+	logs    []*RecordLog
 	every   uint64
 	boot    uint32
 	counter uint64
-	chain   Chain
+	chain   ChainHash
 	reason  error
 }
 
 // NewWorker returns the worker for a new boot of the guest. The worker continues the given on-disk
 // logs, of which there may be none. All logs must have the same history; otherwise the worker
 // starts out broken and only increments its step counter.
-func NewWorker(token Token, memory *Memory, every int, logs []*Log) *Worker {
-	w := &Worker{token: token, memory: memory, every: uint64(every), logs: logs, boot: 1}
-	var last Record
+func NewWorker(token BootToken, memory *SelfCheckingMemory, stepsPerRecord int, logs []*RecordLog) *Worker {
+	w := &Worker{token: token, memory: memory, every: uint64(stepsPerRecord), logs: logs, boot: 1}
+	var last LogRecord
 	if len(logs) > 0 {
-		last = logs[0].Last()
+		last = logs[0].LastRecord()
 		w.boot = last.Boot + 1
 	}
-	w.chain = StartChain(last.Chain, token)
+	w.chain = InitialChainHash(last.Chain, token)
 	for _, l := range logs[min(1, len(logs)):] {
 		if err := l.catchUp(last); err != nil {
-			w.Fail(err)
+			w.MarkBroken(err)
 		}
 	}
 	return w
@@ -35,7 +35,7 @@ func NewWorker(token Token, memory *Memory, every int, logs []*Log) *Worker {
 
 // catchUp makes the log end with last, the final record of the first disk. A crash between the
 // writes to the two disks can leave the log at most one record behind.
-func (l *Log) catchUp(last Record) error {
+func (l *RecordLog) catchUp(last LogRecord) error {
 	if l.last == last {
 		return nil
 	}
@@ -52,32 +52,32 @@ func (l *Log) catchUp(last Record) error {
 // Step performs one unit of work: it rewrites and verifies the given numbers of memory pages, and
 // appends a record to the logs if one is due. After a failure Step only increments the step
 // counter, which preserves the disks for inspection.
-func (w *Worker) Step(dirty, sweep int) {
+func (w *Worker) Step(pagesToDirty, pagesToVerify int) {
 	w.counter++
 	if w.reason == nil {
-		w.Fail(w.step(dirty, sweep))
+		w.MarkBroken(w.step(pagesToDirty, pagesToVerify))
 	}
 }
 
 func (w *Worker) step(dirty, sweep int) error {
-	if err := w.memory.Dirty(dirty); err != nil {
+	if err := w.memory.DirtyPages(dirty); err != nil {
 		return err
 	}
-	if err := w.memory.Sweep(sweep); err != nil {
+	if err := w.memory.VerifyPages(sweep); err != nil {
 		return err
 	}
 	previous := w.chain
-	sample := w.memory.Sample(previous)
-	w.chain = NextChain(previous, w.counter, sample)
+	sample := w.memory.SampleForChain(previous)
+	w.chain = NextChainHash(previous, w.counter, sample)
 	if len(w.logs) == 0 || w.counter%w.every != 0 {
 		return nil
 	}
-	r := Record{
-		Sequence: w.logs[0].Last().Sequence + 1, Boot: w.boot, Every: uint32(w.every),
+	r := LogRecord{
+		Sequence: w.logs[0].LastRecord().Sequence + 1, Boot: w.boot, Every: uint32(w.every),
 		Counter: w.counter, Token: w.token, Written: w.memory.written, Pages: uint32(w.memory.pages),
 		Previous: previous, Chain: w.chain, Sample: sample,
 	}
-	if err := r.Check(); err != nil {
+	if err := r.CheckConsistent(); err != nil {
 		return fmt.Errorf("memory is of another instant: %w", err)
 	}
 	for _, l := range w.logs {
@@ -88,8 +88,8 @@ func (w *Worker) step(dirty, sweep int) error {
 	return nil
 }
 
-// Fail marks the worker as permanently broken unless err is nil. The first error is kept.
-func (w *Worker) Fail(err error) {
+// MarkBroken marks the worker as permanently broken unless err is nil. The first error is kept.
+func (w *Worker) MarkBroken(err error) {
 	if w.reason == nil {
 		w.reason = err
 	}
@@ -99,17 +99,17 @@ func (w *Worker) Fail(err error) {
 func (w *Worker) Err() error { return w.reason }
 
 // Status returns the state after the last step. Clock, Uptime and Sizes are left unset.
-func (w *Worker) Status() Status {
-	s := Status{
+func (w *Worker) Status() GuestStatus {
+	s := GuestStatus{
 		Token: w.token.String(), Counter: w.counter, Chain: w.chain.String(), Boots: w.boot,
-		Memory: MemStatus{Pages: w.memory.pages, Written: w.memory.written},
+		Memory: MemoryStatus{Pages: w.memory.pages, Written: w.memory.written},
 		Disk:   LogStatus{Disks: len(w.logs)},
 	}
 	if w.reason != nil {
 		s.Broken, s.Reason = true, w.reason.Error()
 	}
 	if len(w.logs) > 0 {
-		last := w.logs[0].Last()
+		last := w.logs[0].LastRecord()
 		s.Disk.Records = last.Sequence
 		if last.Boot == w.boot {
 			s.Disk.Counter = last.Counter

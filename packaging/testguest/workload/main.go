@@ -88,14 +88,14 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	idle := work.HalfRandomBuffer(s.idle)
+	idle := work.HalfCompressibleBuffer(s.idle)
 	defer runtime.KeepAlive(idle)
 	d := &disks{}
 	openErr := d.open()
-	token := work.NewToken()
-	worker := work.NewWorker(token, work.NewMemory(token, work.AlignedBuffer(s.memory)), s.every, d.logs)
+	token := work.NewBootToken()
+	worker := work.NewWorker(token, work.NewSelfCheckingMemory(token, work.PageAlignedBuffer(s.memory)), s.every, d.logs)
 	if openErr != nil {
-		worker.Fail(openErr)
+		worker.MarkBroken(openErr)
 	}
 	power := power{requests: make(chan int, 1)}
 	state := &state{started: time.Now(), power: power}

@@ -19,16 +19,16 @@ type state struct {
 	started time.Time
 	power   power
 	mu      sync.Mutex
-	status  work.Status
+	status  work.GuestStatus
 }
 
-func (s *state) set(status work.Status) {
+func (s *state) set(status work.GuestStatus) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.status = status
 }
 
-func (s *state) get() work.Status {
+func (s *state) get() work.GuestStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	status := s.status
@@ -118,11 +118,11 @@ func dial(addr string) sender {
 	return sender{conn}
 }
 
-func (s sender) send(status work.Status) {
+func (s sender) send(status work.GuestStatus) {
 	if s.conn == nil {
 		return
 	}
-	datagram := work.Datagram{Token: status.Token, Counter: status.Counter, Chain: status.Chain, Broken: status.Broken, Clock: time.Now().UnixNano()}
+	datagram := work.StepDatagram{Token: status.Token, Counter: status.Counter, Chain: status.Chain, Broken: status.Broken, Clock: time.Now().UnixNano()}
 	data, err := json.Marshal(datagram)
 	if err != nil {
 		return

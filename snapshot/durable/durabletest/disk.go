@@ -19,14 +19,14 @@ import (
 // ErrCrashed is returned for every change from the simulated crash on.
 var ErrCrashed = errors.New("the process has died")
 
-// Disk simulates the storage under a directory. It sees every change before it is made, and tracks
+// CrashSimulator simulates the storage under a directory. It sees every change before it is made, and tracks
 // which changes a sync has made durable. A power loss may keep any subset of the others. The
 // entries of one directory change in order, as in a journal. There is no order between directories,
 // between entries and content, or within content: any 512-byte sector may or may not survive.
 //
 // The simulation can crash at a given change. That change and all later ones are then rejected,
 // except that a torn write stores half of its data.
-type Disk struct {
+type CrashSimulator struct {
 	root string // paths outside root are treated as tmpfs: their changes are only counted
 	Slow func() // if set, called before each change to simulate a slow disk
 
@@ -43,7 +43,7 @@ type Disk struct {
 type inode struct {
 	dir     bool
 	durable []byte
-	pending []durable.Change
+	pending []durable.FileChange
 }
 
 // directory holds the durable entries of one directory and the changes since its last sync.
@@ -69,9 +69,9 @@ func (d *directory) entriesAfter(changes int) map[string]*inode {
 // New returns a simulated disk for root, whose existing content is durable. The disk crashes at
 // change number crashAt, or only on Crash if crashAt is 0. If torn is set, a write at the crash
 // point stores half of its data.
-func New(t testing.TB, root string, crashAt int, torn bool) *Disk {
+func New(t testing.TB, root string, crashAt int, torn bool) *CrashSimulator {
 	t.Helper()
-	p := &Disk{root: root, crashAt: crashAt, torn: torn, dirs: map[string]*directory{}, open: map[*durable.File]*inode{}}
+	p := &CrashSimulator{root: root, crashAt: crashAt, torn: torn, dirs: map[string]*directory{}, open: map[*durable.File]*inode{}}
 	must(t, filepath.WalkDir(root, func(path string, entry os.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -91,16 +91,16 @@ func New(t testing.TB, root string, crashAt int, torn bool) *Disk {
 }
 
 // Files returns a durable.Files that reports its changes to the disk.
-func (p *Disk) Files() durable.Files { return durable.Files{Watch: p.watch} }
+func (p *CrashSimulator) Files() durable.Files { return durable.Files{Watch: p.watch} }
 
-// Trace returns a description of each change so far.
-func (p *Disk) Trace() []string {
+// ChangeDescriptions returns a description of each change so far.
+func (p *CrashSimulator) ChangeDescriptions() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.trace)
 }
 
-func (p *Disk) watch(c durable.Change) error {
+func (p *CrashSimulator) watch(c durable.FileChange) error {
 	if p.Slow != nil {
 		p.Slow()
 	}
@@ -117,7 +117,7 @@ func (p *Disk) watch(c durable.Change) error {
 	}
 	p.crashed = true
 	if p.torn && c.Kind == durable.Write {
-		c.Data = c.Data[:durable.TornLength(c.Data)]
+		c.Data = c.Data[:durable.TornWriteLength(c.Data)]
 		p.record(c)
 		return fmt.Errorf("%w (%w)", ErrCrashed, durable.ErrTorn)
 	}
@@ -125,14 +125,14 @@ func (p *Disk) watch(c durable.Change) error {
 }
 
 // Crash simulates a crash between two changes.
-func (p *Disk) Crash() {
+func (p *CrashSimulator) Crash() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.crashed = true
 }
 
 // record adds a change to the model. p.mu must be held.
-func (p *Disk) record(c durable.Change) {
+func (p *CrashSimulator) record(c durable.FileChange) {
 	if !strings.HasPrefix(c.Path, p.root+"/") && c.Path != p.root {
 		return
 	}
@@ -172,7 +172,7 @@ func (p *Disk) record(c durable.Change) {
 }
 
 // applyTo returns content with a change applied.
-func applyTo(content []byte, c durable.Change) []byte {
+func applyTo(content []byte, c durable.FileChange) []byte {
 	resize := func(length int64) {
 		if missing := length - int64(len(content)); missing > 0 {
 			content = append(content, make([]byte, missing)...)
@@ -193,15 +193,15 @@ func applyTo(content []byte, c durable.Change) []byte {
 
 // WriteCrashState writes one possible state after a power loss into a new directory. Seed 0 loses
 // all unsynced changes, seed 1 loses none, and other seeds lose a random subset.
-func (p *Disk) WriteCrashState(t testing.TB, seed uint64, into string) {
+func (p *CrashSimulator) WriteCrashState(t testing.TB, seed uint64, newDir string) {
 	t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	random := rand.New(rand.NewPCG(seed, 11))
-	p.writeCrashDir(t, seed, random, p.root, into)
+	p.writeCrashDir(t, seed, random, p.root, newDir)
 }
 
-func (p *Disk) writeCrashDir(t testing.TB, seed uint64, random *rand.Rand, dir, into string) {
+func (p *CrashSimulator) writeCrashDir(t testing.TB, seed uint64, random *rand.Rand, dir, into string) {
 	t.Helper()
 	must(t, os.MkdirAll(into, 0o700))
 	d := p.dirs[dir]
@@ -243,7 +243,7 @@ func (node *inode) crashContent(seed uint64, random *rand.Rand) []byte {
 		for from := 0; from < len(change.Data); {
 			to := min(len(change.Data), from+512-int(change.Offset+int64(from))%512)
 			if random.IntN(100) < chance {
-				content = applyTo(content, durable.Change{Kind: durable.Write, Offset: change.Offset + int64(from), Data: change.Data[from:to]})
+				content = applyTo(content, durable.FileChange{Kind: durable.Write, Offset: change.Offset + int64(from), Data: change.Data[from:to]})
 			}
 			from = to
 		}

@@ -25,8 +25,8 @@ const (
 	Region    = "us-east-1"
 )
 
-// ErrNotInstalled means that no supported S3 server is installed.
-var ErrNotInstalled = errors.New("no S3 server is installed: run `make s3` to get one")
+// errNotInstalled means that no supported S3 server is installed.
+var errNotInstalled = errors.New("no S3 server is installed: run `make s3` to get one")
 
 // Server is a running S3 server that stores its objects in a directory. It exits no later than the
 // process that started it.
@@ -75,7 +75,7 @@ func Loopback() Network { return Network{Address: "127.0.0.1", Dial: new(net.Dia
 const Bucket = "backups"
 
 // Start starts a server and waits until Bucket exists.
-func Start(ctx context.Context, dir string, on Network) (*Server, error) {
+func Start(ctx context.Context, dataDir string, network Network) (*Server, error) {
 	port, err := findFreePorts()
 	if err != nil {
 		return nil, err
@@ -83,17 +83,17 @@ func Start(ctx context.Context, dir string, on Network) (*Server, error) {
 	var args []string
 	for _, p := range programs {
 		if path, err := exec.LookPath(p.name); err == nil {
-			args = append([]string{path}, p.args(dir, on.Address, port)...)
+			args = append([]string{path}, p.args(dataDir, network.Address, port)...)
 			break
 		}
 	}
 	if args == nil {
-		return nil, ErrNotInstalled
+		return nil, errNotInstalled
 	}
 	// The wrapper kills the server when its stdin is closed, which happens however this process
 	// exits.
 	wrapperArgs := []string{"sh", "-c", `"$@" </dev/null & pid=$!; cat >/dev/null; kill -9 $pid; wait $pid`, "keeper"}
-	argv, output := slices.Concat(on.CommandPrefix, wrapperArgs, args), &bytes.Buffer{}
+	argv, output := slices.Concat(network.CommandPrefix, wrapperArgs, args), &bytes.Buffer{}
 	wrapper := exec.Command(argv[0], argv[1:]...)
 	wrapper.Stdout, wrapper.Stderr = output, output
 	wrapper.Env = append(os.Environ(), "AWS_ACCESS_KEY_ID="+AccessKey, "AWS_SECRET_ACCESS_KEY="+SecretKey, "ROOT_ACCESS_KEY="+AccessKey, "ROOT_SECRET_KEY="+SecretKey)
@@ -104,10 +104,10 @@ func Start(ctx context.Context, dir string, on Network) (*Server, error) {
 	if err := wrapper.Start(); err != nil {
 		return nil, err
 	}
-	address := fmt.Sprintf("%s:%d", on.Address, port)
+	address := fmt.Sprintf("%s:%d", network.Address, port)
 	s := &Server{URL: "http://" + address, port: port, input: input, done: make(chan struct{})}
 	go func() { defer close(s.done); _ = wrapper.Wait() }()
-	if err := createBucket(ctx, address, on); err != nil {
+	if err := createBucket(ctx, address, network); err != nil {
 		err = errors.Join(err, s.Close())
 		return nil, fmt.Errorf("start %s: %w: %s", args[0], err, output)
 	}

@@ -11,9 +11,9 @@ const (
 	cluster = 16 * block
 )
 
-// Build returns a backup with the given guest configuration and disks. diskNames holds the name of
+// BuildBackup returns a backup with the given guest configuration and disks. diskNames holds the name of
 // each disk, such as drive-scsi0.
-func Build(config string, names []string, disks [][]byte) []byte {
+func BuildBackup(config string, diskNames []string, disks [][]byte) []byte {
 	head, blob := make([]byte, 12288), []byte{0} // blob offset 0 means "none"
 	put := func(data []byte) uint32 {
 		at := len(blob)
@@ -25,7 +25,7 @@ func Build(config string, names []string, disks [][]byte) []byte {
 	copy(head[8:24], "0123456789abcdef")
 	order.PutUint32(head[2044:], put([]byte("qemu-server.conf\x00")))
 	order.PutUint32(head[3068:], put([]byte(config)))
-	for i, name := range names {
+	for i, name := range diskNames {
 		device := head[4096+32*(i+1):]
 		order.PutUint32(device, put([]byte(name+"\x00")))
 		order.PutUint64(device[8:], uint64(len(disks[i])))

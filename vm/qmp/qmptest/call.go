@@ -28,8 +28,8 @@ func (c *Call) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// Decode decodes the arguments into v and ignores unknown ones.
-func (c *Call) Decode(v any) error {
+// DecodeArgs decodes the arguments into v and ignores unknown ones.
+func (c *Call) DecodeArgs(v any) error {
 	if c.Args == nil {
 		return nil
 	}
@@ -51,5 +51,5 @@ func (c *Call) Done() <-chan struct{} { return c.client.gone }
 // Emit sends an event ahead of the reply.
 func (c *Call) Emit(event string, data any) { c.client.server.Emit(event, data) }
 
-// Kill stops the server from within a handler. Nothing is sent afterwards.
-func (c *Call) Kill() { c.client.server.kill() }
+// KillServer stops the server from within a handler. Nothing is sent afterwards.
+func (c *Call) KillServer() { c.client.server.kill() }

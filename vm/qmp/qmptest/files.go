@@ -13,11 +13,11 @@ import (
 // This file implements FakeMachine's descriptor and device state commands, with the behavior of QEMU
 // 7.2.
 
-func (m *Machine) addFD(call *Call) (any, error) {
+func (m *FakeMachine) addFD(call *Call) (any, error) {
 	var args struct {
 		Opaque string `json:"opaque"`
 	}
-	if err := call.Decode(&args); err != nil {
+	if err := call.DecodeArgs(&args); err != nil {
 		return nil, err
 	}
 	f := call.TakeFile()
@@ -34,11 +34,11 @@ func (m *Machine) addFD(call *Call) (any, error) {
 	return map[string]int64{"fdset-id": id, "fd": int64(f.Fd())}, nil
 }
 
-func (m *Machine) removeFD(call *Call) (any, error) {
+func (m *FakeMachine) removeFD(call *Call) (any, error) {
 	var args struct {
 		Set int64 `json:"fdset-id"`
 	}
-	if err := call.Decode(&args); err != nil {
+	if err := call.DecodeArgs(&args); err != nil {
 		return nil, err
 	}
 	m.mu.Lock()
@@ -55,7 +55,7 @@ func (m *Machine) removeFD(call *Call) (any, error) {
 	return nil, nil
 }
 
-func (m *Machine) queryFDSets(*Call) (any, error) {
+func (m *FakeMachine) queryFDSets(*Call) (any, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	list := []any{}
@@ -69,7 +69,7 @@ func (m *Machine) queryFDSets(*Call) (any, error) {
 	return list, nil
 }
 
-func (m *Machine) getFD(call *Call) (any, error) {
+func (m *FakeMachine) getFD(call *Call) (any, error) {
 	name, err := fdName(call)
 	if err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func (m *Machine) getFD(call *Call) (any, error) {
 	return nil, nil
 }
 
-func (m *Machine) closeFD(call *Call) (any, error) {
+func (m *FakeMachine) closeFD(call *Call) (any, error) {
 	name, err := fdName(call)
 	if err != nil {
 		return nil, err
@@ -103,11 +103,11 @@ func fdName(call *Call) (string, error) {
 	var args struct {
 		Name string `json:"fdname"`
 	}
-	err := call.Decode(&args)
+	err := call.DecodeArgs(&args)
 	return args.Name, err
 }
 
-func (m *Machine) takeNamed(name string) *os.File {
+func (m *FakeMachine) takeNamed(name string) *os.File {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f := m.named[name]
@@ -116,12 +116,12 @@ func (m *Machine) takeNamed(name string) *os.File {
 }
 
 // save truncates the file and writes the device state at the file's current offset.
-func (m *Machine) save(call *Call) (any, error) {
+func (m *FakeMachine) save(call *Call) (any, error) {
 	args := struct {
 		Filename string `json:"filename"`
 		Live     bool   `json:"live"`
 	}{Live: true}
-	if err := call.Decode(&args); err != nil {
+	if err := call.DecodeArgs(&args); err != nil {
 		return nil, err
 	}
 	m.mu.Lock()
@@ -147,11 +147,11 @@ func (m *Machine) save(call *Call) (any, error) {
 
 // load reads a device state from a named descriptor in the background, as QEMU does. An invalid
 // state kills the machine, as it does QEMU 7.2.
-func (m *Machine) load(call *Call) (any, error) {
+func (m *FakeMachine) load(call *Call) (any, error) {
 	var args struct {
 		URI string `json:"uri"`
 	}
-	if err := call.Decode(&args); err != nil {
+	if err := call.DecodeArgs(&args); err != nil {
 		return nil, err
 	}
 	if m.RunState() != qmp.StateInMigrate {

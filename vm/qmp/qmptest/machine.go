@@ -15,9 +15,9 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Machine is a Server that simulates a minimal guest: run states and their events, passed files,
+// FakeMachine is a Server that simulates a minimal guest: run states and their events, passed files,
 // and saving and loading of the device state. Use Handle to add commands.
-type Machine struct {
+type FakeMachine struct {
 	*Server
 
 	mu          sync.Mutex
@@ -44,13 +44,13 @@ func FakeDeviceState(size int) []byte {
 	return state
 }
 
-// StartMachine returns a listening FakeMachine in the given run state: "prelaunch", or "inmigrate" to
+// StartFakeMachine returns a listening FakeMachine in the given run state: "prelaunch", or "inmigrate" to
 // wait for a device state.
-func StartMachine(t testing.TB, state string) *Machine {
+func StartFakeMachine(t testing.TB, runState string) *FakeMachine {
 	t.Helper()
-	m := &Machine{
-		Server:      New(t),
-		runState:    state,
+	m := &FakeMachine{
+		Server:      NewUnstartedServer(t),
+		runState:    runState,
 		deviceState: FakeDeviceState(32489),
 		sets:        make(map[int64]*fdset),
 		named:       make(map[string]*os.File),
@@ -71,33 +71,33 @@ func StartMachine(t testing.TB, state string) *Machine {
 		"migrate-incoming":       m.load,
 		"announce-self":          m.ok,
 	}
-	m.Return("query-version", json.RawMessage(
+	m.SetReply("query-version", json.RawMessage(
 		`{"qemu": {"micro": 22, "minor": 2, "major": 7}, "package": "Debian 1:7.2+dfsg-7+deb12u18"}`))
-	m.Return("query-qmp-schema", []string{strings.Repeat("x", 200_000)}) // as large as the real one
-	m.Return("query-migrate", struct{}{})
-	m.Return("query-block-jobs", []any{})
-	m.Return("query-jobs", []any{})
+	m.SetReply("query-qmp-schema", []string{strings.Repeat("x", 200_000)}) // as large as the real one
+	m.SetReply("query-migrate", struct{}{})
+	m.SetReply("query-block-jobs", []any{})
+	m.SetReply("query-jobs", []any{})
 	t.Cleanup(m.release)
 	m.Listen(t)
 	return m
 }
 
 // RunState returns the current run state, by its QEMU name.
-func (m *Machine) RunState() string {
+func (m *FakeMachine) RunState() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.runState
 }
 
 // SetRunState changes the run state without emitting an event.
-func (m *Machine) SetRunState(state string) {
+func (m *FakeMachine) SetRunState(state string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.runState = state
 }
 
 // SetDeviceState sets the device state that the next save writes.
-func (m *Machine) SetDeviceState(state []byte) {
+func (m *FakeMachine) SetDeviceState(state []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.deviceState = bytes.Clone(state)
@@ -105,20 +105,20 @@ func (m *Machine) SetDeviceState(state []byte) {
 
 // DeviceState returns the current device state: the last one loaded or set, or else the initial
 // one.
-func (m *Machine) DeviceState() []byte {
+func (m *FakeMachine) DeviceState() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return bytes.Clone(m.deviceState)
 }
 
-// OpenFiles returns the number of passed files that the machine holds.
-func (m *Machine) OpenFiles() int {
+// OpenFileCount returns the number of passed files that the machine holds.
+func (m *FakeMachine) OpenFileCount() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return len(m.sets) + len(m.named)
 }
 
-func (m *Machine) release() {
+func (m *FakeMachine) release() {
 	m.Kill()
 	for _, s := range m.sets {
 		_ = s.file.Close()
@@ -128,28 +128,28 @@ func (m *Machine) release() {
 	}
 }
 
-func (m *Machine) ok(*Call) (any, error) { return nil, nil }
+func (m *FakeMachine) ok(*Call) (any, error) { return nil, nil }
 
-func (m *Machine) event(name string) Handler {
+func (m *FakeMachine) event(name string) Handler {
 	return func(call *Call) (any, error) {
 		call.Emit(name, nil)
 		return nil, nil
 	}
 }
 
-func (m *Machine) queryStatus(*Call) (any, error) {
+func (m *FakeMachine) queryStatus(*Call) (any, error) {
 	state := m.RunState()
 	return map[string]any{"status": state, "running": state == qmp.StateRunning, "singlestep": false}, nil
 }
 
-func (m *Machine) stop(call *Call) (any, error) {
+func (m *FakeMachine) stop(call *Call) (any, error) {
 	if m.transition(qmp.StateRunning, qmp.StatePaused) {
 		call.Emit("STOP", nil)
 	}
 	return nil, nil
 }
 
-func (m *Machine) cont(call *Call) (any, error) {
+func (m *FakeMachine) cont(call *Call) (any, error) {
 	if m.RunState() == qmp.StateInMigrate {
 		return nil, nil // QEMU would start the guest after the load
 	}
@@ -161,7 +161,7 @@ func (m *Machine) cont(call *Call) (any, error) {
 
 // transition changes the run state from from ("" matches any state) to to, and reports whether it
 // changed.
-func (m *Machine) transition(from, to string) bool {
+func (m *FakeMachine) transition(from, to string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.runState == to || from != "" && m.runState != from {
@@ -171,15 +171,15 @@ func (m *Machine) transition(from, to string) bool {
 	return true
 }
 
-func (m *Machine) reset(call *Call) (any, error) {
+func (m *FakeMachine) reset(call *Call) (any, error) {
 	call.Emit("RESET", map[string]any{"guest": false, "reason": "host-qmp-system-reset"})
 	return nil, nil
 }
 
-func (m *Machine) quit(call *Call) (any, error) {
+func (m *FakeMachine) quit(call *Call) (any, error) {
 	call.client.write(mustEncode(map[string]any{"return": struct{}{}, "id": call.ID}))
 	call.Emit("SHUTDOWN", map[string]any{"guest": false, "reason": "host-qmp-quit"})
-	call.Kill()
+	call.KillServer()
 	return nil, ErrNoReply
 }
 

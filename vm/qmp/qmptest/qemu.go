@@ -12,12 +12,12 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// QEMU is a real QEMU with one disk, whose guest never runs.
-type QEMU struct{ *qmp.Client }
+// RealQEMU is a real QEMU with one disk, whose guest never runs.
+type RealQEMU struct{ *qmp.Client }
 
-// StartQEMU runs QEMU until the test ends. The disk has the same block node names as a guest's
+// StartRealQEMU runs QEMU until the test ends. The disk has the same block node names as a guest's
 // first disk. The image is raw unless its name ends in .qcow2.
-func StartQEMU(t testing.TB, dir, image string) QEMU {
+func StartRealQEMU(t testing.TB, dir, image string) RealQEMU {
 	t.Helper()
 	program, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
@@ -48,7 +48,7 @@ func StartQEMU(t testing.TB, dir, image string) QEMU {
 		client, err := qmp.Dial(t.Context(), socket, slog.New(slog.DiscardHandler))
 		if err == nil {
 			t.Cleanup(func() { _ = client.Close() })
-			return QEMU{client}
+			return RealQEMU{client}
 		}
 		if time.Now().After(deadline) {
 			t.Fatal(err)
@@ -57,8 +57,8 @@ func StartQEMU(t testing.TB, dir, image string) QEMU {
 	}
 }
 
-// IO runs a qemu-io command on the disk, as if the guest had issued the request.
-func (q QEMU) IO(t testing.TB, command string) {
+// RunQEMUIO runs a qemu-io command on the disk, as if the guest had issued the request.
+func (q RealQEMU) RunQEMUIO(t testing.TB, command string) {
 	t.Helper()
 	var output string
 	line := `qemu-io -d /machine/peripheral/vd0/virtio-backend "` + command + `"`
@@ -70,8 +70,8 @@ func (q QEMU) IO(t testing.TB, command string) {
 	}
 }
 
-// CutMirror breaks the connection of the disk's mirror with the yank command.
-func (q QEMU) CutMirror(t testing.TB) {
+// YankMirror breaks the connection of the disk's mirror with the yank command.
+func (q RealQEMU) YankMirror(t testing.TB) {
 	t.Helper()
 	mirror := map[string]any{"type": "block-node", "node-name": "t0"}
 	if err := q.Execute(t.Context(), "yank", map[string]any{"instances": []any{mirror}}, nil); err != nil {
@@ -80,6 +80,6 @@ func (q QEMU) CutMirror(t testing.TB) {
 }
 
 // ResizeDisk resizes the disk with block_resize and returns QEMU's error.
-func (q QEMU) ResizeDisk(t testing.TB, size int64) error {
+func (q RealQEMU) ResizeDisk(t testing.TB, size int64) error {
 	return q.Execute(t.Context(), "block_resize", map[string]any{"node-name": "top0", "size": size}, nil)
 }

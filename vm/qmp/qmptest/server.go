@@ -43,16 +43,16 @@ type Server struct {
 	dead     bool
 }
 
-// Start returns a listening server without handlers. The server stops when the test ends.
-func Start(t testing.TB) *Server {
+// StartServer returns a listening server without handlers. The server stops when the test ends.
+func StartServer(t testing.TB) *Server {
 	t.Helper()
-	s := New(t)
+	s := NewUnstartedServer(t)
 	s.Listen(t)
 	return s
 }
 
-// New returns a server that is not listening yet, so that the test can configure it before Listen.
-func New(t testing.TB) *Server {
+// NewUnstartedServer returns a server that is not listening yet, so that the test can configure it before Listen.
+func NewUnstartedServer(t testing.TB) *Server {
 	t.Helper()
 	// The path of t.TempDir may be too long for a socket.
 	dir, err := os.MkdirTemp("", "qmp")
@@ -84,8 +84,8 @@ func (s *Server) Listen(t testing.TB) {
 	s.running.Go(s.accept)
 }
 
-// Path returns the path of the socket.
-func (s *Server) Path() string { return s.path }
+// SocketPath returns the path of the socket.
+func (s *Server) SocketPath() string { return s.path }
 
 // Handle sets the handler for a command. A nil handler makes the command unknown.
 func (s *Server) Handle(command string, h Handler) {
@@ -94,8 +94,8 @@ func (s *Server) Handle(command string, h Handler) {
 	s.handlers[command] = h
 }
 
-// Return makes a command return value.
-func (s *Server) Return(command string, value any) {
+// SetReply makes a command return value.
+func (s *Server) SetReply(command string, value any) {
 	s.Handle(command, func(*Call) (any, error) { return value, nil })
 }
 
@@ -109,11 +109,11 @@ func (s *Server) Emit(event string, data any) {
 	if data != nil {
 		message["data"] = data
 	}
-	s.Send(mustEncode(message))
+	s.SendRaw(mustEncode(message))
 }
 
-// Send sends raw bytes to the client, if there is one.
-func (s *Server) Send(raw []byte) {
+// SendRaw sends raw bytes to the client, if there is one.
+func (s *Server) SendRaw(raw []byte) {
 	s.mu.Lock()
 	client := s.client
 	s.mu.Unlock()

@@ -22,16 +22,16 @@ import (
 // waitTimeout limits every wait for the guest.
 const waitTimeout = 5 * time.Minute
 
-// BuildFiles builds vmctl and the load-generating guest from the sources at root. Files specific to
+// BuildVmctlAndGuest builds vmctl and the load-generating guest from the sources at root. Files specific to
 // this run are written to dir.
-func BuildFiles(ctx context.Context, root, dir string) (binary string, files lab.GuestFiles, err error) {
-	if binary, err = lab.BuildBinary(ctx, root, filepath.Join(root, "dist")); err != nil {
+func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files lab.GuestFiles, err error) {
+	if binary, err = lab.BuildVmctl(ctx, repoRoot, filepath.Join(repoRoot, "dist")); err != nil {
 		return "", files, err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := os.MkdirAll(outDir, 0o700); err != nil {
 		return "", files, err
 	}
-	image, err := testguest.BuildLoadGenerator(ctx, filepath.Join(root, ".cache", "guest"), dir)
+	image, err := testguest.BuildLoadGenerator(ctx, filepath.Join(repoRoot, ".cache", "guest"), outDir)
 	return binary, lab.GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, Disk: image.DiskBase}, err
 }
 
@@ -42,14 +42,14 @@ type Guest struct {
 	http    *http.Client
 }
 
-// Start creates a lab, forms a cluster and boots the guest. The flags are passed to `vmctl vm
+// StartGuest creates a lab, forms a cluster and boots the guest. The flags are passed to `vmctl vm
 // create`.
-func Start(ctx context.Context, binary string, files lab.GuestFiles, flags ...string) (*Guest, error) {
-	return StartWith(ctx, binary, files, func(*lab.Lab) error { return nil }, flags...)
+func StartGuest(ctx context.Context, binary string, files lab.GuestFiles, createFlags ...string) (*Guest, error) {
+	return StartGuestWithSetup(ctx, binary, files, func(*lab.Lab) error { return nil }, createFlags...)
 }
 
-// StartWith is like Start, but calls prepare before the hosts start.
-func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare func(*lab.Lab) error, flags ...string) (_ *Guest, err error) {
+// StartGuestWithSetup is like Start, but calls prepare before the hosts start.
+func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestFiles, prepare func(*lab.Lab) error, createFlags ...string) (_ *Guest, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare
 	}
 	script := fmt.Sprintf("case \"$*\" in *guest=%s,*) set -- \"$@\" -qmp unix:%s,server=on,wait=off ;; esac\nexec %s \"$@\"\n", lab.GuestName, monitor, qemu)
 	l.A.NoJail = true
-	if err := l.A.Install("qemu-system-x86_64", script); err != nil {
+	if err := l.A.InstallScript("qemu-system-x86_64", script); err != nil {
 		return nil, err
 	}
 	if err := prepare(l); err != nil {
@@ -76,7 +76,7 @@ func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare
 	if err := l.FormCluster(ctx); err != nil {
 		return nil, err
 	}
-	if _, err := l.A.CreateBenchGuest(ctx, files, flags...); err != nil {
+	if _, err := l.A.CreateBenchGuest(ctx, files, createFlags...); err != nil {
 		return nil, err
 	}
 	return g, g.Connect(ctx, monitor)
@@ -84,16 +84,16 @@ func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare
 
 // Connect waits until the guest responds over HTTP and then dials the QMP socket that is reserved
 // for the benchmark. The guest need not have been started by vmctl.
-func (g *Guest) Connect(ctx context.Context, monitor string) (err error) {
+func (g *Guest) Connect(ctx context.Context, qmpSocket string) (err error) {
 	g.http = &http.Client{Transport: &http.Transport{DialContext: g.dial, DisableKeepAlives: true}}
 	err = lab.Eventually(ctx, waitTimeout, func() error {
-		_, err := g.Do(ctx, "/", nil)
+		_, err := g.RunLoad(ctx, "/", nil)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("the guest does not answer: %w", err)
 	}
-	g.Monitor, err = qmp.Dial(ctx, monitor, nil)
+	g.Monitor, err = qmp.Dial(ctx, qmpSocket, nil)
 	return err
 }
 
@@ -107,7 +107,7 @@ func (g *Guest) Close() error {
 
 // dial connects to the guest from the switch's network namespace, like an external client.
 func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-	nsErr := lab.InNamespace(g.SwitchNS(), func() error {
+	nsErr := lab.RunInNetNamespace(g.SwitchNamespace(), func() error {
 		dialer := net.Dialer{Timeout: time.Second}
 		conn, err = dialer.DialContext(ctx, network, addr)
 		return nil
@@ -115,12 +115,12 @@ func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, 
 	return conn, errors.Join(nsErr, err)
 }
 
-// Do sends a load request to the guest and returns the duration of each operation, as measured by
+// RunLoad sends a load request to the guest and returns the duration of each operation, as measured by
 // the guest's clock.
-func (g *Guest) Do(ctx context.Context, path string, query url.Values) (took []time.Duration, err error) {
+func (g *Guest) RunLoad(ctx context.Context, urlPath string, query url.Values) (latencies []time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+lab.GuestAddr+path+"?"+query.Encode(), nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+lab.GuestAddr+urlPath+"?"+query.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (g *Guest) Do(ctx context.Context, path string, query url.Values) (took []t
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s in the guest: %s; its console: %s", path, response.Status, g.A.ConsoleTail(""))
+		return nil, fmt.Errorf("%s in the guest: %s; its console: %s", urlPath, response.Status, g.A.SerialLogTail(""))
 	}
 	var result struct {
 		Took []float64 `json:"took"`
@@ -139,23 +139,23 @@ func (g *Guest) Do(ctx context.Context, path string, query url.Values) (took []t
 		return nil, err
 	}
 	for _, us := range result.Took {
-		took = append(took, time.Duration(us*1000))
+		latencies = append(latencies, time.Duration(us*1000))
 	}
-	return took, nil
+	return latencies, nil
 }
 
-// Protect sets the guest's protection level and waits until the level is in effect.
-func (g *Guest) Protect(ctx context.Context, level string, flags ...string) error {
+// SetProtection sets the guest's protection level and waits until the level is in effect.
+func (g *Guest) SetProtection(ctx context.Context, level string, setFlags ...string) error {
 	began := time.Now()
-	if _, err := g.A.CLI(ctx, append([]string{"vm", "set", lab.GuestName, "--protection", level}, flags...)...); err != nil {
+	if _, err := g.A.RunVmctl(ctx, append([]string{"vm", "set", lab.GuestName, "--protection", level}, setFlags...)...); err != nil {
 		return err
 	}
 	if level != "none" {
-		_, err := g.A.WaitState(ctx, waitTimeout, func(v api.VM) error {
+		_, err := g.A.WaitForGuestState(ctx, waitTimeout, func(v api.VM) error {
 			if v.Protection.Level != level {
 				return errors.New("the protection level has not changed yet")
 			}
-			return lab.SyncedSince(began)(v)
+			return lab.ReplicaSyncedSince(began)(v)
 		})
 		return err
 	}

@@ -10,21 +10,21 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// SaveVM takes a QEMU internal snapshot with savevm and deletes it again. It returns the guest's
+// MeasureSaveVM takes a QEMU internal snapshot with savevm and deletes it again. It returns the guest's
 // downtime in milliseconds and the size of the saved VM state in bytes.
-func (g *Guest) SaveVM(ctx context.Context) (pause float64, size int64, err error) {
-	pause, size, err = g.SaveAndKeep(ctx)
-	return pause, size, errors.Join(err, g.RunHMP(ctx, "delvm bench"))
+func (g *Guest) MeasureSaveVM(ctx context.Context) (downtimeMillis float64, stateBytes int64, err error) {
+	downtimeMillis, stateBytes, err = g.MeasureSaveVMAndKeep(ctx)
+	return downtimeMillis, stateBytes, errors.Join(err, g.RunHMP(ctx, "delvm bench"))
 }
 
-// SaveAndKeep is like SaveVM, but keeps the snapshot under the name "bench".
-func (g *Guest) SaveAndKeep(ctx context.Context) (pause float64, size int64, err error) {
-	return g.MeasureSave(ctx, func() error { return g.RunHMP(ctx, "savevm bench") })
+// MeasureSaveVMAndKeep is like MeasureSaveVM, but keeps the snapshot under the name "bench".
+func (g *Guest) MeasureSaveVMAndKeep(ctx context.Context) (downtimeMillis float64, stateBytes int64, err error) {
+	return g.MeasureInternalSnapshot(ctx, func() error { return g.RunHMP(ctx, "savevm bench") })
 }
 
-// MeasureSave is like SaveAndKeep, but calls save to trigger the snapshot, for example through
+// MeasureInternalSnapshot is like MeasureSaveVMAndKeep, but calls save to trigger the snapshot, for example through
 // libvirt.
-func (g *Guest) MeasureSave(ctx context.Context, save func() error) (pause float64, size int64, err error) {
+func (g *Guest) MeasureInternalSnapshot(ctx context.Context, save func() error) (downtimeMillis float64, stateBytes int64, err error) {
 	events, cancel := g.Monitor.Events()
 	defer cancel()
 	if err := save(); err != nil {
@@ -50,19 +50,19 @@ func (g *Guest) MeasureSave(ctx context.Context, save func() error) (pause float
 	}
 	for _, n := range nodes {
 		for _, s := range n.Image.Snapshots {
-			size = max(size, s.Size)
+			stateBytes = max(stateBytes, s.Size)
 		}
 	}
-	return float64(resume.Time.Sub(stop.Time).Microseconds()) / 1000, size, nil
+	return float64(resume.Time.Sub(stop.Time).Microseconds()) / 1000, stateBytes, nil
 }
 
 // RunHMP runs a human monitor (HMP) command that prints nothing on success. Any output is returned
 // as an error.
-func (g *Guest) RunHMP(ctx context.Context, line string) error {
+func (g *Guest) RunHMP(ctx context.Context, command string) error {
 	var output json.RawMessage
-	err := g.Monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output)
+	err := g.Monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": command}, &output)
 	if text := strings.Trim(string(output), "\""); err == nil && text != "" {
-		err = fmt.Errorf("%s: %s", line, text)
+		err = fmt.Errorf("%s: %s", command, text)
 	}
 	return err
 }

@@ -21,8 +21,8 @@ const (
 	echoPort = "7" // the test guest's UDP status port
 )
 
-// Reply is the guest's response to a probe, with the time of its arrival.
-type Reply struct {
+// ProbeReply is the guest's response to a probe, with the time of its arrival.
+type ProbeReply struct {
 	At    time.Time
 	Proof lab.GuestStatus
 }
@@ -34,24 +34,24 @@ type Prober struct {
 	stop  context.CancelFunc
 
 	mu      sync.Mutex
-	last    Reply
+	last    ProbeReply
 	pending *waiter // the pending NextReply call, or nil
 }
 
 type waiter struct {
 	after time.Time
-	found chan Reply // capacity 1
+	found chan ProbeReply // capacity 1
 }
 
-// Start begins probing the guest's IP address over UDP from the given network namespace.
-func Start(ctx context.Context, namespace, guest string) (*Prober, error) {
+// StartProber begins probing the guest's IP address over UDP from the given network namespace.
+func StartProber(ctx context.Context, netns, guestIP string) (*Prober, error) {
 	c := &Prober{}
-	err := lab.InNamespace(namespace, func() (err error) {
-		c.conn, err = net.Dial("udp", net.JoinHostPort(guest, echoPort))
+	err := lab.RunInNetNamespace(netns, func() (err error) {
+		c.conn, err = net.Dial("udp", net.JoinHostPort(guestIP, echoPort))
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("probe the guest at %s: %w", guest, err)
+		return nil, fmt.Errorf("probe the guest at %s: %w", guestIP, err)
 	}
 	ctx, c.stop = context.WithCancel(ctx)
 	c.tasks.Go(func() { c.sendProbes(ctx) })
@@ -86,14 +86,14 @@ func (c *Prober) receiveReplies() {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		answer := Reply{At: time.Now()}
+		answer := ProbeReply{At: time.Now()}
 		if err == nil && json.Unmarshal(packet[:n], &answer.Proof) == nil {
 			c.record(answer)
 		}
 	}
 }
 
-func (c *Prober) record(answer Reply) {
+func (c *Prober) record(answer ProbeReply) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = answer
@@ -103,18 +103,18 @@ func (c *Prober) record(answer Reply) {
 	}
 }
 
-// Last returns the most recent reply.
-func (c *Prober) Last() Reply {
+// LastReply returns the most recent reply.
+func (c *Prober) LastReply() ProbeReply {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
 // NextReply waits up to timeout for the first reply that arrives after the call.
-func (c *Prober) NextReply(ctx context.Context, timeout time.Duration) (Reply, error) {
+func (c *Prober) NextReply(ctx context.Context, timeout time.Duration) (ProbeReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	w := &waiter{after: time.Now(), found: make(chan Reply, 1)}
+	w := &waiter{after: time.Now(), found: make(chan ProbeReply, 1)}
 	c.mu.Lock()
 	c.pending = w
 	c.mu.Unlock()
@@ -122,22 +122,22 @@ func (c *Prober) NextReply(ctx context.Context, timeout time.Duration) (Reply, e
 	case answer := <-w.found:
 		return answer, nil
 	case <-ctx.Done():
-		return Reply{}, fmt.Errorf("wait %s for the guest's answer: %w", timeout, ctx.Err())
+		return ProbeReply{}, fmt.Errorf("wait %s for the guest's answer: %w", timeout, ctx.Err())
 	}
 }
 
-// PinMAC makes the guest's current ARP entry in a namespace permanent. It fails if the namespace
+// PinARPEntry makes the guest's current ARP entry in a namespace permanent. It fails if the namespace
 // has no such entry.
-func PinMAC(ctx context.Context, namespace, device, guest string) error {
-	out, err := exec.CommandContext(ctx, "ip", "-n", namespace, "neigh", "show", guest, "dev", device).Output()
+func PinARPEntry(ctx context.Context, netns, device, guestIP string) error {
+	out, err := exec.CommandContext(ctx, "ip", "-n", netns, "neigh", "show", guestIP, "dev", device).Output()
 	if err != nil {
 		return fmt.Errorf("look up the guest's MAC address: %w", err)
 	}
 	fields := strings.Fields(string(out))
 	for i, field := range fields {
 		if field == "lladdr" && i+1 < len(fields) {
-			return exec.CommandContext(ctx, "ip", "-n", namespace, "neigh", "replace", guest, "lladdr", fields[i+1], "dev", device, "nud", "permanent").Run()
+			return exec.CommandContext(ctx, "ip", "-n", netns, "neigh", "replace", guestIP, "lladdr", fields[i+1], "dev", device, "nud", "permanent").Run()
 		}
 	}
-	return fmt.Errorf("no MAC address is known for %s in namespace %s: %q", guest, namespace, out)
+	return fmt.Errorf("no MAC address is known for %s in namespace %s: %q", guestIP, netns, out)
 }

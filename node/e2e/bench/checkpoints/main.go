@@ -25,7 +25,7 @@ var (
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-checkpoints", run)
+	samples.RunMain("bench-checkpoints", run)
 }
 
 func run(ctx context.Context) (err error) {
@@ -38,7 +38,7 @@ func run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
 		return measure(ctx, &bench{root: root, workDir: work, samplesPath: samplesPath, began: time.Now()})
 	}, report)
 }
@@ -51,9 +51,9 @@ type bench struct {
 }
 
 // record timestamps a sample and appends it to the samples file.
-func (b *bench) record(s Sample) error {
+func (b *bench) record(s checkpointSample) error {
 	s.Run, s.Time = b.began.UTC().Format(time.RFC3339), time.Now()
-	return samples.Append(b.samplesPath, s)
+	return samples.AppendToFile(b.samplesPath, s)
 }
 
 // path returns the path of a file in the invocation's temporary directory.

@@ -73,7 +73,7 @@ func machineCPUSeconds() float64 {
 
 // measureMany protects several small guests at once and records their checkpoint intervals.
 func (b *bench) measureMany(ctx context.Context) (err error) {
-	binary, files, err := lab.Build(ctx, b.root, filepath.Join(b.root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, b.root, filepath.Join(b.root, "dist"))
 	if err != nil {
 		return err
 	}
@@ -111,13 +111,13 @@ func bootAll(ctx context.Context, h *lab.Host, files lab.GuestFiles) error {
 	for i := range numGuests {
 		create := h.CreateIdleGuest
 		if *busyGuests {
-			create = h.CreateExtraGuest
+			create = h.CreateBenchGuestWithoutNIC
 		}
 		v, err := create(ctx, fmt.Sprintf("g%d", i), files, "--protection", "resume")
 		if err != nil {
 			return err
 		}
-		if err := lab.Eventually(ctx, time.Minute, func() error { return h.CheckBooted(v.UUID) }); err != nil {
+		if err := lab.Eventually(ctx, time.Minute, func() error { return h.CheckGuestBooted(v.UUID) }); err != nil {
 			return fmt.Errorf("%s: %w", v.Name, err)
 		}
 	}
@@ -135,7 +135,7 @@ func checkAllProtected(ctx context.Context, h *lab.Host) error {
 		return err
 	}
 	for _, v := range list {
-		if err := errors.Join(lab.Synced(v), lab.StandbyReady(v)); err != nil {
+		if err := errors.Join(lab.ReplicaSynced(v), lab.StandbyQEMUReady(v)); err != nil {
 			return fmt.Errorf("%s: %w", v.Name, err)
 		}
 	}
@@ -148,10 +148,10 @@ const defaultIntervalSeconds = 0.5
 // summarizeIntervals summarizes how regularly one guest was checkpointed between from and to. A gap
 // of two intervals counts as one missed checkpoint, a gap of three as two, and so on. The times
 // from and to are treated as checkpoints.
-func summarizeIntervals(list []api.Checkpoint, from, to time.Time) Sample {
+func summarizeIntervals(list []api.Checkpoint, from, to time.Time) checkpointSample {
 	slices.SortFunc(list, func(x, y api.Checkpoint) int { return int(int64(x.Sequence) - int64(y.Sequence)) })
 	var pauses, gaps []float64
-	s := Sample{Taken: len(list)}
+	s := checkpointSample{Taken: len(list)}
 	last := from
 	next := func(at time.Time) float64 {
 		gap := at.Sub(last).Seconds()

@@ -23,7 +23,7 @@ var (
 // measurePauses alternately takes checkpoints and savevm snapshots of guests of each memory size at
 // each dirty rate.
 func (b *bench) measurePauses(ctx context.Context) error {
-	binary, files, err := burdened.BuildFiles(ctx, b.root, b.path("guest"))
+	binary, files, err := burdened.BuildVmctlAndGuest(ctx, b.root, b.path("guest"))
 	if err != nil {
 		return err
 	}
@@ -42,25 +42,25 @@ func (b *bench) measurePauses(ctx context.Context) error {
 }
 
 func (b *bench) measurePausesForSize(ctx context.Context, binary string, files lab.GuestFiles, memory int) (err error) {
-	done, err := samples.Read[Sample](b.samplesPath)
+	done, err := samples.ReadFile[checkpointSample](b.samplesPath)
 	if err != nil {
 		return err
 	}
-	round := len(samples.Values(done, func(s Sample) bool {
+	round := len(samples.SelectValues(done, func(s checkpointSample) bool {
 		return s.Of == ofSavevm && s.Memory == memory && s.Rate == dirtyRates[len(dirtyRates)-1]
 	},
-		func(s Sample) float64 { return s.Pause })) / savevmsPerRound
+		func(s checkpointSample) float64 { return s.Pause })) / savevmsPerRound
 	if round >= *rounds || time.Since(b.began) > *timeBudget {
 		return nil
 	}
-	g, err := burdened.Start(ctx, binary, files, "--memory", fmt.Sprintf("%dM", memory))
+	g, err := burdened.StartGuest(ctx, binary, files, "--memory", fmt.Sprintf("%dM", memory))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, g.Close()) }()
 	for ; round < *rounds && time.Since(b.began) < *timeBudget; round++ {
 		for _, rate := range dirtyRates {
-			if err := b.measurePausesAtRate(ctx, g, Sample{Memory: memory, Rate: rate}); err != nil {
+			if err := b.measurePausesAtRate(ctx, g, checkpointSample{Memory: memory, Rate: rate}); err != nil {
 				return err
 			}
 		}
@@ -71,12 +71,12 @@ func (b *bench) measurePausesForSize(ctx context.Context, binary string, files l
 // savevmsPerRound is the number of savevm snapshots taken at each rate in a round.
 const savevmsPerRound = 2
 
-func (b *bench) measurePausesAtRate(ctx context.Context, g *burdened.Guest, s Sample) error {
+func (b *bench) measurePausesAtRate(ctx context.Context, g *burdened.Guest, s checkpointSample) error {
 	query := url.Values{"rate": {strconv.Itoa(s.Rate * 1e6)}, "memory": {strconv.Itoa(s.Memory << 19)}}
-	if _, err := g.Do(ctx, "/dirty", query); err != nil {
+	if _, err := g.RunLoad(ctx, "/dirty", query); err != nil {
 		return err
 	}
-	if err := g.Protect(ctx, "resume"); err != nil {
+	if err := g.SetProtection(ctx, "resume"); err != nil {
 		return err
 	}
 	taken, err := collectCheckpoints(ctx, g, *roundDuration)
@@ -89,12 +89,12 @@ func (b *bench) measurePausesAtRate(ctx context.Context, g *burdened.Guest, s Sa
 			return err
 		}
 	}
-	if err := g.Protect(ctx, "none"); err != nil {
+	if err := g.SetProtection(ctx, "none"); err != nil {
 		return err
 	}
 	for range savevmsPerRound {
 		s.Of = ofSavevm
-		if s.Pause, s.Bytes, err = g.SaveVM(ctx); err != nil {
+		if s.Pause, s.Bytes, err = g.MeasureSaveVM(ctx); err != nil {
 			return err
 		}
 		if err := b.record(s); err != nil {

@@ -17,7 +17,7 @@ func medianOrZero(list []float64) float64 {
 }
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []checkpointSample) string {
 	return head + sizeTable(all) + pauseTable(all) + manyTable(all)
 }
 
@@ -38,12 +38,12 @@ the guest runs again. The size of a checkpoint is the number of bytes sent over 
 |---|---|---|---|---|---|---|---|---|---|---|---|
 `
 
-func pauseTable(all []Sample) string {
+func pauseTable(all []checkpointSample) string {
 	var out strings.Builder
 	for _, memory := range memorySizes {
 		for _, rate := range dirtyRates {
-			pick := func(of string, value func(Sample) float64) []float64 {
-				return samples.Values(all, func(s Sample) bool { return s.Of == of && s.Memory == memory && s.Rate == rate }, value)
+			pick := func(of string, value func(checkpointSample) float64) []float64 {
+				return samples.SelectValues(all, func(s checkpointSample) bool { return s.Of == of && s.Memory == memory && s.Rate == rate }, value)
 			}
 			ours, theirs := pick(ofOurs, pauseOf), pick(ofSavevm, pauseOf)
 			if len(ours) == 0 {
@@ -60,8 +60,8 @@ func pauseTable(all []Sample) string {
 	return pauseHead + out.String()
 }
 
-func pauseOf(s Sample) float64 { return s.Pause }
-func bytesOf(s Sample) float64 { return float64(s.Bytes) }
+func pauseOf(s checkpointSample) float64 { return s.Pause }
+func bytesOf(s checkpointSample) float64 { return float64(s.Bytes) }
 
 const manyHead = `
 ## Eight protected guests on one pair
@@ -73,20 +73,20 @@ counts as one missed checkpoint, a gap of three as two. Both ends of the measure
 
 // manyTable renders the results for many guests on one pair of hosts: one table for idle guests and
 // one for busy guests.
-func manyTable(all []Sample) string {
-	list := slices.DeleteFunc(slices.Clone(all), func(s Sample) bool { return s.Of != ofMany })
+func manyTable(all []checkpointSample) string {
+	list := slices.DeleteFunc(slices.Clone(all), func(s checkpointSample) bool { return s.Of != ofMany })
 	if len(list) == 0 {
 		return ""
 	}
-	slices.SortStableFunc(list, func(x, y Sample) int { return strings.Compare(x.Guest, y.Guest) })
+	slices.SortStableFunc(list, func(x, y checkpointSample) int { return strings.Compare(x.Guest, y.Guest) })
 	out := manyHead
 	for _, busy := range []bool{false, true} {
-		out += manyRows(slices.DeleteFunc(slices.Clone(list), func(s Sample) bool { return s.Busy != busy }), busy)
+		out += manyRows(slices.DeleteFunc(slices.Clone(list), func(s checkpointSample) bool { return s.Busy != busy }), busy)
 	}
 	return out
 }
 
-func manyRows(list []Sample, busy bool) string {
+func manyRows(list []checkpointSample, busy bool) string {
 	if len(list) == 0 {
 		return ""
 	}

@@ -10,20 +10,20 @@ import (
 )
 
 // testSamples returns samples for every part of the benchmark.
-func testSamples() (list []Sample) {
+func testSamples() (list []checkpointSample) {
 	for i, slow := range []float64{1, 3, 2} {
 		for _, memory := range memorySizes {
 			for _, rate := range dirtyRates {
-				s := Sample{Memory: memory, Rate: rate}
+				s := checkpointSample{Memory: memory, Rate: rate}
 				s.Of, s.Pause, s.Bytes = ofOurs, 10*slow, int64(rate)*500_000
 				list = append(list, s)
 				s.Of, s.Pause, s.Bytes = ofSavevm, 500*slow, 40e6
 				list = append(list, s)
 			}
 		}
-		list = append(list, Sample{Of: ofPresent, Memory: 512 << i, Used: 256 << i, Taken: 30, Pause: 5 * slow, Longest: 9 * slow, Interval: 0.5, Processors: 0.02, Bytes: 40 << 20},
-			Sample{Of: ofMany, Guest: string(rune('c' - i)), Taken: 100, Interval: 0.5, Longest: 0.6 * slow, Missed: i, Pause: 12, Processors: 1.2},
-			Sample{Of: ofMany, Guest: string(rune('c' - i)), Busy: true, Taken: 50, Interval: 1, Longest: 1.2 * slow, Missed: 50, Pause: 40, Processors: 2})
+		list = append(list, checkpointSample{Of: ofPresent, Memory: 512 << i, Used: 256 << i, Taken: 30, Pause: 5 * slow, Longest: 9 * slow, Interval: 0.5, Processors: 0.02, Bytes: 40 << 20},
+			checkpointSample{Of: ofMany, Guest: string(rune('c' - i)), Taken: 100, Interval: 0.5, Longest: 0.6 * slow, Missed: i, Pause: 12, Processors: 1.2},
+			checkpointSample{Of: ofMany, Guest: string(rune('c' - i)), Busy: true, Taken: 50, Interval: 1, Longest: 1.2 * slow, Missed: 50, Pause: 40, Processors: 2})
 	}
 	return list
 }

@@ -2,9 +2,9 @@ package main
 
 import "time"
 
-// Sample is one stored measurement. The field Of identifies the part of the benchmark that produced
+// checkpointSample is one stored measurement. The field Of identifies the part of the benchmark that produced
 // the sample, and thereby which other fields are set.
-type Sample struct {
+type checkpointSample struct {
 	Run  string    `json:"run"`
 	Time time.Time `json:"time"`
 	Of   string    `json:"of"`

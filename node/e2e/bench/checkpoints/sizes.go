@@ -40,11 +40,11 @@ const (
 // measureSizes measures guests with a display and increasing amounts of used memory, under both
 // versions.
 func (b *bench) measureSizes(ctx context.Context) error {
-	present, files, err := burdened.BuildFiles(ctx, b.root, b.path("guest"))
+	present, files, err := burdened.BuildVmctlAndGuest(ctx, b.root, b.path("guest"))
 	if err != nil {
 		return err
 	}
-	release, err := lab.LatestRelease.Binary(ctx, b.root)
+	release, err := lab.LatestRelease.BuildVmctl(ctx, b.root)
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (b *bench) measureSizes(ctx context.Context) error {
 			if !chosen || s.isTooLargeForRelease() && version.name == ofRelease || time.Since(b.began) > *timeBudget {
 				continue
 			}
-			if err := b.measureSize(ctx, version.binary, files, Sample{Of: version.name, Memory: s.memory, Used: s.used}); err != nil {
+			if err := b.measureSize(ctx, version.binary, files, checkpointSample{Of: version.name, Memory: s.memory, Used: s.used}); err != nil {
 				return fmt.Errorf("%s, %d MiB: %w", version.name, s.memory, err)
 			}
 		}
@@ -62,31 +62,31 @@ func (b *bench) measureSizes(ctx context.Context) error {
 	return nil
 }
 
-func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestFiles, s Sample) (err error) {
+func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestFiles, s checkpointSample) (err error) {
 	// Give the released vmctl and the current version each the kind of RAM tmpfs that it uses by
 	// default.
-	tmpfs := (*lab.Host).MountSmallRAM
+	tmpfs := (*lab.Host).MountRAMTmpfs
 	if s.Of == ofPresent {
-		tmpfs = (*lab.Host).MountHugePageRAM
+		tmpfs = (*lab.Host).MountHugePageTmpfs
 	}
 	tmpfsSize := int64(2*s.Memory+1024) << 20
 	prepare := func(l *lab.Lab) error { return errors.Join(tmpfs(l.A, tmpfsSize), tmpfs(l.B, tmpfsSize)) }
-	g, err := burdened.StartWith(ctx, binary, files, prepare, "--memory", fmt.Sprintf("%dM", s.Memory), "--display", "vnc", "--force")
+	g, err := burdened.StartGuestWithSetup(ctx, binary, files, prepare, "--memory", fmt.Sprintf("%dM", s.Memory), "--display", "vnc", "--force")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, g.Close()) }()
 	dirty := func(rate int) error {
-		_, err := g.Do(ctx, "/dirty", url.Values{"rate": {strconv.Itoa(rate * 1e6)}, "memory": {strconv.Itoa(s.Used << 20)}})
+		_, err := g.RunLoad(ctx, "/dirty", url.Values{"rate": {strconv.Itoa(rate * 1e6)}, "memory": {strconv.Itoa(s.Used << 20)}})
 		return err
 	}
 	if err := dirty(0); err != nil {
 		return err
 	}
-	if err := g.Protect(ctx, "resume", "--force"); err != nil {
+	if err := g.SetProtection(ctx, "resume", "--force"); err != nil {
 		return err
 	}
-	if _, err := g.A.WaitState(ctx, time.Minute, lab.StandbyReady); err != nil {
+	if _, err := g.A.WaitForGuestState(ctx, time.Minute, lab.StandbyQEMUReady); err != nil {
 		return err
 	}
 	for _, s.Rate = range sizeRates {
@@ -105,9 +105,9 @@ func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestF
 
 // sampleSize records one sample. The agent's CPU time is measured first, so that it excludes the
 // cost of polling the agent.
-func (b *bench) sampleSize(ctx context.Context, g *burdened.Guest, s Sample) error {
-	agent := g.A.Agent().Pid
-	s.Processors = lab.CPUUsage(agent, *roundDuration)
+func (b *bench) sampleSize(ctx context.Context, g *burdened.Guest, s checkpointSample) error {
+	agent := g.A.AgentProcess().Pid
+	s.Processors = lab.MeasureCPUUsage(agent, *roundDuration)
 	began := time.Now()
 	taken, err := collectCheckpoints(ctx, g, 2**roundDuration)
 	if err != nil {
@@ -117,7 +117,7 @@ func (b *bench) sampleSize(ctx context.Context, g *burdened.Guest, s Sample) err
 		return err
 	}
 	if s.Taken = len(taken); s.Taken > 0 {
-		pauses := samples.Values(taken, func(api.Checkpoint) bool { return true }, func(c api.Checkpoint) float64 { return c.PauseMS })
+		pauses := samples.SelectValues(taken, func(api.Checkpoint) bool { return true }, func(c api.Checkpoint) float64 { return c.PauseMS })
 		s.Pause, s.Longest, s.Interval = samples.Median(pauses), slices.Max(pauses), summarizeIntervals(taken, began, time.Now()).Interval
 	}
 	fmt.Print(sizeRow(s))
@@ -144,12 +144,12 @@ The configured interval is 0.5 s. The agent columns show the owner's agent; its 
 |---|---|---|---|---|---|---|---|---|---|
 `
 
-func sizeRow(s Sample) string {
+func sizeRow(s checkpointSample) string {
 	return fmt.Sprintf("| %s | %g | %g | %d MB/s | %d | %.1f | %.1f | %.2f | %.1f | %d |\n", s.Of, float64(s.Memory)/1024, float64(s.Used)/1024, s.Rate,
 		s.Taken, s.Pause, s.Longest, s.Interval, 100*s.Processors, s.Bytes>>20)
 }
 
-func sizeTable(all []Sample) (rows string) {
+func sizeTable(all []checkpointSample) (rows string) {
 	for _, rate := range sizeRates {
 		for _, s := range all {
 			if (s.Of == ofPresent || s.Of == ofRelease) && s.Rate == rate {

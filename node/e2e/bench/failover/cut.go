@@ -13,11 +13,11 @@ import (
 // outage describes one power cut as an external client sees it.
 type outage struct {
 	cut       time.Time
-	before    caller.Reply
-	answer    caller.Reply    // first UDP reply after the cut
-	firstHTTP time.Time       // time of the first HTTP response
-	last      lab.GuestStatus // the guest's last datagram before the cut
-	runPeriod lab.Stint       // the guest's run on the new host
+	before    caller.ProbeReply
+	answer    caller.ProbeReply // first UDP reply after the cut
+	firstHTTP time.Time         // time of the first HTTP response
+	last      lab.GuestStatus   // the guest's last datagram before the cut
+	runPeriod lab.RunPeriod     // the guest's run on the new host
 
 	ran, waited time.Duration // vCPU run time and run-queue wait on the new host
 }
@@ -26,7 +26,7 @@ type outage struct {
 // responds from the surviving host, to. It fails if the guest ran on both hosts at once or reports
 // corruption.
 func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Prober, to *lab.Host, cut func(context.Context) error, delay time.Duration) (s outage, err error) {
-	recorder, err := l.StartRecorder(ctx, uuid)
+	recorder, err := l.StartGuestRecorder(ctx, uuid)
 	if err != nil {
 		return s, err
 	}
@@ -36,26 +36,26 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Probe
 		}
 	}()
 	time.Sleep(delay)
-	s.before = prober.Last()
+	s.before = prober.LastReply()
 	s.cut = time.Now()
 	if err := cut(ctx); err != nil {
 		return s, err
 	}
-	s.last, _, _ = recorder.Last()
+	s.last, _, _ = recorder.LastStatus()
 	if s.answer, err = prober.NextReply(ctx, waitTimeout); err != nil {
 		return s, err
 	}
 	s.ran, s.waited = vcpuTimes(to.ActiveQEMUPID(ctx, uuid))
-	if _, err := l.WaitForGuest(ctx, waitTimeout); err != nil {
+	if _, err := l.WaitForGuestResponse(ctx, waitTimeout); err != nil {
 		return s, err
 	}
 	s.firstHTTP = time.Now()
-	s.runPeriod, err = recorder.WaitForStint(ctx, to.Name, s.cut, waitTimeout)
+	s.runPeriod, err = recorder.WaitForRunPeriod(ctx, to.Name, s.cut, waitTimeout)
 	return s, err
 }
 
 // sample returns the measurements that vmctl and Pacemaker have in common.
-func (s outage) sample(contestant string, from, to *lab.Host) Sample {
-	return Sample{Of: contestant, Time: s.cut, From: from.Name, To: to.Name, Answer: secondsSince(s.cut, s.answer.At), HTTP: secondsSince(s.cut, s.firstHTTP),
+func (s outage) sample(contestant string, from, to *lab.Host) failoverSample {
+	return failoverSample{Of: contestant, Time: s.cut, From: from.Name, To: to.Name, Answer: secondsSince(s.cut, s.answer.At), HTTP: secondsSince(s.cut, s.firstHTTP),
 		Record: secondsSince(s.cut, s.runPeriod.First), Ran: seconds(s.ran), Waited: seconds(s.waited)}
 }

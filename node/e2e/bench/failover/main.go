@@ -23,7 +23,7 @@ var (
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-failover", run)
+	samples.RunMain("bench-failover", run)
 }
 
 func run(ctx context.Context) error {
@@ -31,29 +31,29 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}
 	var tree, versions string
 	if !*vmctlOnly {
-		if tree, err = pacemaker.RootFS(ctx, filepath.Join(root, ".cache", "pacemaker")); err != nil {
+		if tree, err = pacemaker.BuildRootFS(ctx, filepath.Join(root, ".cache", "pacemaker")); err != nil {
 			return err
 		}
-		if versions, err = pacemaker.Versions(ctx, tree); err != nil {
+		if versions, err = pacemaker.PackageVersions(ctx, tree); err != nil {
 			return err
 		}
 	}
-	return samples.Measure(filepath.Join(root, "docs", "benchmarks", "failover"), *appendSamples,
+	return samples.MeasureAndReport(filepath.Join(root, "docs", "benchmarks", "failover"), *appendSamples,
 		func(samplesPath string) error { return measure(ctx, binary, tree, files, samplesPath) },
-		func(all []Sample) string { return report(all, versions) })
+		func(all []failoverSample) string { return report(all, versions) })
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent. vmctl and
 // Pacemaker alternate, so that background load on the machine affects both.
 func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, samplesPath string) (err error) {
 	began := time.Now()
-	done, err := samples.Read[Sample](samplesPath)
+	done, err := samples.ReadFile[failoverSample](samplesPath)
 	if err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, sam
 		return err
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
-	turns := []func(context.Context) (Sample, error){o.round, o.round}
+	turns := []func(context.Context) (failoverSample, error){o.round, o.round}
 	if !*vmctlOnly {
 		t, err := newPacemakerCluster(ctx, tree, files, countSamples(done, pacemakerDefault) > countSamples(done, pacemakerTuned))
 		if err != nil {
@@ -85,7 +85,7 @@ func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, sam
 				return err
 			}
 			s.Run, s.Round = began.UTC().Format(time.RFC3339), round
-			if err := samples.Append(samplesPath, s); err != nil {
+			if err := samples.AppendToFile(samplesPath, s); err != nil {
 				return err
 			}
 			fmt.Printf("round %d: %s, power cut on %s: answers after %.2f s, %.2f s of work lost\n", round, s.Of, s.From, s.Answer, s.Lost)
@@ -94,7 +94,7 @@ func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, sam
 	return nil
 }
 
-func countSamples(list []Sample, of string) (n int) {
+func countSamples(list []failoverSample, of string) (n int) {
 	for _, s := range list {
 		if s.Of == of {
 			n++

@@ -14,16 +14,16 @@ import (
 
 // pacemakerCluster is a two-node Pacemaker cluster that runs the test guest.
 type pacemakerCluster struct {
-	pair   *pacemaker.Pair
+	pair   *pacemaker.Cluster
 	prober *caller.Prober
 	tuned  bool // the next round uses the tuned timing
 }
 
 // timings maps pacemakerCluster.tuned to the corosync timing.
-var timings = map[bool]pacemaker.Timing{false: pacemaker.DefaultTiming, true: pacemaker.TunedTiming}
+var timings = map[bool]pacemaker.CorosyncTiming{false: pacemaker.DefaultTiming, true: pacemaker.TunedTiming}
 
 func newPacemakerCluster(ctx context.Context, tree string, files lab.GuestFiles, tuned bool) (_ *pacemakerCluster, err error) {
-	pair, err := pacemaker.New(ctx, tree, files, timings[tuned])
+	pair, err := pacemaker.StartCluster(ctx, tree, files, timings[tuned])
 	if err != nil {
 		return nil, err
 	}
@@ -33,13 +33,13 @@ func newPacemakerCluster(ctx context.Context, tree string, files lab.GuestFiles,
 			err = errors.Join(err, t.close())
 		}
 	}()
-	if _, err := pair.WaitForGuest(ctx, time.Minute); err != nil {
-		return nil, fmt.Errorf("pacemaker's guest does not answer: %w: %s", err, pair.Journal(ctx, pair.A, 40))
+	if _, err := pair.WaitForGuestResponse(ctx, time.Minute); err != nil {
+		return nil, fmt.Errorf("pacemaker's guest does not answer: %w: %s", err, pair.JournalTail(ctx, pair.A, 40))
 	}
-	if err := caller.PinMAC(ctx, pair.SwitchNS(), "sw0", lab.GuestAddr); err != nil {
+	if err := caller.PinARPEntry(ctx, pair.SwitchNamespace(), "sw0", lab.GuestAddr); err != nil {
 		return nil, err
 	}
-	t.prober, err = caller.Start(ctx, pair.SwitchNS(), lab.GuestAddr)
+	t.prober, err = caller.StartProber(ctx, pair.SwitchNamespace(), lab.GuestAddr)
 	return t, err
 }
 
@@ -52,15 +52,15 @@ func (t *pacemakerCluster) close() error {
 
 // round cuts the power of the guest's host and measures the failover. It then powers the host on
 // with the other corosync timing.
-func (t *pacemakerCluster) round(ctx context.Context) (s Sample, err error) {
-	owner, other, err := t.pair.Owner(ctx)
+func (t *pacemakerCluster) round(ctx context.Context) (s failoverSample, err error) {
+	owner, other, err := t.pair.GuestOwner(ctx)
 	if err != nil {
 		return s, err
 	}
 	cut := func(ctx context.Context) error { return t.pair.PowerCut(ctx, owner) }
 	seen, err := cutPower(ctx, t.pair.Lab, pacemaker.GuestUUID, t.prober, other, cut, time.Second+rand.N(2*time.Second))
 	if err != nil {
-		return s, fmt.Errorf("%w\n%s", err, t.pair.Journal(ctx, other, 60))
+		return s, fmt.Errorf("%w\n%s", err, t.pair.JournalTail(ctx, other, 60))
 	}
 	before, now := seen.before.Proof, seen.answer.Proof
 	if now.Token == before.Token || now.Boots != before.Boots+1 || now.Broken {
@@ -68,7 +68,7 @@ func (t *pacemakerCluster) round(ctx context.Context) (s Sample, err error) {
 	}
 	s = seen.sample(map[bool]string{false: pacemakerDefault, true: pacemakerTuned}[t.tuned], owner, other)
 	s.Lost = float64(before.Counter) / lab.BenchStepsPerSecond
-	fenceOps := t.pair.FenceOps(seen.cut)
+	fenceOps := t.pair.FenceRequests(seen.cut)
 	if len(fenceOps) == 0 || fenceOps[0].Host != owner.Name || fenceOps[0].WasOn {
 		return s, fmt.Errorf("host %s should have been fenced, once: %+v", owner.Name, fenceOps)
 	}
@@ -84,7 +84,7 @@ func (t *pacemakerCluster) round(ctx context.Context) (s Sample, err error) {
 // rejoin switches to the other corosync timing, boots host h and waits for the cluster to settle.
 func (t *pacemakerCluster) rejoin(ctx context.Context, h, other *lab.Host) error {
 	t.tuned = !t.tuned
-	if err := t.pair.SetTiming(ctx, other, timings[t.tuned]); err != nil {
+	if err := t.pair.SetCorosyncTiming(ctx, other, timings[t.tuned]); err != nil {
 		return err
 	}
 	if err := t.pair.PowerOn(ctx, h); err != nil {

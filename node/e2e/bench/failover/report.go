@@ -13,7 +13,7 @@ var contestants = []string{vmctl, vmctlShortLease, pacemakerTuned, pacemakerDefa
 
 // report renders the samples as a Markdown page. pacemakerVersions lists the Pacemaker packages
 // that were measured, and is empty if only vmctl was measured.
-func report(all []Sample, pacemakerVersions string) string {
+func report(all []failoverSample, pacemakerVersions string) string {
 	var page strings.Builder
 	page.WriteString(head)
 	if pacemakerVersions != "" {
@@ -30,11 +30,11 @@ func report(all []Sample, pacemakerVersions string) string {
 		all := values(list, answer)
 		lost := "all | all"
 		if contestant == vmctl || contestant == vmctlShortLease {
-			work := values(list, func(s Sample) float64 { return s.Lost })
+			work := values(list, func(s failoverSample) float64 { return s.Lost })
 			lost = fmt.Sprintf("%.2f | %.2f", quantile(work, 0.5), quantile(work, 1))
 		}
 		fmt.Fprintf(&page, "| %s | %d | %.2f | %.2f | %.2f | %.1fx | %.2f | %.2f | %s |\n", contestant, len(list), quantile(all, 0.5), quantile(all, 0.99), quantile(all, 1),
-			quantile(all, 0.5)/base, median(list, func(s Sample) float64 { return s.HTTP }), median(list, func(s Sample) float64 { return s.Record }), lost)
+			quantile(all, 0.5)/base, median(list, func(s failoverSample) float64 { return s.HTTP }), median(list, func(s failoverSample) float64 { return s.Record }), lost)
 	}
 	runs := map[string]bool{}
 	for _, s := range all {
@@ -70,15 +70,15 @@ vmctl and Pacemaker alternate, and each idle cluster stays up while the other is
 // phase is one stage of a failover, delimited by two of a sample's times.
 type phase struct {
 	name     string
-	from, to func(Sample) float64
+	from, to func(failoverSample) float64
 }
 
-func zero(Sample) float64      { return 0 }
-func decided(s Sample) float64 { return s.Decided }
-func running(s Sample) float64 { return s.Running }
-func fencing(s Sample) float64 { return s.Fencing }
-func fenced(s Sample) float64  { return s.Fenced }
-func answer(s Sample) float64  { return s.Answer }
+func zero(failoverSample) float64      { return 0 }
+func decided(s failoverSample) float64 { return s.Decided }
+func running(s failoverSample) float64 { return s.Running }
+func fencing(s failoverSample) float64 { return s.Fencing }
+func fenced(s failoverSample) float64  { return s.Fenced }
+func answer(s failoverSample) float64  { return s.Answer }
 
 var phasesByContestant = map[string][]phase{
 	vmctl:            vmctlPhases("2.405 s since the last renewal, which was up to 0.2 s before the cut"),
@@ -104,12 +104,12 @@ var pacemakerPhases = []phase{
 
 // vcpuPhases show how much time a machine with more CPUs would have saved.
 var vcpuPhases = []phase{
-	{"total run time of the new vCPU", zero, func(s Sample) float64 { return s.Ran }},
-	{"total time the new vCPU was runnable but waited for a host CPU", zero, func(s Sample) float64 { return s.Waited }},
+	{"total run time of the new vCPU", zero, func(s failoverSample) float64 { return s.Ran }},
+	{"total time the new vCPU was runnable but waited for a host CPU", zero, func(s failoverSample) float64 { return s.Waited }},
 }
 
 // phaseTable renders the duration of each failover phase.
-func phaseTable(all []Sample) string {
+func phaseTable(all []failoverSample) string {
 	var out strings.Builder
 	out.WriteString("\n## Where the time goes\n\n| configuration | phase | median, s | max, s |\n|---|---|---|---|\n")
 	for _, contestant := range contestants {
@@ -118,14 +118,14 @@ func phaseTable(all []Sample) string {
 			continue
 		}
 		for _, p := range slices.Concat(phasesByContestant[contestant], vcpuPhases) {
-			took := values(list, func(s Sample) float64 { return p.to(s) - p.from(s) })
+			took := values(list, func(s failoverSample) float64 { return p.to(s) - p.from(s) })
 			fmt.Fprintf(&out, "| %s | %s | %.3f | %.3f |\n", contestant, p.name, quantile(took, 0.5), quantile(took, 1))
 		}
 	}
 	return out.String()
 }
 
-func samplesOf(all []Sample, contestant string) (list []Sample) {
+func samplesOf(all []failoverSample, contestant string) (list []failoverSample) {
 	for _, s := range all {
 		if s.Of == contestant {
 			list = append(list, s)
@@ -134,14 +134,14 @@ func samplesOf(all []Sample, contestant string) (list []Sample) {
 	return list
 }
 
-func values(list []Sample, get func(Sample) float64) (found []float64) {
+func values(list []failoverSample, get func(failoverSample) float64) (found []float64) {
 	for _, s := range list {
 		found = append(found, get(s))
 	}
 	return found
 }
 
-func median(list []Sample, get func(Sample) float64) float64 {
+func median(list []failoverSample, get func(failoverSample) float64) float64 {
 	return quantile(values(list, get), 0.5)
 }
 

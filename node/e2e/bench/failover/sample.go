@@ -10,9 +10,9 @@ const (
 	pacemakerTuned   = "pacemaker tuned"
 )
 
-// Sample is the result of one power cut. Times are in seconds since just before the cut killed the
+// failoverSample is the result of one power cut. Times are in seconds since just before the cut killed the
 // host's first process.
-type Sample struct {
+type failoverSample struct {
 	Run   string    `json:"run"` // start time of the benchmark invocation
 	Round int       `json:"round"`
 	Time  time.Time `json:"time"`

@@ -38,19 +38,19 @@ func newVmctlCluster(ctx context.Context, binary string, files lab.GuestFiles) (
 			err = errors.Join(err, o.close())
 		}
 	}()
-	if err := errors.Join(l.MountHugePageRAM(4<<30), l.FormCluster(ctx)); err != nil {
+	if err := errors.Join(l.MountHugePageTmpfsOnNodes(4<<30), l.FormCluster(ctx)); err != nil {
 		return nil, err
 	}
-	if o.vm, err = l.A.CreateBenchGuest(ctx, files, "--protection", "resume", "--memory", "4G", "--append", lab.BenchCmdline()+" guest.idle=3400M"); err != nil {
+	if o.vm, err = l.A.CreateBenchGuest(ctx, files, "--protection", "resume", "--memory", "4G", "--append", lab.BenchKernelCmdline()+" guest.idle=3400M"); err != nil {
 		return nil, err
 	}
-	if _, err := l.WaitForGuest(ctx, waitTimeout); err != nil {
+	if _, err := l.WaitForGuestResponse(ctx, waitTimeout); err != nil {
 		return nil, err
 	}
-	if err := caller.PinMAC(ctx, l.SwitchNS(), "sw0", lab.GuestAddr); err != nil {
+	if err := caller.PinARPEntry(ctx, l.SwitchNamespace(), "sw0", lab.GuestAddr); err != nil {
 		return nil, err
 	}
-	if o.prober, err = caller.Start(ctx, l.SwitchNS(), lab.GuestAddr); err != nil {
+	if o.prober, err = caller.StartProber(ctx, l.SwitchNamespace(), lab.GuestAddr); err != nil {
 		return nil, err
 	}
 	return o, o.waitSynced(ctx)
@@ -58,7 +58,7 @@ func newVmctlCluster(ctx context.Context, binary string, files lab.GuestFiles) (
 
 // waitSynced waits until the replica holds a checkpoint taken after the call.
 func (o *vmctlCluster) waitSynced(ctx context.Context) error {
-	_, err := o.owner.WaitState(ctx, waitTimeout, lab.SyncedSince(time.Now()))
+	_, err := o.owner.WaitForGuestState(ctx, waitTimeout, lab.ReplicaSyncedSince(time.Now()))
 	return err
 }
 
@@ -71,7 +71,7 @@ func (o *vmctlCluster) close() error {
 
 // round cuts the owner's power at a random point between two checkpoints and measures the failover.
 // It then powers the host on and switches to the other lease duration.
-func (o *vmctlCluster) round(ctx context.Context) (s Sample, err error) {
+func (o *vmctlCluster) round(ctx context.Context) (s failoverSample, err error) {
 	v, err := o.owner.ShowGuest(ctx)
 	if err != nil {
 		return s, err

@@ -25,7 +25,7 @@ var (
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-ft", run)
+	samples.RunMain("bench-ft", run)
 }
 
 // protection is a protection level with its --latency and --max-slowdown settings.
@@ -60,11 +60,11 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
 		for _, k := range guestConfigs {
 			if !filter.MatchString(k.String()) {
 				continue
@@ -99,10 +99,10 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, k guestCo
 			w := protections[(i+round)%len(protections)] // rotate the order to avoid bias
 			s, err := p.measureWith(ctx, w)
 			if err != nil {
-				return fmt.Errorf("round %d, %v: %w\n%s\n%s", round, w, err, p.lab.A.ConsoleTail(p.uuid), lab.Tail(p.lab.A.LogFile(), 10))
+				return fmt.Errorf("round %d, %v: %w\n%s\n%s", round, w, err, p.lab.A.SerialLogTail(p.uuid), lab.TailFile(p.lab.A.AgentLogPath(), 10))
 			}
 			s.guestConfig = k
-			if err := samples.Append(samplesPath, s); err != nil {
+			if err := samples.AppendToFile(samplesPath, s); err != nil {
 				return err
 			}
 			fmt.Printf("%v, round %d, %v: latency %.1f ms (p99 %.1f), %.0f requests/s, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, %v\n",

@@ -34,7 +34,7 @@ func measureNeighbours(ctx context.Context, binary string, files lab.GuestFiles,
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	if err := errors.Join(l.MountHugePageRAM(4*smallRAM<<20), l.FormCluster(ctx)); err != nil {
+	if err := errors.Join(l.MountHugePageTmpfsOnNodes(4*smallRAM<<20), l.FormCluster(ctx)); err != nil {
 		return err
 	}
 	for i, name := range names {
@@ -42,7 +42,7 @@ func measureNeighbours(ctx context.Context, binary string, files lab.GuestFiles,
 		if name == "wild" {
 			kernelArgs = "guest.memory=32M guest.dirty=50M"
 		}
-		if _, err := lab.CreateGuestAt(ctx, l.A, name, addresses[i], kernelArgs, files, "--protection", "ft", "--latency", "25ms"); err != nil {
+		if _, err := lab.CreateGuestWithIP(ctx, l.A, name, addresses[i], kernelArgs, files, "--protection", "ft", "--latency", "25ms"); err != nil {
 			return err
 		}
 	}
@@ -67,12 +67,12 @@ func measureFourLarge(ctx context.Context, binary string, files lab.GuestFiles, 
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	if err := errors.Join(l.MountHugePageRAM(4*largeRAM<<20), l.FormCluster(ctx)); err != nil {
+	if err := errors.Join(l.MountHugePageTmpfsOnNodes(4*largeRAM<<20), l.FormCluster(ctx)); err != nil {
 		return err
 	}
 	for i, name := range names {
 		flags := []string{"--memory", fmt.Sprint(largeRAM, "M"), "--protection", "ft", "--latency", latencies[0], "--force"}
-		if _, err := lab.CreateGuestAt(ctx, l.A, name, addresses[i], "guest.memory=8M guest.idle=1400M guest.dirty=64K "+quietArgs, files, flags...); err != nil {
+		if _, err := lab.CreateGuestWithIP(ctx, l.A, name, addresses[i], "guest.memory=8M guest.idle=1400M guest.dirty=64K "+quietArgs, files, flags...); err != nil {
 			return err
 		}
 	}
@@ -118,7 +118,7 @@ var latencies = []string{"25ms", "100ms"}
 // for each state of the fourth guest.
 func measureNeighbourStates(ctx context.Context, l *lab.Lab, names, addresses []string, latency, samplesPath string) error {
 	for _, name := range names {
-		if _, err := l.A.CLI(ctx, "vm", "set", name, "--latency", latency); err != nil {
+		if _, err := l.A.RunVmctl(ctx, "vm", "set", name, "--latency", latency); err != nil {
 			return err
 		}
 	}
@@ -143,11 +143,11 @@ func setNeighbourState(ctx context.Context, h *lab.Host, state string) error {
 	case neighbourUnprotected:
 		level = "none"
 	}
-	if _, err := h.CLI(ctx, "vm", "set", "wild", "--protection", level); err != nil {
+	if _, err := h.RunVmctl(ctx, "vm", "set", "wild", "--protection", level); err != nil {
 		return err
 	}
 	if state != neighbourBusy { // the guest is already unpaused when it enters neighbourBusy
-		if _, err := h.CLI(ctx, "vm", verb, "wild"); err != nil {
+		if _, err := h.RunVmctl(ctx, "vm", verb, "wild"); err != nil {
 			return err
 		}
 	}
@@ -186,9 +186,9 @@ func measureConcurrently(l *lab.Lab, addresses []string, latency, state, samples
 		if failed = errors.Join(failed, a.err); a.err != nil {
 			continue
 		}
-		s := Sample{Time: time.Now(), Level: "ft", Latency: latency, Beside: state, Median: samples.Median(a.waits), P99: samples.Quantile(a.waits, 0.99)}
+		s := bufferingSample{Time: time.Now(), Level: "ft", Latency: latency, Beside: state, Median: samples.Median(a.waits), P99: samples.Quantile(a.waits, 0.99)}
 		fmt.Printf("%s, the fourth %s: latency %.1f ms (p99 %.1f)\n", fourGuestsPart, state, s.Median, s.P99)
-		failed = errors.Join(failed, samples.Append(samplesPath, s))
+		failed = errors.Join(failed, samples.AppendToFile(samplesPath, s))
 	}
 	return failed
 }

@@ -46,15 +46,15 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, k guestCo
 			err = errors.Join(err, l.Close())
 		}
 	}()
-	if err := l.A.Configure("verbose: true\n"); err != nil { // log the checkpoint step times
+	if err := l.A.WriteAgentConfig("verbose: true\n"); err != nil { // log the checkpoint step times
 		return nil, err
 	}
-	if err := errors.Join(l.MountHugePageRAM(int64(k.RAM)<<20), l.FormCluster(ctx)); err != nil {
+	if err := errors.Join(l.MountHugePageTmpfsOnNodes(int64(k.RAM)<<20), l.FormCluster(ctx)); err != nil {
 		return nil, err
 	}
 	// With the default GOGC the workload's heap would grow to twice its live size, which exceeds
 	// the guest's RAM.
-	line := fmt.Sprintf("%s GOGC=25 guest.memory=32M guest.dirty=%dK", lab.KernelCmdline(), max(64, k.Load<<10))
+	line := fmt.Sprintf("%s GOGC=25 guest.memory=32M guest.dirty=%dK", lab.GuestKernelCmdline(), max(64, k.Load<<10))
 	if k.Load == 0 {
 		line += " " + quietArgs
 	}
@@ -65,23 +65,23 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, k guestCo
 	if err != nil {
 		return nil, err
 	}
-	_, err = l.WaitForGuest(ctx, waitTimeout)
+	_, err = l.WaitForGuestResponse(ctx, waitTimeout)
 	return &pair{l, v.UUID}, err
 }
 
 // measureWith applies a protection setting to the guest and measures latency, throughput and host
 // load.
-func (p *pair) measureWith(ctx context.Context, w protection) (s Sample, err error) {
+func (p *pair) measureWith(ctx context.Context, w protection) (s bufferingSample, err error) {
 	s.Level, s.Latency, s.Slowdown, s.Time = w.Level, w.Latency, w.Slowdown, time.Now()
 	args := []string{"vm", "set", lab.GuestName, "--protection", w.Level}
 	if w.Latency != "" {
 		args = append(args, "--latency", w.Latency, "--max-slowdown", cmp.Or(w.Slowdown, "0"))
 	}
 	owner := p.lab.A
-	if _, err := owner.CLI(ctx, args...); err != nil {
+	if _, err := owner.RunVmctl(ctx, args...); err != nil {
 		return s, err
 	}
-	_, err = owner.WaitState(ctx, waitTimeout, func(v api.VM) error {
+	_, err = owner.WaitForGuestState(ctx, waitTimeout, func(v api.VM) error {
 		if v.Protection.Level != "none" && (v.Protection.Now != v.Protection.Level || v.RPOSeconds == nil) {
 			return errors.New("the guest is not protected yet")
 		}
@@ -96,18 +96,18 @@ func (p *pair) measureWith(ctx context.Context, w protection) (s Sample, err err
 		return s, err
 	}
 	defer conn.Close()
-	log, _ := os.Stat(owner.LogFile())
-	busy, sent, began := cpuTime(owner.Agent().Pid), p.bytesSent(ctx), time.Now()
+	log, _ := os.Stat(owner.AgentLogPath())
+	busy, sent, began := cpuTime(owner.AgentProcess().Pid), p.bytesSent(ctx), time.Now()
 	waits, err := measureLatency(conn, reader)
 	if err != nil {
 		return s, err
 	}
 	seconds := time.Since(began).Seconds()
 	s.Median, s.P99, s.Rate = samples.Median(waits), samples.Quantile(waits, 0.99), float64(len(waits))/seconds
-	s.CPU = (cpuTime(owner.Agent().Pid) - busy).Seconds() / seconds
+	s.CPU = (cpuTime(owner.AgentProcess().Pid) - busy).Seconds() / seconds
 	s.Link = float64(p.bytesSent(ctx)-sent) / 1e6 / seconds
 	var checkpoints int
-	s.Steps, checkpoints = stepMedians(string(lab.ReadFileFrom(owner.LogFile(), log.Size())))
+	s.Steps, checkpoints = stepMedians(string(lab.ReadFileFrom(owner.AgentLogPath(), log.Size())))
 	s.Checkpoints = float64(checkpoints) / seconds
 	began = time.Now()
 	n, err := fetch(conn, reader, fmt.Sprintf("/bytes?n=%d", bulkSize), nil)
@@ -125,7 +125,7 @@ func (p *pair) measureWith(ctx context.Context, w protection) (s Sample, err err
 
 // dial opens an HTTP connection to a guest from the switch's network namespace.
 func dial(l *lab.Lab, address string) (conn net.Conn, reader *bufio.Reader, err error) {
-	err = lab.InNamespace(l.SwitchNS(), func() (err error) {
+	err = lab.RunInNetNamespace(l.SwitchNamespace(), func() (err error) {
 		conn, err = net.DialTimeout("tcp", address+":80", waitTimeout)
 		return err
 	})
@@ -169,7 +169,7 @@ func fetch(conn net.Conn, reader *bufio.Reader, path string, body []byte) (int64
 // bytesSent returns the number of bytes that the guest's host has transmitted so far, or 0 on
 // error.
 func (p *pair) bytesSent(ctx context.Context) int64 {
-	out, err := exec.CommandContext(ctx, "ip", "netns", "exec", p.lab.SwitchNS(), "cat", "/sys/class/net/p"+p.lab.A.Name+"/statistics/rx_bytes").Output()
+	out, err := exec.CommandContext(ctx, "ip", "netns", "exec", p.lab.SwitchNamespace(), "cat", "/sys/class/net/p"+p.lab.A.Name+"/statistics/rx_bytes").Output()
 	if err != nil {
 		return 0
 	}

@@ -8,8 +8,8 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is one client's measurement of a guest. Times are in milliseconds.
-type Sample struct {
+// bufferingSample is one client's measurement of a guest. Times are in milliseconds.
+type bufferingSample struct {
 	guestConfig
 	Time        time.Time          `json:"time"`
 	Level       string             `json:"level"`
@@ -69,33 +69,33 @@ These figures come from other hardware, and none is for emulated guests.
 `
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []bufferingSample) string {
 	var page, times strings.Builder
 	page.WriteString(head)
 	fmt.Fprintf(&times, "| vCPUs | RAM | dirty rate | protection, latency setting | checkpoints/s | %s |\n|---|---|---|---|---|%s\n", strings.Join(steps, " | "), strings.Repeat("---|", len(steps)))
 	for _, k := range guestConfigs {
 		for _, w := range protections {
-			pick := func(value func(Sample) float64) []float64 {
-				return samples.Values(all, func(s Sample) bool {
+			pick := func(value func(bufferingSample) float64) []float64 {
+				return samples.SelectValues(all, func(s bufferingSample) bool {
 					return s.Beside == "" && s.guestConfig == k && w == protection{s.Level, s.Latency, s.Slowdown}
 				}, value)
 			}
-			median := func(value func(Sample) float64) float64 { return samples.Median(pick(value)) }
-			n := len(pick(func(s Sample) float64 { return s.Median }))
+			median := func(value func(bufferingSample) float64) float64 { return samples.Median(pick(value)) }
+			n := len(pick(func(s bufferingSample) float64 { return s.Median }))
 			if n == 0 {
 				continue
 			}
 			row := fmt.Sprintf("| %d | %d MiB | %d MB/s | %v |", k.CPUs, k.RAM, k.Load, w)
 			fmt.Fprintf(&page, "%s %d | %.1f | %.1f | %.0f | %.1f | %.1f | %.0f %% | %.1f |\n", row, n,
-				median(func(s Sample) float64 { return s.Median }), median(func(s Sample) float64 { return s.P99 }), median(func(s Sample) float64 { return s.Rate }),
-				median(func(s Sample) float64 { return s.Bulk }), median(func(s Sample) float64 { return s.In }),
-				100*median(func(s Sample) float64 { return s.CPU }), median(func(s Sample) float64 { return s.Link }))
+				median(func(s bufferingSample) float64 { return s.Median }), median(func(s bufferingSample) float64 { return s.P99 }), median(func(s bufferingSample) float64 { return s.Rate }),
+				median(func(s bufferingSample) float64 { return s.Bulk }), median(func(s bufferingSample) float64 { return s.In }),
+				100*median(func(s bufferingSample) float64 { return s.CPU }), median(func(s bufferingSample) float64 { return s.Link }))
 			if w.Level != "ft" {
 				continue
 			}
-			fmt.Fprintf(&times, "%s %.0f |", row, median(func(s Sample) float64 { return s.Checkpoints }))
+			fmt.Fprintf(&times, "%s %.0f |", row, median(func(s bufferingSample) float64 { return s.Checkpoints }))
 			for _, step := range steps {
-				fmt.Fprintf(&times, " %.1f |", median(func(s Sample) float64 { return s.Steps[step] }))
+				fmt.Fprintf(&times, " %.1f |", median(func(s bufferingSample) float64 { return s.Steps[step] }))
 			}
 			times.WriteString("\n")
 		}
@@ -103,11 +103,11 @@ func report(all []Sample) string {
 	page.WriteString(stepsHead + times.String() + fourGuestsHead)
 	for _, latency := range latencies {
 		for _, state := range []string{neighbourPaused, neighbourUnprotected, neighbourBusy, allQuiet} {
-			pick := func(value func(Sample) float64) []float64 {
-				return samples.Values(all, func(s Sample) bool { return s.Beside == state && s.Latency == latency }, value)
+			pick := func(value func(bufferingSample) float64) []float64 {
+				return samples.SelectValues(all, func(s bufferingSample) bool { return s.Beside == state && s.Latency == latency }, value)
 			}
-			if medians := pick(func(s Sample) float64 { return s.Median }); len(medians) > 0 {
-				fmt.Fprintf(&page, "| %s | %s | %d | %.1f | %.1f |\n", latency, state, len(medians), samples.Median(medians), samples.Median(pick(func(s Sample) float64 { return s.P99 })))
+			if medians := pick(func(s bufferingSample) float64 { return s.Median }); len(medians) > 0 {
+				fmt.Fprintf(&page, "| %s | %s | %d | %.1f | %.1f |\n", latency, state, len(medians), samples.Median(medians), samples.Median(pick(func(s bufferingSample) float64 { return s.P99 })))
 			}
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 func TestReport(t *testing.T) {
 	one := guestConfig{1, 2, smallRAM}
-	page := report([]Sample{
+	page := report([]bufferingSample{
 		{guestConfig: one, Level: "ft", Latency: "50ms", Median: 48, P99: 90, Rate: 20, Bulk: 5, In: 7, CPU: 0.1, Link: 3, Checkpoints: 9, Steps: map[string]float64{"stop": 1}},
 		{guestConfig: one, Level: "ft", Latency: "50ms", Median: 52, P99: 94, Rate: 22, Bulk: 7, In: 9, CPU: 0.3, Link: 5, Checkpoints: 11, Steps: map[string]float64{"stop": 2}},
 		{guestConfig: guestConfig{2, 0, smallRAM}, Level: "none", Median: 1},

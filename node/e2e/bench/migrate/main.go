@@ -25,7 +25,7 @@ var (
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-migrate", run)
+	samples.RunMain("bench-migrate", run)
 }
 
 func run(ctx context.Context) error {
@@ -33,11 +33,11 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, binary, files, samplesPath) }, report)
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, binary, files, samplesPath) }, report)
 }
 
 // Migration methods, as stored in Sample.Way.
@@ -73,7 +73,7 @@ func selector(all ...string) func(string) bool {
 // measure runs rounds until there are enough samples or the time budget is spent.
 func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) error {
 	began := time.Now()
-	done, err := samples.Read[Sample](samplesPath)
+	done, err := samples.ReadFile[migrationSample](samplesPath)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPa
 							return fmt.Errorf("round %d, %s, %s: %w", round, method, load.name, err)
 						}
 						sample.Round, sample.Load, sample.Gigabit = round, load.name, slow
-						if err := samples.Append(samplesPath, sample); err != nil {
+						if err := samples.AppendToFile(samplesPath, sample); err != nil {
 							return err
 						}
 						fmt.Printf("round %d, %s, 1 Gbit/s %t, %s: %.0f ms, downtime %.0f ms, %.1f MB\n", round, load.name, slow, method, sample.Total, sample.Gap, sample.Sent)

@@ -42,12 +42,12 @@ func (p *plainGuest) boot(ctx context.Context, at *lab.Host) (err error) {
 	if p.qemu, p.monitor, err = p.start(ctx, at); err != nil {
 		return err
 	}
-	recorder, err := p.lab.StartRecorder(ctx, plainUUID)
+	recorder, err := p.lab.StartGuestRecorder(ctx, plainUUID)
 	if err != nil {
 		return err
 	}
 	defer recorder.Stop()
-	if _, err := recorder.WaitForStint(ctx, at.Name, time.Now(), waitTimeout); err != nil { // wait for the guest to boot
+	if _, err := recorder.WaitForRunPeriod(ctx, at.Name, time.Now(), waitTimeout); err != nil { // wait for the guest to boot
 		return err
 	}
 	return p.pause(ctx)
@@ -61,7 +61,7 @@ func (p *plainGuest) start(ctx context.Context, at *lab.Host, extraArgs ...strin
 	}
 	socket := filepath.Join(p.lab.Dir, fmt.Sprintf("plain%d", p.launches))
 	args := append([]string{
-		"netns", "exec", at.Namespace(), at.DefaultQEMU(), "-uuid", plainUUID, "-nodefaults", "-display", "none", "-machine", "q35,accel=tcg", "-m", p.memory, "-smp", "1",
+		"netns", "exec", at.NetNamespace(), at.DefaultQEMUPath(), "-uuid", plainUUID, "-nodefaults", "-display", "none", "-machine", "q35,accel=tcg", "-m", p.memory, "-smp", "1",
 		"-kernel", p.files.Kernel, "-initrd", p.files.Initrd, "-append", p.kernelArgs,
 		"-blockdev", "driver=file,node-name=f,locking=off,filename=" + p.disk, "-device", "virtio-blk-pci,drive=f,share-rw=on",
 		"-netdev", "tap,id=n,ifname=plain0,script=no,downscript=no", "-device", "virtio-net-pci,netdev=n,mac=" + plainMAC, "-device", "virtio-rng-pci",
@@ -83,7 +83,7 @@ func (p *plainGuest) start(ctx context.Context, at *lab.Host, extraArgs ...strin
 // recreateTap creates a new tap device for each QEMU, because a reused tap keeps the settings of
 // its previous user.
 func (p *plainGuest) recreateTap(ctx context.Context, at *lab.Host) error {
-	script := strings.ReplaceAll("ip -n NS link del plain0 2>/dev/null; ip -n NS tuntap add dev plain0 mode tap && ip -n NS link set plain0 master br0 up", "NS", at.Namespace())
+	script := strings.ReplaceAll("ip -n NS link del plain0 2>/dev/null; ip -n NS tuntap add dev plain0 mode tap && ip -n NS link set plain0 master br0 up", "NS", at.NetNamespace())
 	if out, err := exec.CommandContext(ctx, "sh", "-c", script).CombinedOutput(); err != nil {
 		return fmt.Errorf("create a tap device on host %s: %w: %s", at.Name, err, out)
 	}

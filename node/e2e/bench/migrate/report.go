@@ -8,8 +8,8 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is the result of one migration. Times are in milliseconds.
-type Sample struct {
+// migrationSample is the result of one migration. Times are in milliseconds.
+type migrationSample struct {
 	Round   int       `json:"round"`
 	Time    time.Time `json:"time"`
 	Way     string    `json:"way"`
@@ -43,18 +43,18 @@ or after a migration, or rebooted; these runs are excluded from the other column
 `
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []migrationSample) string {
 	var page strings.Builder
 	fmt.Fprintf(&page, head, datagramRate)
-	total, gap := func(s Sample) float64 { return s.Total }, func(s Sample) float64 { return s.Gap }
+	total, gap := func(s migrationSample) float64 { return s.Total }, func(s migrationSample) float64 { return s.Gap }
 	for _, guest := range loads {
 		load := guest.name
 		for _, slow := range []bool{false, true} {
-			pick := func(method string, value func(Sample) float64) []float64 {
-				return samples.Values(all, func(s Sample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && !s.Lost }, value)
+			pick := func(method string, value func(migrationSample) float64) []float64 {
+				return samples.SelectValues(all, func(s migrationSample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && !s.Lost }, value)
 			}
 			lost := func(method string) int {
-				return len(samples.Values(all, func(s Sample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && s.Lost }, total))
+				return len(samples.SelectValues(all, func(s migrationSample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && s.Lost }, total))
 			}
 			for _, method := range methods {
 				n := len(pick(method, total))
@@ -63,12 +63,12 @@ func report(all []Sample) string {
 				}
 				without := "-"
 				if method == byQEMU {
-					without = fmt.Sprintf("%.0f", samples.Median(pick(method, func(s Sample) float64 { return s.Total - s.Start })))
+					without = fmt.Sprintf("%.0f", samples.Median(pick(method, func(s migrationSample) float64 { return s.Total - s.Start })))
 				}
 				fmt.Fprintf(&page, "| %s | %s | %s | %d | %d | %.0f | %.2f | %s | %.0f | %.0f | %.2f | %.1f |\n", load, links[slow], method, n, lost(method),
 					samples.Median(pick(method, total)), samples.Median(pick(method, total))/samples.Median(pick(byQEMU, total)), without,
 					samples.Median(pick(method, gap)), samples.Quantile(pick(method, gap), 1), samples.Median(pick(method, gap))/samples.Median(pick(byQEMU, gap)),
-					samples.Median(pick(method, func(s Sample) float64 { return s.Sent })))
+					samples.Median(pick(method, func(s migrationSample) float64 { return s.Sent })))
 			}
 		}
 	}

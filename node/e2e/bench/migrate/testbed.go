@@ -48,17 +48,17 @@ type testbed struct {
 }
 
 func (s *testbed) start(ctx context.Context, files lab.GuestFiles, load load) (err error) {
-	if err := errors.Join(s.lab.MountHugePageRAM(4<<30), s.lab.FormCluster(ctx)); err != nil {
+	if err := errors.Join(s.lab.MountHugePageTmpfsOnNodes(4<<30), s.lab.FormCluster(ctx)); err != nil {
 		return err
 	}
-	line := fmt.Sprintf("%s guest.rate=%d %s", lab.BenchCmdline(), datagramRate, load.kernelArgs)
+	line := fmt.Sprintf("%s guest.rate=%d %s", lab.BenchKernelCmdline(), datagramRate, load.kernelArgs)
 	if s.vm, err = s.vmctlHosts.at.CreateBenchGuest(ctx, files, "--protection", "none", "--memory", load.memory+"M", "--append", line); err != nil {
 		return err
 	}
-	if _, err = s.lab.WaitForGuest(ctx, waitTimeout); err != nil {
+	if _, err = s.lab.WaitForGuestResponse(ctx, waitTimeout); err != nil {
 		return err
 	}
-	if _, err := s.vmctlHosts.at.CLI(ctx, "vm", "pause", lab.GuestName); err != nil {
+	if _, err := s.vmctlHosts.at.RunVmctl(ctx, "vm", "pause", lab.GuestName); err != nil {
 		return err
 	}
 	s.plain = plainGuest{lab: s.lab, files: files, memory: load.memory, kernelArgs: strings.Replace(line, "guest.ip="+lab.GuestAddr, "guest.ip=10.77.0.200", 1)}
@@ -89,7 +89,7 @@ func (s *testbed) setLink(ctx context.Context, slow bool) error {
 
 // migrate resumes the guest that belongs to method, migrates it to the other host, and pauses it
 // again. The other guest stays paused.
-func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, err error) {
+func (s *testbed) migrate(ctx context.Context, method string) (sample migrationSample, err error) {
 	hosts := &s.vmctlHosts
 	uuid := s.vm.UUID
 	if method == byQEMU {
@@ -97,9 +97,9 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, er
 		err = s.plain.resume(ctx)
 		defer func() { err = errors.Join(err, s.plain.pause(ctx)) }()
 	} else {
-		_, err = hosts.at.CLI(ctx, "vm", "unpause", lab.GuestName)
+		_, err = hosts.at.RunVmctl(ctx, "vm", "unpause", lab.GuestName)
 		defer func() {
-			_, pauseErr := hosts.at.CLI(ctx, "vm", "pause", lab.GuestName)
+			_, pauseErr := hosts.at.RunVmctl(ctx, "vm", "pause", lab.GuestName)
 			err = errors.Join(err, pauseErr)
 		}()
 		if err == nil {
@@ -109,19 +109,19 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, er
 	if err != nil {
 		return sample, err
 	}
-	recorder, err := s.lab.StartRecorder(ctx, uuid)
+	recorder, err := s.lab.StartGuestRecorder(ctx, uuid)
 	if err != nil {
 		return sample, err
 	}
 	defer recorder.Stop()
 	time.Sleep(time.Second)
-	if _, err := recorder.WaitForStint(ctx, hosts.at.Name, time.Time{}, firstDatagramTimeout); err != nil && method == byQEMU && ctx.Err() == nil {
+	if _, err := recorder.WaitForRunPeriod(ctx, hosts.at.Name, time.Time{}, firstDatagramTimeout); err != nil && method == byQEMU && ctx.Err() == nil {
 		return s.rebootLostGuest(ctx) // the guest has hung since its previous migration
 	} else if err != nil {
 		return sample, err
 	}
 	began := time.Now()
-	sample = Sample{Way: method, Time: began}
+	sample = migrationSample{Way: method, Time: began}
 	if method == byQEMU {
 		sample.Sent, sample.Start, err = s.plain.migrate(ctx, hosts.to, s.speed)
 	} else {
@@ -133,14 +133,14 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, er
 		return sample, err
 	}
 	sample.Total = milliseconds(time.Since(began))
-	runPeriod, err := recorder.WaitForStint(ctx, hosts.to.Name, began, firstDatagramTimeout)
+	runPeriod, err := recorder.WaitForRunPeriod(ctx, hosts.to.Name, began, firstDatagramTimeout)
 	if err != nil && method == byQEMU && ctx.Err() == nil {
 		return s.rebootLostGuest(ctx)
 	}
 	if err != nil {
 		return sample, err
 	}
-	runPeriods := recorder.Stints()
+	runPeriods := recorder.RunPeriods()
 	before := runPeriods[len(runPeriods)-2]
 	sample.Gap = milliseconds(runPeriod.First.Sub(before.Last))
 	if sample.Lost = runPeriod.Token != before.Token; sample.Lost && method != byQEMU {
@@ -154,9 +154,9 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, er
 }
 
 // rebootLostGuest restarts the hung plain QEMU guest and returns a sample marked as lost.
-func (s *testbed) rebootLostGuest(ctx context.Context) (Sample, error) {
+func (s *testbed) rebootLostGuest(ctx context.Context) (migrationSample, error) {
 	s.plain.kill()
-	return Sample{Way: byQEMU, Time: time.Now(), Lost: true}, s.plain.boot(ctx, s.plainHosts.at)
+	return migrationSample{Way: byQEMU, Time: time.Now(), Lost: true}, s.plain.boot(ctx, s.plainHosts.at)
 }
 
 // prepareFor puts the vmctl guest and the peer into the initial state that method requires.
@@ -170,7 +170,7 @@ func (s *testbed) prepareFor(ctx context.Context, method string) error {
 	if err := s.setProtection(ctx, "none"); err != nil || !s.peerHasDisks {
 		return err
 	}
-	if _, err := s.vmctlHosts.at.CLI(ctx, "migrate", lab.GuestName); err != nil { // leaves no copy of the disks on the source
+	if _, err := s.vmctlHosts.at.RunVmctl(ctx, "migrate", lab.GuestName); err != nil { // leaves no copy of the disks on the source
 		return err
 	}
 	s.vmctlHosts.at, s.vmctlHosts.to, s.peerHasDisks = s.vmctlHosts.to, s.vmctlHosts.at, false
@@ -179,20 +179,20 @@ func (s *testbed) prepareFor(ctx context.Context, method string) error {
 
 // setProtection sets the vmctl guest's protection level and waits until the level is in effect.
 func (s *testbed) setProtection(ctx context.Context, level string) error {
-	if _, err := s.vmctlHosts.at.CLI(ctx, "vm", "set", lab.GuestName, "--protection", level); err != nil {
+	if _, err := s.vmctlHosts.at.RunVmctl(ctx, "vm", "set", lab.GuestName, "--protection", level); err != nil {
 		return err
 	}
-	since := lab.SyncedSince(time.Now())
-	_, err := s.vmctlHosts.at.WaitState(ctx, waitTimeout, func(v api.VM) error {
+	since := lab.ReplicaSyncedSince(time.Now())
+	_, err := s.vmctlHosts.at.WaitForGuestState(ctx, waitTimeout, func(v api.VM) error {
 		switch {
 		case v.Protection.Level != level:
 			return errors.New("the protection level has not changed yet")
 		case level == "none":
 			return nil
 		case level == "restart":
-			return lab.Synced(v)
+			return lab.ReplicaSynced(v)
 		}
-		return errors.Join(since(v), lab.StandbyReady(v))
+		return errors.Join(since(v), lab.StandbyQEMUReady(v))
 	})
 	return err
 }

@@ -15,42 +15,42 @@ import (
 )
 
 // host returns the container for a lab host, with its root file system and the shared directory.
-func (p *Pair) host(h *lab.Host) *container.Host {
+func (p *Cluster) host(h *lab.Host) *container.Host {
 	return &container.Host{Host: h, RootFS: p.tree, Binds: []string{p.sharedDir + ":" + sharedMount}}
 }
 
 // PowerOn boots a host.
-func (p *Pair) PowerOn(ctx context.Context, h *lab.Host) error {
+func (p *Cluster) PowerOn(ctx context.Context, h *lab.Host) error {
 	return p.power.set(h.Name, true, func() error { return p.host(h).Boot(ctx) })
 }
 
 // PowerCut powers a host off without warning.
-func (p *Pair) PowerCut(ctx context.Context, h *lab.Host) error {
+func (p *Cluster) PowerCut(ctx context.Context, h *lab.Host) error {
 	return p.power.set(h.Name, false, func() error { return h.PowerCut(ctx) })
 }
 
-// FenceOps returns the power-off requests that fence agents made after the given time.
-func (p *Pair) FenceOps(after time.Time) []FenceOp { return p.power.fenceOpsAfter(after) }
+// FenceRequests returns the power-off requests that fence agents made after the given time.
+func (p *Cluster) FenceRequests(after time.Time) []FenceRequest { return p.power.fenceOpsAfter(after) }
 
-// SetTiming changes the corosync timing while one host is powered off. The running host reloads the
+// SetCorosyncTiming changes the corosync timing while one host is powered off. The running host reloads the
 // configuration immediately; the other host reads it at boot.
-func (p *Pair) SetTiming(ctx context.Context, on *lab.Host, timing Timing) error {
+func (p *Cluster) SetCorosyncTiming(ctx context.Context, runningHost *lab.Host, timing CorosyncTiming) error {
 	if err := p.writeConfig(timing); err != nil {
 		return err
 	}
-	if out, err := p.run(ctx, on, "corosync-cfgtool", "-R"); err != nil {
+	if out, err := p.run(ctx, runningHost, "corosync-cfgtool", "-R"); err != nil {
 		return fmt.Errorf("reload the corosync configuration: %w: %s", err, out)
 	}
 	return nil
 }
 
 // run runs a command inside a host.
-func (p *Pair) run(ctx context.Context, h *lab.Host, args ...string) (string, error) {
-	return p.host(h).Run(ctx, args...)
+func (p *Cluster) run(ctx context.Context, h *lab.Host, args ...string) (string, error) {
+	return p.host(h).RunCommand(ctx, args...)
 }
 
 // QEMUStartTime returns when the guest's QEMU process on a host was started.
-func (p *Pair) QEMUStartTime(ctx context.Context, h *lab.Host) (time.Time, error) {
+func (p *Cluster) QEMUStartTime(ctx context.Context, h *lab.Host) (time.Time, error) {
 	pid := h.ActiveQEMUPID(ctx, GuestUUID)
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -69,8 +69,8 @@ func (p *Pair) QEMUStartTime(ctx context.Context, h *lab.Host) (time.Time, error
 	return time.Now().Add(time.Duration(ticks)*time.Second/hertz - time.Duration(now.Nano())), nil
 }
 
-// Journal returns the last lines of a host's systemd journal.
-func (p *Pair) Journal(ctx context.Context, h *lab.Host, lines int) string {
+// JournalTail returns the last lines of a host's systemd journal.
+func (p *Cluster) JournalTail(ctx context.Context, h *lab.Host, lines int) string {
 	out, _ := p.run(ctx, h, "journalctl", "--no-pager", "-n", strconv.Itoa(lines))
 	return out
 }

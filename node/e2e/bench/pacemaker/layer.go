@@ -25,12 +25,12 @@ func renderFile(name string, replacements ...string) (string, error) {
 
 // writeLayer writes a host's configuration files into the upper layer of its container's overlay
 // file system.
-func (p *Pair) writeLayer(h *lab.Host) error {
+func (p *Cluster) writeLayer(h *lab.Host) error {
 	fence, err := renderFile("fence_lab")
 	if err != nil {
 		return err
 	}
-	upper := p.host(h).UpperDir()
+	upper := p.host(h).OverlayUpperDir()
 	for path, text := range map[string]string{
 		"etc/hostname": h.Name + "\n",
 		"etc/hosts":    fmt.Sprintf("127.0.0.1 localhost\n%s a\n%s b\n", p.A.Addr, p.B.Addr),
@@ -57,19 +57,19 @@ func (p *Pair) writeLayer(h *lab.Host) error {
 	return os.Symlink(sharedMount+"/corosync.conf", link)
 }
 
-// Timing is a corosync.conf fragment that sets the membership timeouts.
-type Timing string
+// CorosyncTiming is a corosync.conf fragment that sets the membership timeouts.
+type CorosyncTiming string
 
 // The timings that are measured.
 const (
-	DefaultTiming Timing = ""
+	DefaultTiming CorosyncTiming = ""
 	// TunedTiming is a typical setting for a quiet, dedicated network: a 1 s token timeout and 1.2 s to
 	// reach consensus.
-	TunedTiming Timing = "\ttoken: 1000\n\tconsensus: 1200\n"
+	TunedTiming CorosyncTiming = "\ttoken: 1000\n\tconsensus: 1200\n"
 )
 
 // writeConfig writes the shared corosync.conf with the given timing.
-func (p *Pair) writeConfig(timing Timing) error {
+func (p *Cluster) writeConfig(timing CorosyncTiming) error {
 	text, err := renderFile("corosync.conf", "TIMING", string(timing), "ADDR_a", p.A.Addr, "ADDR_b", p.B.Addr)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (p *Pair) writeConfig(timing Timing) error {
 
 // writeGuest copies the guest's kernel, initrd and disk to the shared directory and writes its
 // libvirt domain XML.
-func (p *Pair) writeGuest(guest lab.GuestFiles) error {
+func (p *Cluster) writeGuest(guest lab.GuestFiles) error {
 	for from, to := range map[string]string{guest.Kernel: "kernel", guest.Initrd: "initrd", guest.Disk: "disk.raw"} {
 		data, err := os.ReadFile(from)
 		if err != nil {
@@ -89,7 +89,7 @@ func (p *Pair) writeGuest(guest lab.GuestFiles) error {
 			return err
 		}
 	}
-	text, err := renderFile("guest.xml", "GUEST", lab.GuestName, "UUID", GuestUUID, "KERNEL_LINE", lab.BenchCmdline())
+	text, err := renderFile("guest.xml", "GUEST", lab.GuestName, "UUID", GuestUUID, "KERNEL_LINE", lab.BenchKernelCmdline())
 	if err != nil {
 		return err
 	}

@@ -22,22 +22,22 @@ const (
 	waitTimeout = 3 * time.Minute
 )
 
-// Pair is a two-node Pacemaker cluster with one guest.
-type Pair struct {
+// Cluster is a two-node Pacemaker cluster with one guest.
+type Cluster struct {
 	*lab.Lab
 	tree      string
 	sharedDir string // path of the shared directory outside the containers
 	power     *powerSwitch
 }
 
-// New creates the lab network, boots both hosts from the given root file system and starts the
+// StartCluster creates the lab network, boots both hosts from the given root file system and starts the
 // guest.
-func New(ctx context.Context, tree string, guest lab.GuestFiles, timing Timing) (_ *Pair, err error) {
+func StartCluster(ctx context.Context, rootFS string, guest lab.GuestFiles, timing CorosyncTiming) (_ *Cluster, err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
 		return nil, err
 	}
-	p := &Pair{Lab: l, tree: tree, sharedDir: filepath.Join(l.Dir, "shared")}
+	p := &Cluster{Lab: l, tree: rootFS, sharedDir: filepath.Join(l.Dir, "shared")}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, p.Close())
@@ -61,7 +61,7 @@ func New(ctx context.Context, tree string, guest lab.GuestFiles, timing Timing) 
 }
 
 // Close stops the power switch and tears down the lab.
-func (p *Pair) Close() error {
+func (p *Cluster) Close() error {
 	var err error
 	if p.power != nil {
 		err = p.power.close()
@@ -71,7 +71,7 @@ func (p *Pair) Close() error {
 
 // form waits for both nodes to join, loads the cluster configuration (CIB) and waits until the
 // guest is started.
-func (p *Pair) form(ctx context.Context) error {
+func (p *Cluster) form(ctx context.Context) error {
 	if err := p.waitOnline(ctx, p.A); err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (p *Pair) form(ctx context.Context) error {
 }
 
 // WaitSettled waits until host h sees both nodes online and Pacemaker has no pending actions.
-func (p *Pair) WaitSettled(ctx context.Context, h *lab.Host) error {
+func (p *Cluster) WaitSettled(ctx context.Context, h *lab.Host) error {
 	if err := p.waitOnline(ctx, h); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (p *Pair) WaitSettled(ctx context.Context, h *lab.Host) error {
 	return nil
 }
 
-func (p *Pair) waitOnline(ctx context.Context, h *lab.Host) error {
+func (p *Cluster) waitOnline(ctx context.Context, h *lab.Host) error {
 	return lab.Eventually(ctx, waitTimeout, func() error {
 		out, err := p.run(ctx, h, "crm_mon", "-1")
 		if err != nil || !strings.Contains(out, "Online: [ a b ]") {
@@ -120,9 +120,9 @@ func (p *Pair) waitOnline(ctx context.Context, h *lab.Host) error {
 	})
 }
 
-// Owner returns the host that runs the guest and the other host. It fails unless exactly one host
+// GuestOwner returns the host that runs the guest and the other host. It fails unless exactly one host
 // runs the guest.
-func (p *Pair) Owner(ctx context.Context) (owner, other *lab.Host, err error) {
+func (p *Cluster) GuestOwner(ctx context.Context) (owner, other *lab.Host, err error) {
 	switch a, b := p.A.ActiveQEMUPID(ctx, GuestUUID), p.B.ActiveQEMUPID(ctx, GuestUUID); {
 	case a != 0 && b == 0:
 		return p.A, p.B, nil

@@ -17,15 +17,15 @@ var packages = []string{
 	"corosync", "pacemaker", "pacemaker-cli-utils", "resource-agents", "libvirt-daemon-system", "libvirt-clients",
 }
 
-// RootFS returns the path of the hosts' root file system, building it if it is not cached.
-func RootFS(ctx context.Context, cacheDir string) (dir string, err error) {
+// BuildRootFS returns the path of the hosts' root file system, building it if it is not cached.
+func BuildRootFS(ctx context.Context, cacheDir string) (dir string, err error) {
 	return container.BuildRootFS(ctx, cacheDir, container.Debian12, packages...)
 }
 
-// Versions returns the versions of Pacemaker, corosync, the resource agents, libvirt and QEMU in a
+// PackageVersions returns the versions of Pacemaker, corosync, the resource agents, libvirt and QEMU in a
 // root file system.
-func Versions(ctx context.Context, tree string) (string, error) {
-	out, err := exec.CommandContext(ctx, "dpkg-query", "--admindir="+filepath.Join(tree, "var/lib/dpkg"), "-W", "-f", "${Package} ${Version}, ",
+func PackageVersions(ctx context.Context, rootFS string) (string, error) {
+	out, err := exec.CommandContext(ctx, "dpkg-query", "--admindir="+filepath.Join(rootFS, "var/lib/dpkg"), "-W", "-f", "${Package} ${Version}, ",
 		"pacemaker", "corosync", "resource-agents", "libvirt-daemon-system", "qemu-system-x86").Output()
 	if err != nil {
 		return "", fmt.Errorf("look up the versions of the Pacemaker packages: %w", err)

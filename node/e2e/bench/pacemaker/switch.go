@@ -12,8 +12,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// FenceOp records a fence agent's request to power a host off.
-type FenceOp struct {
+// FenceRequest records a fence agent's request to power a host off.
+type FenceRequest struct {
 	Host            string
 	Asked, Answered time.Time
 	WasOn           bool // Pacemaker fenced a host that was still running
@@ -28,12 +28,12 @@ type powerSwitch struct {
 
 	mu       sync.Mutex
 	on       map[string]bool
-	fenceOps []FenceOp
+	fenceOps []FenceRequest
 }
 
-func (p *Pair) startSwitch() error {
+func (p *Cluster) startSwitch() error {
 	s := &powerSwitch{hosts: map[string]*lab.Host{"a": p.A, "b": p.B}, on: map[string]bool{}}
-	err := lab.InNamespace(p.SwitchNS(), func() (err error) {
+	err := lab.RunInNetNamespace(p.SwitchNamespace(), func() (err error) {
 		s.listener, err = net.Listen("tcp", net.JoinHostPort(lab.SwitchAddr, "0"))
 		return err
 	})
@@ -79,7 +79,7 @@ func (s *powerSwitch) execute(action, host string, asked time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if action == "off" {
-		op := FenceOp{Host: host, Asked: asked, WasOn: s.on[host]}
+		op := FenceRequest{Host: host, Asked: asked, WasOn: s.on[host]}
 		if op.WasOn {
 			if err := s.hosts[host].PowerCut(context.Background()); err != nil {
 				return "failed"
@@ -107,7 +107,7 @@ func (s *powerSwitch) set(host string, on bool, act func() error) error {
 }
 
 // fenceOpsAfter returns the power-off requests made after the given time.
-func (s *powerSwitch) fenceOpsAfter(after time.Time) (list []FenceOp) {
+func (s *powerSwitch) fenceOpsAfter(after time.Time) (list []FenceRequest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, op := range s.fenceOps {

@@ -42,7 +42,7 @@ func serverFiles(ctx context.Context, root, dir string, files lab.GuestFiles) (l
 		return files, err
 	}
 	initrd := filepath.Join(dir, "initrd")
-	if err := (testguest.Image{Initrd: files.Initrd}).Extend(initrd, map[string]string{"bin/workload": script}); err != nil {
+	if err := (testguest.Image{Initrd: files.Initrd}).WriteExtendedInitrd(initrd, map[string]string{"bin/workload": script}); err != nil {
 		return files, err
 	}
 	disk := filepath.Join(root, ".cache", "postgres", fmt.Sprintf("scale%d.raw", scale))

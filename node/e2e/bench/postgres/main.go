@@ -27,7 +27,7 @@ var (
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-postgres", run)
+	samples.RunMain("bench-postgres", run)
 }
 
 func run(ctx context.Context) error {
@@ -40,14 +40,14 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}
 	if files, err = serverFiles(ctx, root, dir, files); err != nil {
 		return err
 	}
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
 		if *rounds == 0 {
 			return nil
 		}
@@ -70,7 +70,7 @@ func measure(ctx context.Context, p *pair, samplesPath string) error {
 			s, err := p.throughput(ctx, l, n)
 			if err == nil {
 				fmt.Printf("%s, %d clients: %.1f transactions a second\n", l, n, s.TPS)
-				err = samples.Append(samplesPath, s)
+				err = samples.AppendToFile(samplesPath, s)
 			}
 			if err != nil {
 				return fmt.Errorf("throughput with --protection %s: %w", l, err)
@@ -101,7 +101,7 @@ func measurePowerCuts(ctx context.Context, p *pair, level, samplesPath string) e
 		if err != nil {
 			return fmt.Errorf("round %d: %w", round, err)
 		}
-		if err := samples.Append(samplesPath, s); err != nil {
+		if err := samples.AppendToFile(samplesPath, s); err != nil {
 			return err
 		}
 		fmt.Printf("%s, round %d: down %.1f s, %d connections reset, the last after %.1f s, the others committed within %.1f s, %d rows locked, %d of %d commits lost, up to %.2f s before the cut\n",

@@ -27,7 +27,7 @@ type pgbench struct {
 }
 
 func pgbenchCommand(ctx context.Context, l *lab.Lab, args ...string) *exec.Cmd {
-	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNS(), "pgbench"}, args...), connInfo)...)
+	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNamespace(), "pgbench"}, args...), connInfo)...)
 }
 
 // warmCache reads pgbench's accounts table into the guest's page cache.
@@ -39,7 +39,7 @@ func warmCache(ctx context.Context, l *lab.Lab) error {
 var tpsPattern = regexp.MustCompile(`tps = ([0-9.]+)`)
 
 // throughput sets the guest's protection level and measures pgbench with no other clients.
-func (p *pair) throughput(ctx context.Context, level string, clients int) (s Sample, err error) {
+func (p *pair) throughput(ctx context.Context, level string, clients int) (s postgresSample, err error) {
 	if err := p.protect(ctx, level); err != nil {
 		return s, err
 	}
@@ -48,7 +48,7 @@ func (p *pair) throughput(ctx context.Context, level string, clients int) (s Sam
 	if err != nil || found == nil {
 		return s, fmt.Errorf("pgbench: %v: %s", err, out)
 	}
-	s = Sample{Level: level, Time: time.Now(), Clients: clients}
+	s = postgresSample{Level: level, Time: time.Now(), Clients: clients}
 	s.TPS, err = strconv.ParseFloat(string(found[1]), 64)
 	return s, err
 }
@@ -84,7 +84,7 @@ var processedPattern = regexp.MustCompile(`number of transactions actually proce
 
 // verify waits for pgbench to exit. It adds to s the number of commits that were acknowledged to
 // pgbench, and the number of those that the server has lost.
-func (p *pgbench) verify(ctx context.Context, s *Sample) error {
+func (p *pgbench) verify(ctx context.Context, s *postgresSample) error {
 	err := p.cmd.Wait()
 	found := processedPattern.FindSubmatch(p.output.Bytes())
 	if err != nil || found == nil {

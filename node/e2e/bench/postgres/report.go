@@ -8,9 +8,9 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is the result of one power cut or, if Clients is set, of one throughput run. Times are in
+// postgresSample is the result of one power cut or, if Clients is set, of one throughput run. Times are in
 // seconds.
-type Sample struct {
+type postgresSample struct {
 	Level   string    `json:"level"`
 	Time    time.Time `json:"time"`
 	Away    float64   `json:"away"`   // downtime until the guest resumed, or the rebooted server responded
@@ -39,35 +39,35 @@ connection is reset, and until a surviving connection commits again, counts from
 `
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []postgresSample) string {
 	var page strings.Builder
 	page.WriteString(head)
 	for _, level := range cutLevels {
-		pick := func(value func(Sample) float64) []float64 {
-			return samples.Values(all, func(s Sample) bool { return s.Level == level && s.Clients == 0 }, value)
+		pick := func(value func(postgresSample) float64) []float64 {
+			return samples.SelectValues(all, func(s postgresSample) bool { return s.Level == level && s.Clients == 0 }, value)
 		}
-		sum := func(value func(Sample) int) (sum int) {
-			for _, n := range pick(func(s Sample) float64 { return float64(value(s)) }) {
+		sum := func(value func(postgresSample) int) (sum int) {
+			for _, n := range pick(func(s postgresSample) float64 { return float64(value(s)) }) {
 				sum += int(n)
 			}
 			return sum
 		}
-		longest := func(value func(Sample) float64) float64 { return samples.Quantile(pick(value), 1) }
-		downtimes := pick(func(s Sample) float64 { return s.Away })
+		longest := func(value func(postgresSample) float64) float64 { return samples.Quantile(pick(value), 1) }
+		downtimes := pick(func(s postgresSample) float64 { return s.Away })
 		if len(downtimes) == 0 {
 			continue
 		}
-		since := samples.Values(all, func(s Sample) bool { return s.Level == level && s.Lost > 0 }, func(s Sample) float64 { return s.Since })
+		since := samples.SelectValues(all, func(s postgresSample) bool { return s.Level == level && s.Lost > 0 }, func(s postgresSample) float64 { return s.Since })
 		span := "-"
 		if len(since) > 0 {
 			span = fmt.Sprintf("%.1f to %.1f", samples.Quantile(since, 0), samples.Quantile(since, 1))
 		}
 		fmt.Fprintf(&page, "| %s | %d | %.1f | %d | %.1f | %.1f | %d | %d of %d | %d | %s |\n", level, len(downtimes), samples.Median(downtimes),
-			sum(func(s Sample) int { return s.Ended }), longest(func(s Sample) float64 { return s.Hang }), longest(func(s Sample) float64 { return s.Commit }),
-			sum(func(s Sample) int { return s.Locked }), sum(func(s Sample) int { return s.Lost }), sum(func(s Sample) int { return s.Commits }), len(since), span)
+			sum(func(s postgresSample) int { return s.Ended }), longest(func(s postgresSample) float64 { return s.Hang }), longest(func(s postgresSample) float64 { return s.Commit }),
+			sum(func(s postgresSample) int { return s.Locked }), sum(func(s postgresSample) int { return s.Lost }), sum(func(s postgresSample) int { return s.Commits }), len(since), span)
 	}
 	page.WriteString("\nWith `restart` the server reboots and forgets all connections. psql then uses TCP keepalives, because a client that is waiting for a reply would otherwise hang forever.\n")
-	if known := samples.Values(all, func(s Sample) bool { return s.Pgbench > 0 }, func(s Sample) float64 { return float64(s.Pgbench) }); len(known) > 0 {
+	if known := samples.SelectValues(all, func(s postgresSample) bool { return s.Pgbench > 0 }, func(s postgresSample) float64 { return float64(s.Pgbench) }); len(known) > 0 {
 		fmt.Fprintf(&page, "In %d of the power cuts with `ft`, `pgbench` also ran with two connections and kept both; its commits are included.\n", len(known))
 	}
 	page.WriteString("\n" +
@@ -79,7 +79,7 @@ func report(all []Sample) string {
 		"|---|---|---|\n")
 	for _, level := range levels {
 		for _, n := range pgbenchClients {
-			if tps := samples.Values(all, func(s Sample) bool { return s.Level == level && s.Clients == n }, func(s Sample) float64 { return s.TPS }); len(tps) > 0 {
+			if tps := samples.SelectValues(all, func(s postgresSample) bool { return s.Level == level && s.Clients == n }, func(s postgresSample) float64 { return s.TPS }); len(tps) > 0 {
 				fmt.Fprintf(&page, "| %s | %d | %.1f |\n", level, n, samples.Median(tps))
 			}
 		}

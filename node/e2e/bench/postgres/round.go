@@ -37,10 +37,10 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 	p := &pair{lab: l, level: "none", owner: l.A, peer: l.B}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, fmt.Errorf("the guest's console: %s", lab.LastLines([]byte(p.owner.ConsoleTail(p.uuid)), 5)), l.Close())
+			err = errors.Join(err, fmt.Errorf("the guest's console: %s", lab.LastLines([]byte(p.owner.SerialLogTail(p.uuid)), 5)), l.Close())
 		}
 	}()
-	if err := errors.Join(l.MountHugePageRAM(4<<30), l.FormCluster(ctx)); err != nil {
+	if err := errors.Join(l.MountHugePageTmpfsOnNodes(4<<30), l.FormCluster(ctx)); err != nil {
 		return nil, err
 	}
 	v, err := l.A.CreateGuest(ctx, files, "--memory", "4G")
@@ -63,7 +63,7 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 
 // protect sets the guest's protection level and waits until the level is in effect.
 func (p *pair) protect(ctx context.Context, level string) error {
-	if _, err := p.owner.CLI(ctx, "vm", "set", lab.GuestName, "--protection", level); err != nil {
+	if _, err := p.owner.RunVmctl(ctx, "vm", "set", lab.GuestName, "--protection", level); err != nil {
 		return err
 	}
 	p.level = level
@@ -76,7 +76,7 @@ func (p *pair) protect(ctx context.Context, level string) error {
 }
 
 func (p *pair) waitProtected(ctx context.Context) error {
-	_, err := p.owner.WaitState(ctx, waitTimeout, func(v api.VM) error {
+	_, err := p.owner.WaitForGuestState(ctx, waitTimeout, func(v api.VM) error {
 		if p.level != "none" && v.Protection.Now != p.level {
 			return fmt.Errorf("the guest's effective protection is still %q", v.Protection.Now)
 		}
@@ -87,8 +87,8 @@ func (p *pair) waitProtected(ctx context.Context) error {
 
 // measurePowerCut cuts the owner's power while the clients commit, and records the effect on their
 // connections, locks and commits.
-func (p *pair) measurePowerCut(ctx context.Context) (s Sample, err error) {
-	if _, err := p.owner.WaitState(ctx, waitTimeout, lab.SyncedSince(time.Now())); err != nil {
+func (p *pair) measurePowerCut(ctx context.Context) (s postgresSample, err error) {
+	if _, err := p.owner.WaitForGuestState(ctx, waitTimeout, lab.ReplicaSyncedSince(time.Now())); err != nil {
 		return s, err
 	}
 	if err := p.waitProtected(ctx); err != nil {
@@ -188,7 +188,7 @@ func (p *pair) waitRecovered(ctx context.Context, cut time.Time) (recovered time
 
 // measureStalls records in s how long after the recovery the clients waited for either a connection
 // reset or their next commit.
-func (p *pair) measureStalls(ctx context.Context, recovered time.Time, s *Sample) error {
+func (p *pair) measureStalls(ctx context.Context, recovered time.Time, s *postgresSample) error {
 	return lab.Eventually(ctx, waitTimeout, func() error {
 		s.Ended, s.Hang, s.Commit = 0, 0, 0
 		for _, c := range p.clients {
@@ -223,7 +223,7 @@ func (p *pair) countLockedRows(ctx context.Context) (n int, err error) {
 
 // countLostCommits compares the commits acknowledged to the clients with the server's table, and
 // records the result in s. It then clears the clients' lists and the table for the next round.
-func (p *pair) countLostCommits(ctx context.Context, s *Sample) error {
+func (p *pair) countLostCommits(ctx context.Context, s *postgresSample) error {
 	out, err := query(ctx, p.lab, "select client, n from done")
 	if err != nil {
 		return err

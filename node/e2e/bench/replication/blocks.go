@@ -33,7 +33,7 @@ func diskSize() int64 { return *size << 20 }
 type build struct {
 	program   string
 	secondary *child
-	addr      transport.Remote
+	addr      transport.DialTarget
 }
 
 // blockRig is the test setup that measures writes at QEMU's block layer, without a guest.
@@ -97,7 +97,7 @@ func newBlockRig(ctx context.Context, dir string) (_ rig, err error) {
 // startSecondary starts program, a build of this benchmark, as the replication secondary for arm,
 // which is armVmctl or armOtherBuild.
 func (b *blockRig) startSecondary(ctx context.Context, arm, program, replica string) (err error) {
-	s := &build{program: program, addr: transport.Remote{Name: b.identity.Node}}
+	s := &build{program: program, addr: transport.DialTarget{Name: b.identity.Node}}
 	s.secondary, err = startChild(ctx, program, rolePeer, secondaryConfig{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}, &s.addr.Addr)
 	if err == nil {
 		b.builds[arm] = s

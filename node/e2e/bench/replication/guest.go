@@ -41,7 +41,7 @@ func newGuestRig(ctx context.Context, work string) (_ rig, err error) {
 	if err != nil {
 		return nil, err
 	}
-	binary, files, err := burdened.BuildFiles(ctx, root, work)
+	binary, files, err := burdened.BuildVmctlAndGuest(ctx, root, work)
 	if err != nil {
 		return nil, err
 	}
@@ -56,10 +56,10 @@ func newGuestRig(ctx context.Context, work string) (_ rig, err error) {
 		return nil, err
 	}
 	g := &guestRig{}
-	if g.Guest, err = burdened.Start(ctx, binary, files, "--disk", "image="+second); err != nil {
+	if g.Guest, err = burdened.StartGuest(ctx, binary, files, "--disk", "image="+second); err != nil {
 		return nil, err
 	}
-	args := []string{"netns", "exec", g.B.Namespace(), "qemu-storage-daemon",
+	args := []string{"netns", "exec", g.B.NetNamespace(), "qemu-storage-daemon",
 		"--nbd-server", "addr.type=inet,addr.host=" + g.B.Addr + ",addr.port=" + remotePort + ",max-connections=10"}
 	for i := range 2 {
 		args = append(args, "--blockdev", fmt.Sprintf("driver=file,node-name=f%d,filename=%s,aio=threads,cache.direct=off", i, filepath.Join(work, fmt.Sprintf("far%d", i))),
@@ -80,11 +80,11 @@ func (g *guestRig) loads() []load  { return guestLoads }
 func (g *guestRig) start(ctx context.Context, arm string) error {
 	switch arm {
 	case armRestart:
-		return g.Protect(ctx, "restart")
+		return g.SetProtection(ctx, "restart")
 	case armResume:
-		return g.Protect(ctx, "resume")
+		return g.SetProtection(ctx, "resume")
 	}
-	if err := g.Protect(ctx, "none"); err != nil || arm == armNone {
+	if err := g.SetProtection(ctx, "none"); err != nil || arm == armNone {
 		return err
 	}
 	for i := range 2 {
@@ -116,7 +116,7 @@ func (g *guestRig) run(ctx context.Context, l load, duration time.Duration) (res
 		query.Set("random", strconv.FormatBool(l.random))
 	}
 	began := time.Now()
-	took, err := g.Do(ctx, path, query)
+	took, err := g.RunLoad(ctx, path, query)
 	return resultOf(took, time.Since(began)), err
 }
 

@@ -40,11 +40,11 @@ func main() {
 	case roleCopier:
 		run = runProxy
 	}
-	samples.Main("bench-replication", run)
+	samples.RunMain("bench-replication", run)
 }
 
 func measureAll(ctx context.Context) error {
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, samplesPath) }, report)
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, samplesPath) }, report)
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent. Every replication
@@ -85,7 +85,7 @@ type rig interface {
 }
 
 func measurePart(ctx context.Context, samplesPath, name string, began time.Time, open func() (rig, error)) (err error) {
-	done, err := samples.Read[Sample](samplesPath)
+	done, err := samples.ReadFile[writeSample](samplesPath)
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func measurePart(ctx context.Context, samplesPath, name string, began time.Time,
 		arms := matching(r.arms(), *armPattern, func(arm string) string { return arm })
 		for i := range arms {
 			arm := arms[(i+round)%len(arms)] // rotate the order to avoid bias
-			if err := measureArm(ctx, r, samplesPath, Sample{Run: began.UTC().Format(time.RFC3339), Part: name, Round: round, Arm: arm}); err != nil {
+			if err := measureArm(ctx, r, samplesPath, writeSample{Run: began.UTC().Format(time.RFC3339), Part: name, Round: round, Arm: arm}); err != nil {
 				return fmt.Errorf("%s: %w", arm, err)
 			}
 		}
@@ -124,7 +124,7 @@ func matching[T any](all []T, pattern string, name func(T) string) []T {
 // stopTimeout limits the time to disable a replication method.
 const stopTimeout = 30 * time.Second
 
-func measureArm(ctx context.Context, r rig, samplesPath string, s Sample) (err error) {
+func measureArm(ctx context.Context, r rig, samplesPath string, s writeSample) (err error) {
 	if err := r.start(ctx, s.Arm); err != nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func measureArm(ctx context.Context, r rig, samplesPath string, s Sample) (err e
 		parts, all := after.since(before)
 		done.CPU = float64(all.Microseconds()) / float64(max(done.Ops, 1))
 		s.Time, s.Load, s.result = time.Now(), l.name, done
-		if err := samples.Append(samplesPath, s); err != nil {
+		if err := samples.AppendToFile(samplesPath, s); err != nil {
 			return err
 		}
 		fmt.Printf("%s round %d, %s, %s: %.0f ops/s, median %.0f us; CPU us per write: %s\n", s.Part, s.Round, s.Arm, s.Load, s.rate(), s.Median,

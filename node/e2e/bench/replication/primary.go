@@ -31,7 +31,7 @@ type primaryConfig struct {
 	Monitor, Target, Export string
 	Size                    int64
 	Identity                transport.Credentials
-	Peer                    transport.Remote
+	Peer                    transport.DialTarget
 	Profile                 string
 }
 
@@ -56,7 +56,9 @@ func runPrimary(ctx context.Context) (err error) {
 	r, err := mirror.New(mirror.Options{
 		Guest: guestName, Epoch: 1, Outdated: true,
 		Disks: []mirror.Disk{{Name: diskName, Size: config.Size, Socket: config.Target,
-			Source: func(ctx context.Context) (mirror.Source, error) { return nbd.Dial(ctx, config.Export, diskName) }}},
+			Source: func(ctx context.Context) (mirror.LiveDiskReader, error) {
+				return nbd.Dial(ctx, config.Export, diskName)
+			}}},
 		Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
 	}, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -85,7 +87,7 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	if err != nil {
 		return err
 	}
-	go func() { detached <- r.Attach(serving, conn, mirror.PeerInfo{}) }()
+	go func() { detached <- r.AttachStream(serving, conn, mirror.ReplicaInfo{}) }()
 	err = lab.Eventually(ctx, time.Minute, func() error {
 		if r.State().Phase != mirror.InSync {
 			return errors.New("the replica is not in sync yet")
@@ -109,7 +111,7 @@ func sendMarkers(ctx context.Context, r *mirror.Replicator) error {
 	ticker := time.NewTicker(markerInterval)
 	defer ticker.Stop()
 	for {
-		if err := r.Mark(ctx, uint64(time.Now().UnixNano())); err != nil {
+		if err := r.QueueMarker(ctx, uint64(time.Now().UnixNano())); err != nil {
 			return err
 		}
 		select {

@@ -9,7 +9,7 @@ import (
 )
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []writeSample) string {
 	var page strings.Builder
 	page.WriteString(head)
 	for _, p := range []struct {
@@ -20,7 +20,7 @@ func report(all []Sample) string {
 		{partBlocks, "At the block layer", blocksText, blockLoads, append(slices.Clone(blockArms), armOtherBuild)},
 		{partGuest, "In a guest", guestText, guestLoads, guestArms},
 	} {
-		list := filterSamples(all, func(s Sample) bool { return s.Part == p.name })
+		list := filterSamples(all, func(s writeSample) bool { return s.Part == p.name })
 		if len(list) == 0 {
 			continue
 		}
@@ -36,8 +36,8 @@ func report(all []Sample) string {
 
 // row renders the table row for one write pattern and one replication method (arm). Ratios compare
 // samples from the same round.
-func row(list []Sample, l load, arm string) string {
-	selected := filterSamples(list, func(s Sample) bool { return s.Load == l.name && s.Arm == arm })
+func row(list []writeSample, l load, arm string) string {
+	selected := filterSamples(list, func(s writeSample) bool { return s.Load == l.name && s.Arm == arm })
 	if len(selected) == 0 {
 		return ""
 	}
@@ -52,8 +52,8 @@ func row(list []Sample, l load, arm string) string {
 }
 
 // cpuPerOp formats the median CPU time per operation, or returns "-" if no sample has one.
-func cpuPerOp(selected []Sample) string {
-	known := filterSamples(selected, func(s Sample) bool { return s.CPU > 0 })
+func cpuPerOp(selected []writeSample) string {
+	known := filterSamples(selected, func(s writeSample) bool { return s.CPU > 0 })
 	if len(known) == 0 {
 		return "-"
 	}
@@ -62,7 +62,7 @@ func cpuPerOp(selected []Sample) string {
 
 // slowdown returns the median, over all rounds, of how many times longer a write takes with the
 // replication method arm than with the method baseline.
-func slowdown(list []Sample, l load, arm, baseline string) float64 {
+func slowdown(list []writeSample, l load, arm, baseline string) float64 {
 	rates := map[string]map[string]float64{} // by round and replication method
 	for _, s := range list {
 		if s.Load != l.name {
@@ -83,10 +83,10 @@ func slowdown(list []Sample, l load, arm, baseline string) float64 {
 	return samples.Median(ratios)
 }
 
-func filterSamples(all []Sample, wanted func(Sample) bool) []Sample {
-	return slices.DeleteFunc(slices.Clone(all), func(s Sample) bool { return !wanted(s) })
+func filterSamples(all []writeSample, wanted func(writeSample) bool) []writeSample {
+	return slices.DeleteFunc(slices.Clone(all), func(s writeSample) bool { return !wanted(s) })
 }
 
-func medianOf(list []Sample, value func(result) float64) float64 {
-	return samples.Median(samples.Values(list, func(Sample) bool { return true }, func(s Sample) float64 { return value(s.result) }))
+func medianOf(list []writeSample, value func(result) float64) float64 {
+	return samples.Median(samples.SelectValues(list, func(writeSample) bool { return true }, func(s writeSample) float64 { return value(s.result) }))
 }

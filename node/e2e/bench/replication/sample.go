@@ -11,8 +11,8 @@ const (
 	partGuest  = "guest"
 )
 
-// Sample is the result of running one write pattern under one replication method.
-type Sample struct {
+// writeSample is the result of running one write pattern under one replication method.
+type writeSample struct {
 	Run   string    `json:"run"` // start time of the benchmark invocation
 	Round int       `json:"round"`
 	Time  time.Time `json:"time"`

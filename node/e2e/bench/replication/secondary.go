@@ -56,8 +56,8 @@ func runSecondary(ctx context.Context) (err error) {
 		return err
 	}
 	server := &transport.Server{
-		Self: identity.Node, Gate: transport.NodeGate{Identity: func() *transport.Identity { return identity }, CheckMember: func(string) error { return nil }},
-		Handlers: map[string]transport.Handler{connPurpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
+		Self: identity.Node, Gate: transport.NodeAuthorizer{Identity: func() *transport.Identity { return identity }, CheckMember: func(string) error { return nil }},
+		Handlers: map[string]transport.ConnHandler{connPurpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
 		Log:      quiet,
 	}
 	if err := reportReady(listener.Addr().String()); err != nil {
@@ -72,7 +72,7 @@ func runSecondary(ctx context.Context) (err error) {
 // primary: it syncs the replica and trims the undo log.
 func commitMarkers(ctx context.Context, receiver *mirror.Receiver, disk *undo.Disk) error {
 	for newest := uint64(0); ; {
-		err := receiver.WaitMark(ctx, newest+1)
+		err := receiver.WaitForMarker(ctx, newest+1)
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -82,9 +82,9 @@ func commitMarkers(ctx context.Context, receiver *mirror.Receiver, disk *undo.Di
 		case err != nil:
 			return err
 		}
-		marks := disk.Marks()
+		marks := disk.Markers()
 		newest = marks[len(marks)-1]
-		if err := errors.Join(receiver.Sync(), disk.Drop(newest)); err != nil {
+		if err := errors.Join(receiver.Sync(), disk.DropMarkersBefore(newest)); err != nil {
 			return err
 		}
 	}

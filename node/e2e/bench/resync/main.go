@@ -23,8 +23,8 @@ var (
 
 const release, current = "release", "current"
 
-// Sample is the measurement of the resync after one interruption of replication, such as a reboot.
-type Sample struct {
+// resyncSample is the measurement of the resync after one interruption of replication, such as a reboot.
+type resyncSample struct {
 	Version, Event string
 	GiB            int
 	Seconds        float64
@@ -33,7 +33,7 @@ type Sample struct {
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-resync", run)
+	samples.RunMain("bench-resync", run)
 }
 
 func run(ctx context.Context) error {
@@ -42,20 +42,20 @@ func run(ctx context.Context) error {
 		return err
 	}
 	binaries := map[string]string{}
-	if binaries[current], err = lab.BuildBinary(ctx, root, filepath.Join(root, "dist")); err != nil {
+	if binaries[current], err = lab.BuildVmctl(ctx, root, filepath.Join(root, "dist")); err != nil {
 		return err
 	}
-	if binaries[release], err = lab.LatestRelease.Binary(ctx, root); err != nil {
+	if binaries[release], err = lab.LatestRelease.BuildVmctl(ctx, root); err != nil {
 		return err
 	}
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
 		for size := range strings.SplitSeq(*sizes, ",") {
 			gib, err := strconv.Atoi(size)
 			if err != nil {
 				return fmt.Errorf("read -gib: %w", err)
 			}
 			for version := range strings.SplitSeq(*versions, ",") {
-				if err := measure(ctx, binaries[version], Sample{Version: version, GiB: gib}, samplesPath); err != nil {
+				if err := measure(ctx, binaries[version], resyncSample{Version: version, GiB: gib}, samplesPath); err != nil {
 					return fmt.Errorf("%s with %d GiB: %w", version, gib, err)
 				}
 			}
@@ -64,7 +64,7 @@ func run(ctx context.Context) error {
 	}, report)
 }
 
-func measure(ctx context.Context, binary string, sample Sample, samplesPath string) (err error) {
+func measure(ctx context.Context, binary string, sample resyncSample, samplesPath string) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func measure(ctx context.Context, binary string, sample Sample, samplesPath stri
 			return fmt.Errorf("%s: %w", e.name, err)
 		}
 		fmt.Fprintf(os.Stderr, "%+v\n", sample)
-		if err := samples.Append(samplesPath, sample); err != nil {
+		if err := samples.AppendToFile(samplesPath, sample); err != nil {
 			return err
 		}
 	}
@@ -88,7 +88,7 @@ func measure(ctx context.Context, binary string, sample Sample, samplesPath stri
 }
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []resyncSample) string {
 	var page strings.Builder
 	fmt.Fprintf(&page, `# Resync
 

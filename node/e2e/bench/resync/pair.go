@@ -35,7 +35,7 @@ type event struct {
 }
 
 func vmctl(ctx context.Context, h *lab.Host, args ...string) error {
-	_, err := h.CLI(ctx, args...)
+	_, err := h.RunVmctl(ctx, args...)
 	return err
 }
 
@@ -78,12 +78,12 @@ var events = []event{
 	}},
 	{"power cut of the owner, with a failover", func(ctx context.Context, p *pair) error {
 		failed := p.owner
-		return errors.Join(failed.PowerCut(ctx), p.await(ctx, lab.InState("running")), failed.PowerOn(ctx))
+		return errors.Join(failed.PowerCut(ctx), p.await(ctx, lab.GuestInState("running")), failed.PowerOn(ctx))
 	}},
 }
 
 func terminate(h *lab.Host) error {
-	if err := h.Signal(syscall.SIGTERM); err != nil {
+	if err := h.SignalAgent(syscall.SIGTERM); err != nil {
 		return err
 	}
 	<-h.AgentExited()
@@ -103,13 +103,13 @@ func (p *pair) create(ctx context.Context, size int64) error {
 		return err
 	}
 	image := filepath.Join(p.A.Dir(), "data.raw")
-	if err := lab.WriteDataDisk(image, size, writtenBytes); err != nil {
+	if err := lab.WriteRandomBootDisk(image, size, writtenBytes); err != nil {
 		return err
 	}
 	if err := vmctl(ctx, p.A, "vm", "create", guestName, "--memory", "32M", "--disk", "image="+image, "--protection", "restart", "--force"); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(image), vmctl(ctx, p.A, "vm", "start", guestName), p.await(ctx, lab.Synced))
+	return errors.Join(os.Remove(image), vmctl(ctx, p.A, "vm", "start", guestName), p.await(ctx, lab.ReplicaSynced))
 }
 
 // await waits until a host runs the guest and test accepts the guest's state. It updates p.owner,
@@ -137,19 +137,19 @@ func (p *pair) lastResync(ctx context.Context) (at time.Time, err error) {
 	return at, err
 }
 
-func (p *pair) measure(ctx context.Context, e event, sample *Sample) error {
+func (p *pair) measure(ctx context.Context, e event, sample *resyncSample) error {
 	time.Sleep(settleTime)
 	for _, h := range []*lab.Host{p.A, p.B} {
 		if err := lab.DropPageCache(filepath.Join(h.StateDir(), "guests", p.vm.UUID, "disks", "disk0.raw")); err != nil {
 			return err
 		}
 	}
-	before, err := p.ReadCounters(ctx)
+	before, err := p.SampleBytesRead(ctx)
 	if err != nil {
 		return err
 	}
 	injected := time.Now()
-	if err := errors.Join(e.inject(ctx, p), p.await(ctx, lab.InState("running"))); err != nil {
+	if err := errors.Join(e.inject(ctx, p), p.await(ctx, lab.GuestInState("running"))); err != nil {
 		return err
 	}
 	began := time.Now()
@@ -164,12 +164,12 @@ func (p *pair) measure(ctx context.Context, e event, sample *Sample) error {
 		if at.After(injected) && v.Replica != nil && v.Replica.Resync != nil {
 			sample.Sent = v.Replica.Resync.SentBytes
 		}
-		return errors.Join(err, lab.Synced(v))
+		return errors.Join(err, lab.ReplicaSynced(v))
 	})
 	if err != nil {
 		return err
 	}
-	after, err := p.ReadCounters(ctx)
-	sample.Read = after.Since(before)
+	after, err := p.SampleBytesRead(ctx)
+	sample.Read = after.TotalSince(before)
 	return err
 }

@@ -8,8 +8,8 @@ import (
 	"os"
 )
 
-// Read returns the samples stored in a file. A missing file yields no samples and no error.
-func Read[T any](path string) (list []T, err error) {
+// ReadFile returns the samples stored in a file. A missing file yields no samples and no error.
+func ReadFile[T any](path string) (list []T, err error) {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
@@ -30,8 +30,8 @@ func Read[T any](path string) (list []T, err error) {
 	}
 }
 
-// Append adds a sample to a file.
-func Append[T any](path string, sample T) error {
+// AppendToFile adds a sample to a file.
+func AppendToFile[T any](path string, sample T) error {
 	line, err := json.Marshal(sample)
 	if err != nil {
 		return err

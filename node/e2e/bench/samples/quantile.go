@@ -22,8 +22,8 @@ func Quantile(list []float64, q float64) float64 {
 // Median returns Quantile(list, 0.5).
 func Median(list []float64) float64 { return Quantile(list, 0.5) }
 
-// Values returns value(sample) for every sample that match accepts.
-func Values[T any](list []T, match func(T) bool, value func(T) float64) (values []float64) {
+// SelectValues returns value(sample) for every sample that match accepts.
+func SelectValues[T any](list []T, match func(T) bool, value func(T) float64) (values []float64) {
 	for _, sample := range list {
 		if match(sample) {
 			values = append(values, value(sample))

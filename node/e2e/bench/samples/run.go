@@ -10,13 +10,13 @@ import (
 	"syscall"
 )
 
-// Main calls run with a context that SIGINT and SIGTERM cancel. If run fails, Main prints the error
+// RunMain calls run with a context that SIGINT and SIGTERM cancel. If run fails, Main prints the error
 // and exits with status 1.
-func Main(name string, run func(context.Context) error) {
+func RunMain(program string, run func(context.Context) error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if err := run(ctx); err != nil {
-		fmt.Fprintln(os.Stderr, name+":", err)
+		fmt.Fprintln(os.Stderr, program+":", err)
 		os.Exit(1)
 	}
 }
@@ -24,12 +24,12 @@ func Main(name string, run func(context.Context) error) {
 // cacheDir holds one samples file per report.
 const cacheDir = ".cache/bench"
 
-// Measure calls measure with the path of the samples file, which is first removed unless
+// MeasureAndReport calls measure with the path of the samples file, which is first removed unless
 // keepExisting is set. It then renders all samples with report, prints the result and writes it to
 // reportBase + ".md". If measure fails, the report is still written from any samples collected so
 // far.
-func Measure[S any](out string, keepExisting bool, measure func(samplesPath string) error, report func([]S) string) error {
-	samplesPath := filepath.Join(cacheDir, filepath.Base(out)+".jsonl")
+func MeasureAndReport[S any](reportBase string, keepExisting bool, measure func(samplesPath string) error, report func([]S) string) error {
+	samplesPath := filepath.Join(cacheDir, filepath.Base(reportBase)+".jsonl")
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return fmt.Errorf("create the samples directory: %w", err)
 	}
@@ -39,11 +39,11 @@ func Measure[S any](out string, keepExisting bool, measure func(samplesPath stri
 		}
 	}
 	err := measure(samplesPath)
-	all, readErr := Read[S](samplesPath)
+	all, readErr := ReadFile[S](samplesPath)
 	if err = errors.Join(err, readErr); err != nil && len(all) == 0 {
 		return err
 	}
 	page := report(all)
 	fmt.Print(page)
-	return errors.Join(err, os.WriteFile(out+".md", []byte(page), 0o644))
+	return errors.Join(err, os.WriteFile(reportBase+".md", []byte(page), 0o644))
 }

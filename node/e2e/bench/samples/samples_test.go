@@ -40,27 +40,27 @@ type sample struct {
 // error.
 func TestSamplesPersist(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "samples")
-	if none, err := Read[sample](path); err != nil || len(none) != 0 {
+	if none, err := ReadFile[sample](path); err != nil || len(none) != 0 {
 		t.Fatalf("a file that is not there: %v, %v", none, err)
 	}
 	want := []sample{{"a", 1}, {"b", 2}, {"a", 3}}
 	for _, s := range want {
-		if err := Append(path, s); err != nil {
+		if err := AppendToFile(path, s); err != nil {
 			t.Fatal(err)
 		}
 	}
-	got, err := Read[sample](path)
+	got, err := ReadFile[sample](path)
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	values := Values(got, func(s sample) bool { return s.Of == "a" }, func(s sample) float64 { return s.Took })
+	values := SelectValues(got, func(s sample) bool { return s.Of == "a" }, func(s sample) float64 { return s.Took })
 	if !slices.Equal(values, []float64{1, 3}) {
 		t.Errorf("got %v", values)
 	}
 	if err := os.WriteFile(path, []byte("{\"of\":\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Read[sample](path); err == nil {
+	if _, err := ReadFile[sample](path); err == nil {
 		t.Error("a torn file is read")
 	}
 }
@@ -84,9 +84,9 @@ func TestMeasure(t *testing.T) {
 		{more: true, adds: []int{3}, err: failure, page: "[1 2 3]"},
 		{adds: []int{4}, page: "[4]"},
 	} {
-		err := Measure(out, step.more, func(raw string) error {
+		err := MeasureAndReport(out, step.more, func(raw string) error {
 			for _, n := range step.adds {
-				if err := Append(raw, n); err != nil {
+				if err := AppendToFile(raw, n); err != nil {
 					return err
 				}
 			}

@@ -45,7 +45,7 @@ func libvirtTree(ctx context.Context, cacheDir string) (string, error) {
 
 // measureLibvirt runs the same guest under libvirt and measures both snapshot and revert, and save
 // and restore.
-func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memory int, record func(Sample) error) (err error) {
+func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memory int, record func(snapshotSample) error) (err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
 		return err
@@ -54,7 +54,7 @@ func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memo
 	defer func() { err = errors.Join(err, g.Close()) }()
 	dir := filepath.Join(l.Dir, "bench") // the same file system as vmctl's snapshots
 	host := &container.Host{Host: l.A, RootFS: tree, Binds: []string{dir + ":/bench"}}
-	run := func(script string) error { _, err := host.Shell(ctx, "%s", script); return err }
+	run := func(script string) error { _, err := host.RunShellf(ctx, "%s", script); return err }
 	if err := errors.Join(os.Mkdir(dir, 0o755), host.Boot(ctx)); err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memo
 	}
 	if err := errors.Join(
 		host.CopyFile(ctx, files.Kernel, "/bench/kernel"), host.CopyFile(ctx, files.Initrd, "/bench/initrd"), host.CopyFile(ctx, files.Disk, "/bench/disk"),
-		os.WriteFile(filepath.Join(dir, "shop.xml"), fmt.Appendf(nil, domainXML, memory, lab.BenchCmdline()), 0o644),
+		os.WriteFile(filepath.Join(dir, "shop.xml"), fmt.Appendf(nil, domainXML, memory, lab.BenchKernelCmdline()), 0o644),
 		run(runQEMUAsRoot+"; virsh define /bench/shop.xml; virsh start shop"),
 	); err != nil {
 		return err
@@ -71,7 +71,7 @@ func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memo
 	if err := errors.Join(g.Connect(ctx, filepath.Join(dir, "qmp")), prepareGuest(ctx, g, memory)); err != nil {
 		return err
 	}
-	restore := func(s Sample, script string) error {
+	restore := func(s snapshotSample, script string) error {
 		s.Total = millisecondsSince(s.Time)
 		if err := measureRestore(ctx, g, &s, func() error { return run(script) }); err != nil {
 			return err
@@ -79,15 +79,15 @@ func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memo
 		return record(s)
 	}
 
-	s := Sample{Way: byVirsh, Time: time.Now()}
-	if s.Pause, s.Bytes, err = g.MeasureSave(ctx, func() error { return run("virsh snapshot-create-as shop one") }); err != nil {
+	s := snapshotSample{Way: byVirsh, Time: time.Now()}
+	if s.Pause, s.Bytes, err = g.MeasureInternalSnapshot(ctx, func() error { return run("virsh snapshot-create-as shop one") }); err != nil {
 		return err
 	}
 	if err := restore(s, "virsh snapshot-revert shop one"); err != nil {
 		return err
 	}
 
-	s = Sample{Way: bySave, Time: time.Now()}
+	s = snapshotSample{Way: bySave, Time: time.Now()}
 	if err := run("virsh save shop /bench/saved"); err != nil {
 		return err
 	}

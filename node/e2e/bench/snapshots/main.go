@@ -35,7 +35,7 @@ const waitTimeout = 2 * time.Minute
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-snapshots", run)
+	samples.RunMain("bench-snapshots", run)
 }
 
 func run(ctx context.Context) (err error) {
@@ -48,7 +48,7 @@ func run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
-	binary, files, err := burdened.BuildFiles(ctx, root, filepath.Join(work, "guest"))
+	binary, files, err := burdened.BuildVmctlAndGuest(ctx, root, filepath.Join(work, "guest"))
 	if err != nil {
 		return err
 	}
@@ -61,17 +61,17 @@ func run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error {
 		began := time.Now()
 		for round := 0; round < *rounds && time.Since(began) < *timeBudget; round++ {
 			for _, memory := range memorySizes { // boot a new guest each time: a restore leaves raw disks, which savevm rejects
 				if *onlySize != 0 && memory != *onlySize {
 					continue
 				}
-				record := func(s Sample) error {
+				record := func(s snapshotSample) error {
 					s.Memory = memory
 					fmt.Printf("%d MiB, %s: %.0f ms, paused for %.0f ms, %.1f MB; first datagram after %.0f ms, HTTP response after %.0f\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Word, s.Restore)
-					return samples.Append(samplesPath, s)
+					return samples.AppendToFile(samplesPath, s)
 				}
 				err := withGuest(ctx, binary, files, memory, func(g *burdened.Guest) error { return measureVmctlAndQEMU(ctx, g, memory, record) })
 				if err == nil && !*skipLibvirt {
@@ -88,7 +88,7 @@ func run(ctx context.Context) (err error) {
 
 func withGuest(ctx context.Context, binary string, files lab.GuestFiles, memory int, f func(*burdened.Guest) error) (err error) {
 	files.Disk += ",format=qcow2"
-	g, err := burdened.Start(ctx, binary, files, "--memory", fmt.Sprintf("%dM", memory), "--protection", "none")
+	g, err := burdened.StartGuest(ctx, binary, files, "--memory", fmt.Sprintf("%dM", memory), "--protection", "none")
 	if err != nil {
 		return err
 	}
@@ -105,31 +105,31 @@ func prepareGuest(ctx context.Context, g *burdened.Guest, memory int) error {
 	if err := dirtyMemory(ctx, g, memory/2); err != nil {
 		return err
 	}
-	_, err := g.Do(ctx, "/talk", url.Values{"to": {lab.RecordAddr()}, "rate": {"100"}})
+	_, err := g.RunLoad(ctx, "/talk", url.Values{"to": {lab.GuestStatusUDPAddr()}, "rate": {"100"}})
 	return err
 }
 
 // dirtyMemory makes the guest write size MiB of memory.
 func dirtyMemory(ctx context.Context, g *burdened.Guest, size int) error {
 	query := url.Values{"rate": {strconv.Itoa(size << 20)}, "memory": {strconv.Itoa(size << 20)}, "together": {strconv.Itoa(pagesPerRun)}}
-	if _, err := g.Do(ctx, "/dirty", query); err != nil {
+	if _, err := g.RunLoad(ctx, "/dirty", query); err != nil {
 		return err
 	}
 	time.Sleep(time.Second)
 	query.Set("rate", "0")
-	_, err := g.Do(ctx, "/dirty", query)
+	_, err := g.RunLoad(ctx, "/dirty", query)
 	return err
 }
 
 // measureVmctlAndQEMU measures snapshot and restore, first with savevm and loadvm and then with
 // vmctl.
-func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, record func(Sample) error) error {
+func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, record func(snapshotSample) error) error {
 	if err := prepareGuest(ctx, g, memory); err != nil {
 		return err
 	}
-	savevm := Sample{Way: bySavevm, Time: time.Now()}
+	savevm := snapshotSample{Way: bySavevm, Time: time.Now()}
 	var err error
-	if savevm.Pause, savevm.Bytes, err = g.SaveAndKeep(ctx); err != nil {
+	if savevm.Pause, savevm.Bytes, err = g.MeasureSaveVMAndKeep(ctx); err != nil {
 		return err
 	}
 	savevm.Total = millisecondsSince(savevm.Time)
@@ -151,14 +151,14 @@ func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, rec
 		return err
 	}
 	err = measureRestore(ctx, g, &first, func() error {
-		_, err := g.A.CLI(ctx, "snapshot", "restore", lab.GuestName, "first", "--discard-current")
+		_, err := g.A.RunVmctl(ctx, "snapshot", "restore", lab.GuestName, "first", "--discard-current")
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	for _, name := range []string{"first", "second"} {
-		if _, err := g.A.CLI(ctx, "snapshot", "rm", lab.GuestName, name); err != nil {
+		if _, err := g.A.RunVmctl(ctx, "snapshot", "rm", lab.GuestName, name); err != nil {
 			return err
 		}
 	}
@@ -168,19 +168,19 @@ func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, rec
 
 // measureRestore runs command and records two times in s: until the guest's first datagram, and
 // until the guest responds to an HTTP request sent after that datagram.
-func measureRestore(ctx context.Context, g *burdened.Guest, s *Sample, command func() error) error {
+func measureRestore(ctx context.Context, g *burdened.Guest, s *snapshotSample, command func() error) error {
 	began := time.Now()
-	firstDatagram, err := g.FirstRecordAfterGap(ctx, g.A, waitTimeout, command)
+	firstDatagram, err := g.MeasureGuestResumeTime(ctx, g.A, waitTimeout, command)
 	if err == nil {
-		_, err = g.WaitForGuest(ctx, waitTimeout)
+		_, err = g.WaitForGuestResponse(ctx, waitTimeout)
 	}
 	s.Word, s.Restore = float64(firstDatagram.Sub(began).Microseconds())/1000, millisecondsSince(began)
 	return err
 }
 
-func takeVmctlSnapshot(ctx context.Context, g *burdened.Guest, name string) (Sample, error) {
-	s := Sample{Way: byVmctl, Time: time.Now()}
-	text, err := g.A.CLI(ctx, "--output", "json", "snapshot", "create", lab.GuestName, name)
+func takeVmctlSnapshot(ctx context.Context, g *burdened.Guest, name string) (snapshotSample, error) {
+	s := snapshotSample{Way: byVmctl, Time: time.Now()}
+	text, err := g.A.RunVmctl(ctx, "--output", "json", "snapshot", "create", lab.GuestName, name)
 	if err != nil {
 		return s, err
 	}

@@ -8,8 +8,8 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is the measurement of one snapshot and its restore. Times are in milliseconds.
-type Sample struct {
+// snapshotSample is the measurement of one snapshot and its restore. Times are in milliseconds.
+type snapshotSample struct {
 	Time    time.Time `json:"time"`
 	Way     string    `json:"way"`
 	Memory  int       `json:"memory"`  // guest RAM, MiB
@@ -55,35 +55,35 @@ sent after that.
 `
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []snapshotSample) string {
 	var page, restores strings.Builder
 	page.WriteString(head)
 	for _, memory := range memorySizes {
-		pick := func(method string, value func(Sample) float64) []float64 {
-			return samples.Values(all, func(s Sample) bool { return s.Memory == memory && s.Way == method }, value)
+		pick := func(method string, value func(snapshotSample) float64) []float64 {
+			return samples.SelectValues(all, func(s snapshotSample) bool { return s.Memory == memory && s.Way == method }, value)
 		}
-		pause, total, restore := func(s Sample) float64 { return s.Pause }, func(s Sample) float64 { return s.Total }, func(s Sample) float64 { return s.Restore }
+		pause, total, restore := func(s snapshotSample) float64 { return s.Pause }, func(s snapshotSample) float64 { return s.Total }, func(s snapshotSample) float64 { return s.Restore }
 		for _, method := range []string{byVmctl, byVmctlIncremental, bySavevm, byVirsh, bySave} {
 			n := len(pick(method, total))
 			if n == 0 {
 				continue
 			}
-			cells := func(value func(Sample) float64) string {
+			cells := func(value func(snapshotSample) float64) string {
 				list := pick(method, value)
 				return fmt.Sprintf("%.0f | %.0f", samples.Median(list), samples.Quantile(list, 1))
 			}
-			ratio := func(value func(Sample) float64, other string) string {
+			ratio := func(value func(snapshotSample) float64, other string) string {
 				return fmt.Sprintf("%.2f", samples.Median(pick(method, value))/samples.Median(pick(other, value)))
 			}
 			row, first := fmt.Sprintf("| %d MiB | %s | %d |", memory, method, n), "-"
 			if method == byVmctlIncremental {
 				first = ratio(total, byVmctl)
 			} else {
-				firstDatagram := func(s Sample) float64 { return s.Word }
+				firstDatagram := func(s snapshotSample) float64 { return s.Word }
 				fmt.Fprintf(&restores, "%s %s | %s | %s | %s |\n", row, cells(firstDatagram), ratio(firstDatagram, bySavevm), cells(restore), ratio(restore, bySavevm))
 			}
 			fmt.Fprintf(&page, "%s %s | %s | %s | %s | %.1f |\n", row, cells(pause), ratio(pause, bySavevm), cells(total), first,
-				samples.Median(pick(method, func(s Sample) float64 { return float64(s.Bytes) / 1e6 })))
+				samples.Median(pick(method, func(s snapshotSample) float64 { return float64(s.Bytes) / 1e6 })))
 		}
 	}
 	return page.String() + restoreHead + restores.String()

@@ -7,12 +7,12 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	var all []Sample
+	var all []snapshotSample
 	for _, slow := range []float64{1, 3, 2} {
 		for _, memory := range memorySizes {
-			all = append(all, Sample{Way: byVmctl, Memory: memory, Total: 800 * slow, Pause: 20 * slow, Bytes: 60e6, Word: 150 * slow, Restore: 200 * slow},
-				Sample{Way: byVmctlIncremental, Memory: memory, Total: 100 * slow, Pause: 20 * slow, Bytes: 3e6},
-				Sample{Way: bySavevm, Memory: memory, Total: 1000 * slow, Pause: 900 * slow, Bytes: 130e6, Word: 600 * slow, Restore: 700 * slow})
+			all = append(all, snapshotSample{Way: byVmctl, Memory: memory, Total: 800 * slow, Pause: 20 * slow, Bytes: 60e6, Word: 150 * slow, Restore: 200 * slow},
+				snapshotSample{Way: byVmctlIncremental, Memory: memory, Total: 100 * slow, Pause: 20 * slow, Bytes: 3e6},
+				snapshotSample{Way: bySavevm, Memory: memory, Total: 1000 * slow, Pause: 900 * slow, Bytes: 130e6, Word: 600 * slow, Restore: 700 * slow})
 		}
 	}
 	golden.Compare(t, "report.golden", report(all))

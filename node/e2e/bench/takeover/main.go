@@ -22,7 +22,7 @@ var (
 
 func main() {
 	flag.Parse()
-	samples.Main("bench-takeover", run)
+	samples.RunMain("bench-takeover", run)
 }
 
 func run(ctx context.Context) error {
@@ -30,17 +30,17 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
+	binary, files, err := lab.BuildVmctlAndGuest(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, binary, files, samplesPath) }, report)
+	return samples.MeasureAndReport(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, binary, files, samplesPath) }, report)
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent.
 func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) (err error) {
 	began := time.Now()
-	done, err := samples.Read[Sample](samplesPath)
+	done, err := samples.ReadFile[takeoverSample](samplesPath)
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPa
 				return fmt.Errorf("round %d, standby %t: %w", round, standby, err)
 			}
 			s.Run, s.Round = began.UTC().Format(time.RFC3339), round
-			if err := samples.Append(samplesPath, s); err != nil {
+			if err := samples.AppendToFile(samplesPath, s); err != nil {
 				return err
 			}
 			fmt.Printf("round %d, standby %t: running after %.0f ms, first output after %.0f ms\n", s.Round, s.Standby, s.Running, s.Output)

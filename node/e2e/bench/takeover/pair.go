@@ -43,21 +43,21 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 	if err := l.FormCluster(ctx); err != nil {
 		return nil, err
 	}
-	line := strings.Replace(lab.BenchCmdline(), fmt.Sprintf("guest.rate=%d", lab.BenchStepsPerSecond), fmt.Sprintf("guest.rate=%d guest.every=%d", datagramRate, datagramRate/lab.BenchStepsPerSecond), 1)
+	line := strings.Replace(lab.BenchKernelCmdline(), fmt.Sprintf("guest.rate=%d", lab.BenchStepsPerSecond), fmt.Sprintf("guest.rate=%d guest.every=%d", datagramRate, datagramRate/lab.BenchStepsPerSecond), 1)
 	if p.vm, err = l.A.CreateBenchGuest(ctx, files, "--protection", "resume", "--append", line); err != nil {
 		return nil, err
 	}
-	_, err = l.WaitForGuest(ctx, waitTimeout)
+	_, err = l.WaitForGuestResponse(ctx, waitTimeout)
 	return p, err
 }
 
 // measurePowerCut cuts the owner's power with or without a standby on the peer, measures the
 // failover, and powers the host on again.
-func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s Sample, err error) {
+func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s takeoverSample, err error) {
 	if err := p.prepare(ctx, standby); err != nil {
 		return s, err
 	}
-	recorder, err := p.lab.StartRecorder(ctx, p.vm.UUID)
+	recorder, err := p.lab.StartGuestRecorder(ctx, p.vm.UUID)
 	if err != nil {
 		return s, err
 	}
@@ -71,8 +71,8 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s Sample, err
 	if err := p.owner.PowerCut(ctx); err != nil {
 		return s, err
 	}
-	last, _, _ := recorder.Last()
-	runPeriod, err := recorder.WaitForStint(ctx, p.peer.Name, s.Time, waitTimeout)
+	last, _, _ := recorder.LastStatus()
+	runPeriod, err := recorder.WaitForRunPeriod(ctx, p.peer.Name, s.Time, waitTimeout)
 	if err != nil {
 		return s, err
 	}
@@ -98,14 +98,14 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 // in effect. Nothing else differs between the two cases.
 func (p *pair) prepare(ctx context.Context, standby bool) error {
 	wanted := map[bool]string{false: "off", true: "ready"}[standby]
-	if _, err := p.owner.CLI(ctx, "vm", "set", lab.GuestName, fmt.Sprintf("--standby=%t", standby)); err != nil {
+	if _, err := p.owner.RunVmctl(ctx, "vm", "set", lab.GuestName, fmt.Sprintf("--standby=%t", standby)); err != nil {
 		return err
 	}
-	if _, err := p.owner.WaitState(ctx, waitTimeout, lab.SyncedSince(time.Now())); err != nil {
+	if _, err := p.owner.WaitForGuestState(ctx, waitTimeout, lab.ReplicaSyncedSince(time.Now())); err != nil {
 		return err
 	}
 	return lab.Eventually(ctx, waitTimeout, func() error {
-		out, err := p.owner.CLI(ctx, "--output", "json", "vm", "show", lab.GuestName)
+		out, err := p.owner.RunVmctl(ctx, "--output", "json", "vm", "show", lab.GuestName)
 		if err != nil {
 			return err
 		}

@@ -8,8 +8,8 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is the result of one power cut. Times are in milliseconds.
-type Sample struct {
+// takeoverSample is the result of one power cut. Times are in milliseconds.
+type takeoverSample struct {
 	Run     string    `json:"run"` // start time of the benchmark invocation
 	Round   int       `json:"round"`
 	Time    time.Time `json:"time"`
@@ -31,24 +31,24 @@ machine with two CPUs. Hosts are namespaces. The Linux guest (TCG, 128 MB, one v
 `
 
 // report renders the samples as a Markdown page.
-func report(all []Sample) string {
+func report(all []takeoverSample) string {
 	var page strings.Builder
 	fmt.Fprintf(&page, head, datagramRate)
 	for _, standby := range []bool{true, false} {
-		pick := func(value func(Sample) float64) []float64 {
-			return samples.Values(all, func(s Sample) bool { return s.Standby == standby }, value)
+		pick := func(value func(takeoverSample) float64) []float64 {
+			return samples.SelectValues(all, func(s takeoverSample) bool { return s.Standby == standby }, value)
 		}
-		output, running := pick(func(s Sample) float64 { return s.Output }), pick(func(s Sample) float64 { return s.Running })
+		output, running := pick(func(s takeoverSample) float64 { return s.Output }), pick(func(s takeoverSample) float64 { return s.Running })
 		if len(output) == 0 {
 			continue
 		}
 		fmt.Fprintf(&page, "| %s | %d | %.0f | %.0f | %.0f | %.0f | %.0f | %.0f |\n", map[bool]string{true: "standby QEMU", false: "QEMU started on demand"}[standby],
 			len(output), samples.Median(output), samples.Quantile(output, 0.9), samples.Quantile(output, 1),
-			samples.Median(running), samples.Quantile(running, 1), samples.Median(pick(func(s Sample) float64 { return s.Output - s.Running })))
+			samples.Median(running), samples.Quantile(running, 1), samples.Median(pick(func(s takeoverSample) float64 { return s.Output - s.Running })))
 	}
 	fmt.Fprintf(&page, "\nFrom the power cut to lease expiry, over both settings: median %.0f, longest %.0f.\n",
-		samples.Median(samples.Values(all, func(Sample) bool { return true }, leaseOf)), samples.Quantile(samples.Values(all, func(Sample) bool { return true }, leaseOf), 1))
+		samples.Median(samples.SelectValues(all, func(takeoverSample) bool { return true }, leaseOf)), samples.Quantile(samples.SelectValues(all, func(takeoverSample) bool { return true }, leaseOf), 1))
 	return page.String()
 }
 
-func leaseOf(s Sample) float64 { return s.Lease }
+func leaseOf(s takeoverSample) float64 { return s.Lease }

@@ -14,11 +14,11 @@ import (
 // the same heartbeats at the same rate. A thousand pairs of real state machines would load this
 // machine more than the witness does.
 func (n *node) sendHeartbeats(ctx context.Context, to ha.NodeID, guests int, delay time.Duration) {
-	hb := ha.Heartbeat{From: n.self, Boot: 1, Cluster: ha.Cluster{
+	hb := ha.Heartbeat{From: n.self, Boot: 1, Cluster: ha.ClusterConfig{
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, n.peer.self}, Mode: ha.ModeWitness, Witness: to,
 	}}
 	for range guests {
-		hb.Renewals = append(hb.Renewals, ha.Record{
+		hb.Renewals = append(hb.Renewals, ha.GuestRecord{
 			Guest: ha.GuestID(uuid.NewString()), Epoch: 1, Rev: 3, Owner: n.self, Standby: n.peer.self, Arbiter: to,
 			Run: true, Level: ha.LevelResume,
 		})

@@ -54,7 +54,7 @@ func reexecInNamespace(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		built, err := lab.BuildBinary(ctx, root, filepath.Join(root, "dist"))
+		built, err := lab.BuildVmctl(ctx, root, filepath.Join(root, "dist"))
 		if err != nil {
 			return err
 		}

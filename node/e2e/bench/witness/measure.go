@@ -132,7 +132,7 @@ func addPair(ctx context.Context, ids [2]*transport.Identity, realCore bool, dir
 	if err != nil {
 		return err
 	}
-	to := transport.Remote{Addr: listenAddr, Fingerprint: token.Fingerprint}
+	to := transport.DialTarget{Addr: listenAddr, Fingerprint: token.Fingerprint}
 	a, err := newNode(ctx, ids[0], ids[1], to, answers)
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func addPair(ctx context.Context, ids [2]*transport.Identity, realCore bool, dir
 			} else {
 				n.sendHeartbeats(ctx, ha.NodeID(transport.WitnessID(token.Fingerprint)), guests, delay)
 			}
-			n.links.Wait()
+			n.links.WaitClosed()
 		})
 	}
 	return nil

@@ -21,8 +21,8 @@ import (
 // to the witness.
 type node struct {
 	self   ha.NodeID
-	core   *ha.Core
-	links  *lease.Links
+	core   *ha.LeaseCore
+	links  *lease.VoterLinks
 	peer   *node
 	events chan ha.Event
 	stats  *heartbeatStats
@@ -36,7 +36,7 @@ func newIdentityPair(name string) (a, b *transport.Identity, err error) {
 	if a, err = transport.NewClusterIdentity(uuid.NewString(), name, name+"-host-a"); err != nil {
 		return nil, nil, err
 	}
-	key, err := transport.NewKey()
+	key, err := transport.NewPrivateKeyDER()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -48,7 +48,7 @@ func newIdentityPair(name string) (a, b *transport.Identity, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	reply, err := a.Admit(transport.JoinRequest{Node: name + "-host-b", PublicKey: public}, nil)
+	reply, err := a.IssueJoinReply(transport.JoinRequest{Node: name + "-host-b", PublicKey: public}, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -58,24 +58,24 @@ func newIdentityPair(name string) (a, b *transport.Identity, err error) {
 }
 
 // newNode creates a node whose only network connection is the one to the witness.
-func newNode(ctx context.Context, id, other *transport.Identity, to transport.Remote, stats *heartbeatStats) (*node, error) {
+func newNode(ctx context.Context, id, other *transport.Identity, to transport.DialTarget, stats *heartbeatStats) (*node, error) {
 	n := &node{
 		self: ha.NodeID(id.Node), events: make(chan ha.Event, 1024), sent: map[uint64]time.Time{}, stats: stats,
 	}
-	cluster := ha.Cluster{
+	cluster := ha.ClusterConfig{
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, ha.NodeID(other.Node)},
 		Mode: ha.ModeWitness, Witness: ha.NodeID(transport.WitnessID(to.Fingerprint)),
 	}
-	core, err := ha.NewCore(ha.Setup{
-		Self: n.self, Boot: 1, Timing: ha.DefaultTiming(), Start: ha.Time(guard.Now()), Cluster: cluster,
+	core, err := ha.NewLeaseCore(ha.CoreSetup{
+		Self: n.self, Boot: 1, Timing: ha.DefaultTiming(), Start: ha.Time(guard.BoottimeNS()), Cluster: cluster,
 	})
 	if err != nil {
 		return nil, err
 	}
 	n.core = core
-	n.links = lease.NewLinks(ctx,
+	n.links = lease.NewVoterLinks(ctx,
 		func(ctx context.Context, _ ha.NodeID) (*wire.Conn, error) {
-			return id.Dial(ctx, to, lease.Purpose, "", lease.WitnessOptions())
+			return id.Dial(ctx, to, lease.Purpose, "", lease.WitnessConnOptions())
 		},
 		n.onWitnessMessage,
 		func(_ ha.NodeID, up bool) { n.enqueue(ha.WitnessLink{Up: up}) },
@@ -113,7 +113,7 @@ func (n *node) run(ctx context.Context, guests int, delay time.Duration) {
 		return
 	}
 	for range guests {
-		n.step(ha.AddGuest{Record: ha.Record{Guest: ha.GuestID(uuid.NewString()), Run: true, Level: ha.LevelResume}})
+		n.step(ha.AddGuest{Record: ha.GuestRecord{Guest: ha.GuestID(uuid.NewString()), Run: true, Level: ha.LevelResume}})
 	}
 	n.step(ha.PeerLink{Up: true})
 	ticker := time.NewTicker(ha.DefaultTiming().Tick)
@@ -133,7 +133,7 @@ func (n *node) run(ctx context.Context, guests int, delay time.Duration) {
 // step feeds an event to the lease state machine and performs the resulting actions. It simulates a
 // guard that accepts each lease deadline immediately, and a replica that is in sync.
 func (n *node) step(event ha.Event) {
-	for _, action := range n.core.Step(ha.Time(guard.Now()), event) {
+	for _, action := range n.core.Step(ha.Time(guard.BoottimeNS()), event) {
 		switch a := action.(type) {
 		case ha.Send:
 			n.send(a)
@@ -168,7 +168,7 @@ func (n *node) send(a ha.Send) {
 func enrol(ctx context.Context, id *transport.Identity, addr, dir string) error {
 	token, err := readToken(dir)
 	if err == nil {
-		_, err = id.Enrol(ctx, addr, token)
+		_, err = id.EnrolWithWitness(ctx, addr, token)
 	}
 	if err != nil {
 		return fmt.Errorf("enrol %s: %w", id.ClusterName, err)
