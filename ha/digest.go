@@ -114,8 +114,8 @@ func (d *digest) candidacy(k *candidacy) {
 	}
 }
 
-// StateDigest returns a canonical encoding of all state that affects the core's future behaviour: cores
-// with equal digests behave the same. Notes already emitted and the undo state are left out.
+// StateDigest returns a canonical encoding of all state that affects the core's future behaviour:
+// cores with equal digests behave the same. Notes already emitted and the undo state are left out.
 func (c *LeaseCore) StateDigest(now Time) string {
 	d := &digest{now: now, cap: max(c.timers.failureTimeout+Time(c.cluster.FenceDelay), Time(c.timing.Grace)) + 1}
 	d.voter(&c.voter)
@@ -146,8 +146,8 @@ func (c *LeaseCore) StateDigest(now Time) string {
 	return string(d.buf)
 }
 
-// StateDigest returns a canonical encoding of the witness's state: witnesses with equal digests behave
-// the same.
+// StateDigest returns a canonical encoding of the witness's state: witnesses with equal digests
+// behave the same.
 func (w *Witness) StateDigest(now Time) string {
 	d := &digest{now: now, cap: w.maxWindow(w.window) + 1}
 	d.voter(&w.voter)

@@ -18,9 +18,9 @@ type LossPrediction struct {
 	Reason  string
 }
 
-// PredictVoterLoss returns what would happen to each guest if the peer became unreachable now or, with
-// peerLost false, the witness. It covers the guests that should run on this node and, if the peer
-// is lost, the peer's guests. It does not modify the core.
+// PredictVoterLoss returns what would happen to each guest if the peer became unreachable now or,
+// with peerLost false, the witness. It covers the guests that should run on this node and, if the
+// peer is lost, the peer's guests. It does not modify the core.
 func PredictVoterLoss(c *LeaseCore, peerLost bool) (predictions []LossPrediction) {
 	c = c.Clone()
 	for i := range c.guests {

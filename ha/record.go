@@ -89,8 +89,8 @@ const (
 	ModeBias    TiebreakerMode = "bias"    // one of the two nodes, chosen in advance, is the tiebreaker
 )
 
-// ClusterConfig is the configuration that both nodes share. Heartbeats carry it, and the newer version,
-// ordered by (Gen, By), wins.
+// ClusterConfig is the configuration that both nodes share. Heartbeats carry it, and the newer
+// version, ordered by (Gen, By), wins.
 type ClusterConfig struct {
 	Gen     uint64 // increases with every change
 	By      NodeID // the node that made the change

@@ -37,9 +37,9 @@ func DefaultTiming() Timing {
 	}
 }
 
-// LeaseExpiryWait returns how long a voter must wait after its last acknowledgement before it may vote for a
-// failover. The wait covers the lease L, the stop time D, the clock drift r and the tick interval
-// q: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
+// LeaseExpiryWait returns how long a voter must wait after its last acknowledgement before it may
+// vote for a failover. The wait covers the lease L, the stop time D, the clock drift r and the tick
+// interval q: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
 func (t Timing) LeaseExpiryWait() time.Duration {
 	maxRun := int64(t.Lease + t.Stop)
 	up, down := 1_000_000+t.DriftPPM, 1_000_000-t.DriftPPM

@@ -1,7 +1,7 @@
 package ha
 
-// LeaseVerdict is the machine-readable name of a failover or lease decision, or of the reason why none
-// was taken.
+// LeaseVerdict is the machine-readable name of a failover or lease decision, or of the reason why
+// none was taken.
 type LeaseVerdict string
 
 // The verdicts, in three groups: a standby's about a failover, an owner's about its own guest, and

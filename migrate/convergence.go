@@ -104,8 +104,8 @@ func (c *Convergence) updateLinkRate(now transfer, knownRate int64) {
 	}
 }
 
-// EvaluateRound records a completed pre-copy round and returns whether to run another round, switch over or
-// give up.
+// EvaluateRound records a completed pre-copy round and returns whether to run another round, switch
+// over or give up.
 func (c *Convergence) EvaluateRound(round PreCopyRound) RoundVerdict {
 	now := transfer{round.Bytes, round.Sent - round.Waited}
 	c.updateLinkRate(now, round.Rate)
@@ -166,8 +166,8 @@ func (c *Convergence) DirtyRate() int64 { return int64(c.dirtyRate) }
 // LinkRate returns the link's estimated throughput in bytes per second.
 func (c *Convergence) LinkRate() int64 { return int64(c.linkRate) }
 
-// IsLimitedByDirtyRate reports whether the expected downtime is dominated by the guest's writes rather
-// than by the fixed overhead.
+// IsLimitedByDirtyRate reports whether the expected downtime is dominated by the guest's writes
+// rather than by the fixed overhead.
 func (c *Convergence) IsLimitedByDirtyRate() bool { return c.expected > 2*c.overhead }
 
 // FixedDowntime returns the downtime of a guest that dirties no memory.

@@ -33,7 +33,8 @@ type SourceGuestState struct {
 	Compat        CompatCheckResult
 }
 
-// CompatCheckResult is the result of the check whether the destination's QEMU can load the guest's state.
+// CompatCheckResult is the result of the check whether the destination's QEMU can load the guest's
+// state.
 type CompatCheckResult struct {
 	Passed  bool
 	Refused bool
@@ -67,8 +68,8 @@ type MemoryProgress struct {
 	Bytes             uint64 // bytes sent since replication started, which may be before the migration
 }
 
-// CapacityReserver checks that the destination can run the guest, reserves capacity there, and releases the
-// reservation if the migration is aborted.
+// CapacityReserver checks that the destination can run the guest, reserves capacity there, and
+// releases the reservation if the migration is aborted.
 type CapacityReserver interface {
 	// Check returns an error if the guest could not run on the destination. It changes nothing.
 	Check(ctx context.Context) (warnings []string, err error)

@@ -38,8 +38,8 @@ type Config struct {
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
 	// all of the host's memory.
 	GuestMemory string `yaml:"guest-memory"`
-	// MemoryReserve is the amount of host memory to leave free; see [host.RAMCopyBudget]. The default is
-	// 5%.
+	// MemoryReserve is the amount of host memory to leave free; see [host.RAMCopyBudget]. The
+	// default is 5%.
 	MemoryReserve string `yaml:"memory-reserve"`
 
 	// Jail runs each guest's QEMU in a sandbox; nil means true. JailPaths are visible in the

@@ -26,11 +26,12 @@ const alarmConfiguration = "configuration"
 // last successful start.
 const lastConfigName = "last-config.yaml"
 
-// RunWithConfigFile calls Run with the settings in the config file at path, after the caller's callback has
-// applied flags and defaults to them.
+// RunWithConfigFile calls Run with the settings in the config file at path, after the caller's
+// callback has applied flags and defaults to them.
 //
-// A host without an agent loses its guests. If the agent cannot start with the file, RunWithConfigFile
-// therefore falls back to the settings of the last successful start and raises an alarm.
+// A host without an agent loses its guests. If the agent cannot start with the file,
+// RunWithConfigFile therefore falls back to the settings of the last successful start and raises an
+// alarm.
 func RunWithConfigFile(ctx context.Context, path string, applyFlags func(*Config), onReady func(*Node)) error {
 	data, config, startErr := readConfig(path)
 	if startErr != nil {
@@ -130,8 +131,8 @@ func saveLastConfig(stateDir string, data []byte, log *slog.Logger) {
 	}
 }
 
-// CheckConfigFile validates a config file and returns the error that an agent would report at startup. It
-// does not start or modify anything.
+// CheckConfigFile validates a config file and returns the error that an agent would report at
+// startup. It does not start or modify anything.
 func CheckConfigFile(path string, applyFlags func(*Config)) error {
 	config, err := ReadConfig(path)
 	if err != nil {

@@ -328,7 +328,8 @@ func (n *Node) linkChanged(to ha.NodeID, up bool) {
 // APISocketPath returns the path of the API socket.
 func (n *Node) APISocketPath() string { return n.config.APISocketPath() }
 
-// IsLeaseProtocolResponsive reports whether the goroutine of the lease state machine responds within timeout.
+// IsLeaseProtocolResponsive reports whether the goroutine of the lease state machine responds
+// within timeout.
 func (n *Node) IsLeaseProtocolResponsive(ctx context.Context, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

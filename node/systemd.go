@@ -20,8 +20,8 @@ type systemdConn interface {
 	Close()
 }
 
-// systemdManager implements [ServiceManager] for systemd. It is also usable on a host without systemd, and
-// is safe for concurrent use.
+// systemdManager implements [ServiceManager] for systemd. It is also usable on a host without
+// systemd, and is safe for concurrent use.
 type systemdManager struct {
 	log       *slog.Logger
 	dial      func(context.Context) (systemdConn, error)

@@ -53,8 +53,8 @@ func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
 // maxReopens limits how often a disk is reopened without a successful request in between.
 const maxReopens = 5
 
-// viewSource adapts a PointInTimeView to repository.Source. Disk replication may stop QEMU's NBD server at
-// any time, so viewSource reconnects after a failed request.
+// viewSource adapts a PointInTimeView to repository.Source. Disk replication may stop QEMU's NBD
+// server at any time, so viewSource reconnects after a failed request.
 type viewSource struct {
 	ctx  context.Context
 	open func(context.Context) (PointInTimeView, error)

@@ -18,7 +18,8 @@ func (s *Store) DiskHoles(ctx context.Context, snapshotKey, diskName string) (re
 	return stream.Holes()
 }
 
-// DiskDataSize returns how many bytes of a disk are not holes. A restore or an export reads that many.
+// DiskDataSize returns how many bytes of a disk are not holes. A restore or an export reads that
+// many.
 func (s *Store) DiskDataSize(ctx context.Context, snapshotKey, diskName string) (int64, error) {
 	stream, err := s.OpenDisk(ctx, snapshotKey, diskName)
 	if err != nil {

@@ -40,8 +40,8 @@ func reservedSpaceAt(dir string) int64 {
 	return ReservedFreeBytes(total)
 }
 
-// ReservedFreeBytes returns how many bytes snapshots must leave free for guests on a file system of the
-// given size.
+// ReservedFreeBytes returns how many bytes snapshots must leave free for guests on a file system of
+// the given size.
 func ReservedFreeBytes(fileSystemBytes int64) int64 { return min(fileSystemBytes/50, int64(2*vm.GiB)) }
 
 // Backend returns the store's files as a storage backend. The agent serves the backend to the other

@@ -79,8 +79,8 @@ func (r Record) check() error {
 	return nil
 }
 
-// CheckDisksMatchSpec fails unless the snapshot contains exactly the disks that its guest spec lists. A
-// guest can be created only from such a snapshot.
+// CheckDisksMatchSpec fails unless the snapshot contains exactly the disks that its guest spec
+// lists. A guest can be created only from such a snapshot.
 func (r Record) CheckDisksMatchSpec() error {
 	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants vm.Disk) bool { return has.Name == wants.Name })
 	if !same {
@@ -111,8 +111,8 @@ func GenerateName(prefix string, at time.Time, taken func(name string) bool) str
 	}
 }
 
-// NearestAncestorID returns the first of the ancestor IDs, which are ordered nearest first, whose snapshot
-// still exists. It returns "" if none exists.
+// NearestAncestorID returns the first of the ancestor IDs, which are ordered nearest first, whose
+// snapshot still exists. It returns "" if none exists.
 func NearestAncestorID(existing []Snapshot, ancestorIDs []string) string {
 	for _, id := range ancestorIDs {
 		if slices.ContainsFunc(existing, func(s Snapshot) bool { return s.ID == id }) {

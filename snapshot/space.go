@@ -5,8 +5,8 @@ import "vmctl/vm"
 // growthSamples is how many of a guest's latest snapshots predict the size of its next snapshot.
 const growthSamples = 3
 
-// EstimateRepositoryGrowth estimates how many bytes a repository grows by if every guest takes one more
-// snapshot. The argument lists the repository's snapshots, oldest first. Each guest's first
+// EstimateRepositoryGrowth estimates how many bytes a repository grows by if every guest takes one
+// more snapshot. The argument lists the repository's snapshots, oldest first. Each guest's first
 // snapshot is ignored, because its size does not predict that of the incremental ones.
 func EstimateRepositoryGrowth(snapshots []Snapshot) (bytes int64) {
 	later := map[string][]int64{}

@@ -16,8 +16,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Names of a snapshot's parts and of the keys in repository.SnapshotDescription.More. A disk's part is
-// named diskPart followed by the disk's name.
+// Names of a snapshot's parts and of the keys in repository.SnapshotDescription.More. A disk's part
+// is named diskPart followed by the disk's name.
 const (
 	diskPart   = "disk."
 	memoryPart = "memory"
@@ -274,8 +274,8 @@ func UnreadableSnapshotKeys(listErr error) (keys []string) {
 // RestoreTarget is a new, all-zero file that restored content is written to.
 type RestoreTarget interface{ io.WriterAt }
 
-// zeroedTarget adapts a RestoreTarget to repository.WriteTarget. PunchHole does nothing, because the file starts
-// out as zeroes.
+// zeroedTarget adapts a RestoreTarget to repository.WriteTarget. PunchHole does nothing, because
+// the file starts out as zeroes.
 type zeroedTarget struct {
 	io.WriterAt
 	wrote func(int)

@@ -45,8 +45,8 @@ func (l Log[T]) Append(tx *Tx, value T) (sequence uint64, _ error) {
 	return seq, nil
 }
 
-// EntriesAfter returns up to limit entries after seq, oldest first, or all of them if limit <= 0. If the
-// first entry is beyond seq+1, the entries in between were trimmed or removed.
+// EntriesAfter returns up to limit entries after seq, oldest first, or all of them if limit <= 0.
+// If the first entry is beyond seq+1, the entries in between were trimmed or removed.
 func (l Log[T]) EntriesAfter(tx *Tx, seq uint64, limit int) ([]Entry[T], error) {
 	var entries []Entry[T]
 	if seq+1 == 0 {

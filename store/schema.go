@@ -9,8 +9,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// SchemaMigration upgrades the file by one schema version. It runs once per file, including new files, in
-// the same transaction that stores the new version number.
+// SchemaMigration upgrades the file by one schema version. It runs once per file, including new
+// files, in the same transaction that stores the new version number.
 type SchemaMigration struct {
 	Name string // for the log, such as "split node out of guest"
 	Run  func(*Tx) error

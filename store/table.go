@@ -65,8 +65,8 @@ func (t Table[T]) Put(tx *Tx, key string, value T) (revision uint64, err error) 
 	return tx.put(t.bucket, key, value, func(stamp, bool, *uint64) error { return nil })
 }
 
-// PutWithEpoch is like Put, but also sets the row's epoch. It fails with ErrStaleEpoch if the row has a
-// higher one.
+// PutWithEpoch is like Put, but also sets the row's epoch. It fails with ErrStaleEpoch if the row
+// has a higher one.
 func (t Table[T]) PutWithEpoch(tx *Tx, key string, value T, epoch uint64) (revision uint64, err error) {
 	return tx.put(t.bucket, key, value, func(old stamp, _ bool, newEpoch *uint64) error {
 		if old.epoch > epoch {
@@ -124,8 +124,8 @@ func (t Table[T]) List(tx *Tx, prefix string) ([]Row[T], error) {
 	return rows, nil
 }
 
-// ScanPrefix yields the rows whose key begins with prefix. A damaged row is yielded with its key and an
-// error, and iteration continues.
+// ScanPrefix yields the rows whose key begins with prefix. A damaged row is yielded with its key
+// and an error, and iteration continues.
 func (t Table[T]) ScanPrefix(tx *Tx, prefix string) iter.Seq2[Row[T], error] {
 	return func(yield func(Row[T], error) bool) {
 		for key, raw := range tx.ascend(t.bucket, []byte(prefix)) {

@@ -28,17 +28,18 @@ import (
 // the log by then, so nobody relies on an incomplete log.
 const ActivityLogReconnectSeconds = 4
 
-// ErrNoActivityLogFilter means that the activity log filter can never be installed in this QEMU process.
+// ErrNoActivityLogFilter means that the activity log filter can never be installed in this QEMU
+// process.
 var ErrNoActivityLogFilter = errors.New("QEMU lacks the copy-before-write filter")
 
 func (d BlockDevice) intentPrefix() string { return fmt.Sprintf("intent%d-", d.Number) }
 func (d BlockDevice) logPrefix() string    { return fmt.Sprintf("log%d-", d.Number) }
 func (d BlockDevice) unlockNode() string   { return fmt.Sprintf("unlock%d", d.Number) }
 
-// InstallActivityLogFilters gives every disk a new activity log filter, which reports the first write to each
-// range to the agent. It returns one NBD export per disk; discarding a range there exempts the
-// range from being reported. InstallActivityLogFilters waits for the writes that have passed the previous
-// filters.
+// InstallActivityLogFilters gives every disk a new activity log filter, which reports the first
+// write to each range to the agent. It returns one NBD export per disk; discarding a range there
+// exempts the range from being reported. InstallActivityLogFilters waits for the writes that have
+// passed the previous filters.
 func (t *WriteTracker) InstallActivityLogFilters(ctx context.Context) (unlockExports []string, err error) {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
@@ -103,8 +104,8 @@ func (t *WriteTracker) addUnlock(ctx context.Context, d BlockDevice, suffix stri
 	return d.execute(ctx, "block-export-add", qmpObject{"type": "nbd", "id": d.unlockNode(), "node-name": d.unlockNode(), "name": d.unlockNode(), "writable": true})
 }
 
-// wrapUnsupported wraps err in ErrNoActivityLogFilter if QEMU was built without the driver or option, as on
-// RHEL.
+// wrapUnsupported wraps err in ErrNoActivityLogFilter if QEMU was built without the driver or
+// option, as on RHEL.
 func wrapUnsupported(err error) error {
 	if err != nil && slices.ContainsFunc([]string{"is not whitelisted", "does not accept value", "is unexpected"}, func(text string) bool { return strings.Contains(err.Error(), text) }) {
 		return fmt.Errorf("%w: %w", ErrNoActivityLogFilter, err)
@@ -112,7 +113,8 @@ func wrapUnsupported(err error) error {
 	return err
 }
 
-// RemoveActivityLogFilters removes all activity log filters, including those left by an earlier agent.
+// RemoveActivityLogFilters removes all activity log filters, including those left by an earlier
+// agent.
 func (t *WriteTracker) RemoveActivityLogFilters(ctx context.Context) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {

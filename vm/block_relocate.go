@@ -40,9 +40,10 @@ func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject
 	return d.Monitor.Execute(ctx, command, args, nil)
 }
 
-// StartRelocation starts to relocate the disk to targetPath, an existing empty image of the same size. It
-// copies while the guest runs, until at most maxFinalCopy bytes differ. The caller must follow with
-// FinishRelocationCopy or CommitOrAbortRelocation. progress receives the bytes copied and the total.
+// StartRelocation starts to relocate the disk to targetPath, an existing empty image of the same
+// size. It copies while the guest runs, until at most maxFinalCopy bytes differ. The caller must
+// follow with FinishRelocationCopy or CommitOrAbortRelocation. progress receives the bytes copied
+// and the total.
 func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format string, progress func(done, total int64)) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
@@ -100,7 +101,8 @@ func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format str
 	}
 }
 
-// FinishRelocationCopy copies the remaining data and makes the new file durable. The guest must be paused.
+// FinishRelocationCopy copies the remaining data and makes the new file durable. The guest must be
+// paused.
 func (d BlockDevice) FinishRelocationCopy(ctx context.Context) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// CommitOrAbortRelocation completes or rolls back a relocation, wherever it was interrupted. If the guest
-// is paused and QEMU has the image at wantedPath open, the disk switches to that image; otherwise
-// the disk keeps its image.
+// CommitOrAbortRelocation completes or rolls back a relocation, wherever it was interrupted. If the
+// guest is paused and QEMU has the image at wantedPath open, the disk switches to that image;
+// otherwise the disk keeps its image.
 //
 // currentPath and format describe the image in use, and are empty if that is unknown. An error that
 // comes with a nonempty currentPath concerns only the cleanup, such as closing the other image.

@@ -12,9 +12,9 @@ const streamRate = 256 << 20
 // streamPollInterval is the time between two queries of a stream job.
 const streamPollInterval = 100 * time.Millisecond
 
-// StreamFromBacking copies all missing data from the disk's backing image while the guest runs, and then drops
-// the backing image. Concurrent guest writes are preserved. It continues a job that an earlier
-// agent started.
+// StreamFromBacking copies all missing data from the disk's backing image while the guest runs, and
+// then drops the backing image. Concurrent guest writes are preserved. It continues a job that an
+// earlier agent started.
 func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, total int64)) error {
 	status, err := d.streamJob(ctx)
 	if err != nil {

@@ -31,8 +31,8 @@ func isTrue(b *bool) bool { return b != nil && *b }
 // HasTPM reports whether the guest has a TPM.
 func (s Spec) HasTPM() bool { return isTrue(s.TPM) }
 
-// IsFirmwareOrTPM reports whether the disk backs the UEFI flash or the TPM, and so is not visible to the
-// guest as a disk.
+// IsFirmwareOrTPM reports whether the disk backs the UEFI flash or the TPM, and so is not visible
+// to the guest as a disk.
 func (d Disk) IsFirmwareOrTPM() bool { return d.Bus == BusFirmware || d.Bus == BusTPM }
 
 // firstDiskOn returns the index of the first disk on bus, or -1 if there is none.

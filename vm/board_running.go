@@ -33,9 +33,9 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 	return r.Layout.TPMStateDir().PrepareBoot(content)
 }
 
-// SaveTPMState writes the TPM's persistent state to the TPM disk if it has changed. readTPMDisk returns
-// the content of that disk. Nothing is written while the guest is paused, because another host may
-// be about to become its owner.
+// SaveTPMState writes the TPM's persistent state to the TPM disk if it has changed. readTPMDisk
+// returns the content of that disk. Nothing is written while the guest is paused, because another
+// host may be about to become its owner.
 func (m Peripherals) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byte, error)) error {
 	if !m.layout.TPMStateDir().HasUnsavedChanges() {
 		return nil

@@ -6,8 +6,8 @@ import "sync"
 // dropped.
 const subscriberBacklog = 64
 
-// eventBroadcaster delivers events to any number of subscribers without ever blocking on one. The zero
-// value is ready to use.
+// eventBroadcaster delivers events to any number of subscribers without ever blocking on one. The
+// zero value is ready to use.
 type eventBroadcaster[Event any] struct {
 	mu          sync.Mutex
 	subscribers map[chan Event]struct{}

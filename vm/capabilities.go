@@ -71,8 +71,8 @@ func (s Spec) requiredDevices() map[string]string {
 	return wanted
 }
 
-// DisabledOptionalDevices returns the optional device types (guest agent channel, RNG, pvpanic) that the
-// guest does not have.
+// DisabledOptionalDevices returns the optional device types (guest agent channel, RNG, pvpanic)
+// that the guest does not have.
 func (s Spec) DisabledOptionalDevices() (names []string) {
 	wanted := s.requiredDevices()
 	for _, device := range []string{deviceSerialBus, deviceRNG, devicePanic} {

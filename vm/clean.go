@@ -7,8 +7,9 @@ import (
 	"vmctl/vm/network"
 )
 
-// CleanUpAfterExit removes what a stopped guest left outside its state directory: taps, sockets and, unless
-// keepRAMFile is set, the memory file. Set keepRAMFile if the memory file belongs to a replica.
+// CleanUpAfterExit removes what a stopped guest left outside its state directory: taps, sockets
+// and, unless keepRAMFile is set, the memory file. Set keepRAMFile if the memory file belongs to a
+// replica.
 func CleanUpAfterExit(p Platform, s Spec, l Layout, keepRAMFile bool) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)

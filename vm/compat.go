@@ -37,8 +37,8 @@ type CompatCheckEnv struct {
 	Runtime, RAMDir string
 }
 
-// HardwareOnlySpec returns the shape of a guest: its spec reduced to the virtual hardware. Guests with
-// the same shape share the result of one compatibility check.
+// HardwareOnlySpec returns the shape of a guest: its spec reduced to the virtual hardware. Guests
+// with the same shape share the result of one compatibility check.
 func HardwareOnlySpec(s Spec) Spec {
 	shape := Spec{
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,

@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// HardwareStartChecker checks whether the installed QEMU can start a guest's virtual hardware, and caches
-// successes. It is safe for concurrent use.
+// HardwareStartChecker checks whether the installed QEMU can start a guest's virtual hardware, and
+// caches successes. It is safe for concurrent use.
 type HardwareStartChecker struct {
 	env       CompatCheckEnv
 	installed *InstalledQEMU

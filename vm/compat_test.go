@@ -130,8 +130,8 @@ func TestCompatCheckInconclusive(t *testing.T) {
 	}
 }
 
-// TestHardwareShape checks that guests with the same hardware have the same HardwareHash, whatever else
-// differs.
+// TestHardwareShape checks that guests with the same hardware have the same HardwareHash, whatever
+// else differs.
 func TestHardwareShape(t *testing.T) {
 	p := newCompatEnv(t)
 	one, two := compatTestSpec(p), compatTestSpec(p)

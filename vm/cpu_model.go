@@ -26,9 +26,9 @@ func (s Spec) cpuDefault(h Host) string {
 	return s.CPU
 }
 
-// WithPhysBitsAndHyperV completes the CPU model of a KVM guest with the hosts' physical address width and,
-// for Windows, the Hyper-V enlightenments. Use it only for a newly chosen model, because an
-// existing guest must keep its hardware.
+// WithPhysBitsAndHyperV completes the CPU model of a KVM guest with the hosts' physical address
+// width and, for Windows, the Hyper-V enlightenments. Use it only for a newly chosen model, because
+// an existing guest must keep its hardware.
 func (s Spec) WithPhysBitsAndHyperV(h Host) Spec {
 	if s.Accel != AccelKVM {
 		return s
@@ -85,8 +85,8 @@ func (s Spec) CPUWarning(h Host) string {
 	return ""
 }
 
-// CheckAutoCPUKnown returns a *SpecError if the spec asks for CPU "auto", the best level that both hosts
-// support, while a host's CPU is unknown. Falling back to the baseline level could prevent an
+// CheckAutoCPUKnown returns a *SpecError if the spec asks for CPU "auto", the best level that both
+// hosts support, while a host's CPU is unknown. Falling back to the baseline level could prevent an
 // existing guest from booting.
 func (s Spec) CheckAutoCPUKnown(h Host) error {
 	var f problemList

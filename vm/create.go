@@ -12,13 +12,13 @@ import (
 	"vmctl/vm/disk"
 )
 
-// CreateGuestFiles creates a guest's state directory on this host: its disks, empty or copied from images,
-// and copies of its kernel, initrd and ISO images. If it fails or ctx ends, nothing is left
+// CreateGuestFiles creates a guest's state directory on this host: its disks, empty or copied from
+// images, and copies of its kernel, initrd and ISO images. If it fails or ctx ends, nothing is left
 // behind.
 //
-// The spec must be complete and valid. images comes from InspectSourceImages, and usedDisks lists the disk
-// files of all other guests (see DiskPaths). writeDisks, if not nil, writes the disks' content at
-// the paths of the Layout that it receives.
+// The spec must be complete and valid. images comes from InspectSourceImages, and usedDisks lists
+// the disk files of all other guests (see DiskPaths). writeDisks, if not nil, writes the disks'
+// content at the paths of the Layout that it receives.
 func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, usedDisks []string, writeDisks func(context.Context, Layout) error) (err error) {
 	defer func() { err = wrapCreateError(s, err) }()
 	if err := l.CheckSocketPathLength(); err != nil {
@@ -82,8 +82,8 @@ func (l Layout) PartialStateDir() string { return l.State + partialSuffix }
 // IsPartialStateDir reports whether dir belongs to a guest that is being created.
 func IsPartialStateDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
 
-// RemovePartialStateDirs removes the directories of guests whose creation was interrupted by an agent's
-// exit. It must not run concurrently with CreateGuestFiles.
+// RemovePartialStateDirs removes the directories of guests whose creation was interrupted by an
+// agent's exit. It must not run concurrently with CreateGuestFiles.
 func RemovePartialStateDirs(stateDir string) error {
 	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partialSuffix).State)
 	for _, dir := range parts {
@@ -179,8 +179,8 @@ func checkConflicts(s Spec, l Layout, o StartOptions, used []string) error {
 	return nil
 }
 
-// CheckFilesReusable returns an error if the guest cannot be run from its existing files on this host.
-// usedDisks lists the disk files of all other guests.
+// CheckFilesReusable returns an error if the guest cannot be run from its existing files on this
+// host. usedDisks lists the disk files of all other guests.
 func CheckFilesReusable(s Spec, l Layout, isReplica bool, usedDisks []string) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("%w: its QEMU process still exists", ErrRunning)

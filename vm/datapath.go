@@ -18,10 +18,10 @@ const (
 	maxSynICsForVhost = 12
 )
 
-// WithMultiqueueAndVhost enables multiqueue, with one queue per vCPU up to defaultQueues, and vhost-net for a
-// new KVM guest, as far as both hosts support them. requested is the user's spec before defaults
-// were applied; its settings are preserved. A guest with protection ft gets neither feature,
-// because it is paused many times a second.
+// WithMultiqueueAndVhost enables multiqueue, with one queue per vCPU up to defaultQueues, and
+// vhost-net for a new KVM guest, as far as both hosts support them. requested is the user's spec
+// before defaults were applied; its settings are preserved. A guest with protection ft gets neither
+// feature, because it is paused many times a second.
 func (s Spec) WithMultiqueueAndVhost(requested Spec, h Host) Spec {
 	if h.Paired {
 		return s.withFastIO(requested, h.capabilities(), h.Peer)
@@ -55,8 +55,8 @@ func (s Spec) dataPathDefaults() Spec {
 	return s
 }
 
-// CanOpenVhost reports whether the running QEMU can open vhost-net for another NIC. A sandbox contains
-// the device only if the host had it when QEMU started.
+// CanOpenVhost reports whether the running QEMU can open vhost-net for another NIC. A sandbox
+// contains the device only if the host had it when QEMU started.
 func (m *Machine) CanOpenVhost() bool {
 	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.PID(), host.VhostDevice))
 	return err == nil

@@ -70,9 +70,9 @@ func (d *deviceStateSaver) close() error {
 	return d.file.Close(ctx)
 }
 
-// LoadDeviceState loads a device state into a machine that was started with StartOptions.Incoming, and
-// restores the video memory from the memory file at ramPath. It fails with ErrDeviceState if the
-// CPU is incompatible or QEMU rejects the state; the machine is then unusable.
+// LoadDeviceState loads a device state into a machine that was started with StartOptions.Incoming,
+// and restores the video memory from the memory file at ramPath. It fails with ErrDeviceState if
+// the CPU is incompatible or QEMU rejects the state; the machine is then unusable.
 func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath string) error {
 	state, a, err := m.acceptState(ctx, state)
 	if err != nil {
@@ -107,8 +107,8 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 	return nil
 }
 
-// CloseStaleStateFDs makes QEMU close the descriptors that an earlier agent passed to it for saving the
-// device state. The guest must be running.
+// CloseStaleStateFDs makes QEMU close the descriptors that an earlier agent passed to it for saving
+// the device state. The guest must be running.
 func (m *Machine) CloseStaleStateFDs(ctx context.Context) error {
 	_, err := qmp.RemoveStaleFDSets(ctx, m.monitor)
 	return err

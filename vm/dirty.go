@@ -50,8 +50,8 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 	return nil
 }
 
-// CloseUserfaultDevice makes QEMU close /dev/userfaultfd, which is still open if an earlier agent died
-// while it set up dirty page tracking.
+// CloseUserfaultDevice makes QEMU close /dev/userfaultfd, which is still open if an earlier agent
+// died while it set up dirty page tracking.
 func (m *Machine) CloseUserfaultDevice(ctx context.Context) error {
 	var refused *qmp.Error
 	if err := m.monitor.Execute(ctx, "closefd", map[string]any{"fdname": userfaultName}, nil); !errors.As(err, &refused) {
@@ -60,8 +60,8 @@ func (m *Machine) CloseUserfaultDevice(ctx context.Context) error {
 	return nil // QEMU does not hold the device
 }
 
-// MarkDirtyTrackingUnreliable records that dirty page tracking is unreliable for this QEMU process, so that
-// TrackDirtyPages fails in later agents too.
+// MarkDirtyTrackingUnreliable records that dirty page tracking is unreliable for this QEMU process,
+// so that TrackDirtyPages fails in later agents too.
 func (m *Machine) MarkDirtyTrackingUnreliable() error {
 	// QEMU can write to this directory. Unlike creating a file, mkdir does not follow a symlink
 	// planted there.

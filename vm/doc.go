@@ -65,8 +65,8 @@
 // the copy equals the video memory. The mirror reads only from the process that answered on the
 // monitor.
 //
-// QEMU drops keyboard and mouse input while a guest is paused, so [NewPauseAwareVNCConn] delays input during
-// checkpoint pauses.
+// QEMU drops keyboard and mouse input while a guest is paused, so [NewPauseAwareVNCConn] delays
+// input during checkpoint pauses.
 //
 // # Compatibility checks
 //

@@ -103,8 +103,8 @@ func (e exitEvidence) ClassifyExit(record *guard.ExitRecord) Exit {
 	return exit
 }
 
-// ClassifyExitFromGuard determines how QEMU exited, from the agent's observations and the exit record that
-// guardConn reports.
+// ClassifyExitFromGuard determines how QEMU exited, from the agent's observations and the exit
+// record that guardConn reports.
 func (e exitEvidence) ClassifyExitFromGuard(guardConn interface {
 	Exit() (guard.ExitRecord, bool)
 }) Exit {

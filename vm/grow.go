@@ -47,8 +47,8 @@ func (s Spec) WithDiskSize(diskIndex int, size int64) Spec {
 	return s
 }
 
-// CheckDiskFileSizeLimit returns disk.ErrTooLarge if the file system cannot hold the file at the given size.
-// Call it before changing anything for a resize.
+// CheckDiskFileSizeLimit returns disk.ErrTooLarge if the file system cannot hold the file at the
+// given size. Call it before changing anything for a resize.
 func CheckDiskFileSizeLimit(file DiskFile, size int64) error {
 	if file.Format != FormatRaw {
 		return nil // a qcow2 file grows only with its data

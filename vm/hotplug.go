@@ -67,7 +67,8 @@ func (m Hotplugger) MissingDevices(ctx context.Context) (missing []string, err e
 	return missing, err
 }
 
-// PlugMissingDevices makes wanted the machine's spec and hotplugs those of its devices that QEMU lacks.
+// PlugMissingDevices makes wanted the machine's spec and hotplugs those of its devices that QEMU
+// lacks.
 func (m Hotplugger) PlugMissingDevices(ctx context.Context, wanted Spec) error {
 	m.SetSpec(wanted)
 	current, err := m.existingNames(ctx)
@@ -117,8 +118,8 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 	return nil
 }
 
-// UnplugExtraDevices unplugs the devices that target does not have and shrinks the memory to target.Memory. It
-// fails with ErrUnplugTimeout if the guest does not cooperate.
+// UnplugExtraDevices unplugs the devices that target does not have and shrinks the memory to
+// target.Memory. It fails with ErrUnplugTimeout if the guest does not cooperate.
 func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target Spec) error {
 	wanted := m.devices(target)
 	for _, d := range slices.Backward(m.devices(m.Spec())) {

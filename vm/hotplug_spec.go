@@ -64,8 +64,8 @@ func InheritNICSettings(oldSpec, newSpec Spec) Spec {
 	return newSpec
 }
 
-// HaveSameKernelAndDisks reports whether two specs have the same kernel, initrd and disks, ignoring the disks'
-// bus and removability.
+// HaveSameKernelAndDisks reports whether two specs have the same kernel, initrd and disks, ignoring
+// the disks' bus and removability.
 func HaveSameKernelAndDisks(a, b Spec) bool {
 	return a.Kernel == b.Kernel && a.Initrd == b.Initrd && slices.EqualFunc(a.Disks, b.Disks, func(a, b Disk) bool {
 		if !a.IsFirmwareOrTPM() && !b.IsFirmwareOrTPM() {
@@ -119,8 +119,8 @@ func EditNICs(s Spec, removeIndex int, added ...NIC) Spec {
 	return s
 }
 
-// WhyChangeNeedsRestart returns why a running guest cannot be changed from one spec to the other, or "" if
-// it can.
+// WhyChangeNeedsRestart returns why a running guest cannot be changed from one spec to the other,
+// or "" if it can.
 func WhyChangeNeedsRestart(oldSpec, newSpec Spec) string {
 	const whileStopped = "while it is stopped"
 	switch {

@@ -64,12 +64,12 @@ func (l Layout) VNCSocket() string { return filepath.Join(l.Runtime, "vnc.sock")
 // GuardSocket returns the path of the guard's control socket.
 func (l Layout) GuardSocket() string { return filepath.Join(l.Runtime, "guard.sock") }
 
-// ActivityLogWatchSocket returns the path of a guard socket to which the agent stays connected while it serves
-// the activity log. The guard deletes the log when that connection ends.
+// ActivityLogWatchSocket returns the path of a guard socket to which the agent stays connected
+// while it serves the activity log. The guard deletes the log when that connection ends.
 func (l Layout) ActivityLogWatchSocket() string { return filepath.Join(l.Runtime, "watch.sock") }
 
-// ActivityLogPath returns the path of the activity log. The guard removes the file when no agent serves
-// it.
+// ActivityLogPath returns the path of the activity log. The guard removes the file when no agent
+// serves it.
 func (l Layout) ActivityLogPath() string { return filepath.Join(l.State, "activity.log") }
 
 // CloudInitSeedPath returns the path of the cloud-init seed disk.
@@ -85,14 +85,14 @@ func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm
 // instant restore.
 func (l Layout) BackingNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
-// OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing frames
-// to fromQEMU and reads released frames from toQEMU.
+// OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing
+// frames to fromQEMU and reads released frames from toQEMU.
 func (l Layout) OutputBufferSockets(nicNumber int) (fromQEMU, toQEMU string) {
 	return filepath.Join(l.Runtime, fmt.Sprintf("out%d.sock", nicNumber)), filepath.Join(l.Runtime, fmt.Sprintf("in%d.sock", nicNumber))
 }
 
-// UnreliableDirtyTrackingMarker returns the path of a marker which records that dirty page tracking has missed a
-// written page in the running QEMU, and must not be used for that process again.
+// UnreliableDirtyTrackingMarker returns the path of a marker which records that dirty page tracking
+// has missed a written page in the running QEMU, and must not be used for that process again.
 func (l Layout) UnreliableDirtyTrackingMarker() string { return filepath.Join(l.Runtime, "distrusted") }
 
 // GuardConfigPath returns the path of the guard's launch configuration.

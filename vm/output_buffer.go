@@ -112,8 +112,8 @@ func (g *OutputBuffer) Flush(ctx context.Context) {
 	}
 }
 
-// ResumeBuffering resumes buffering after PassThrough. From then on, a failover may use only checkpoints that
-// were taken after this call.
+// ResumeBuffering resumes buffering after PassThrough. From then on, a failover may use only
+// checkpoints that were taken after this call.
 func (g *OutputBuffer) ResumeBuffering() {
 	g.delays.reset()
 	for _, c := range g.nics {

@@ -10,8 +10,8 @@ import (
 const maxSpecSize = parse.MaxFileSize
 
 // ParseSpec parses a spec file, which must be a single YAML document without unknown fields. It
-// neither fills in defaults nor checks values; see WithDefaults and Validate. The error is a *SpecError
-// that lists every problem with its line number.
+// neither fills in defaults nor checks values; see WithDefaults and Validate. The error is a
+// *SpecError that lists every problem with its line number.
 func ParseSpec(data []byte) (Spec, error) {
 	var s Spec
 	if len(data) > maxSpecSize {

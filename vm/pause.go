@@ -36,7 +36,8 @@ func (m *Machine) EndPause(ctx context.Context, pauseID uint64) (expired bool, e
 	return m.guard.EndPause(ctx, pauseID)
 }
 
-// EndPreviousAgentPause resumes the guest if the guard still records a pause that an earlier agent began.
+// EndPreviousAgentPause resumes the guest if the guard still records a pause that an earlier agent
+// began.
 func (m *Machine) EndPreviousAgentPause(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
 	if err != nil || status.Pause == 0 {

@@ -25,8 +25,8 @@ const (
 // errPostcopyUnsupported means that this host cannot receive the guest by post-copy.
 var errPostcopyUnsupported = errors.New("this host does not support post-copy")
 
-// PreparePostcopy enables post-copy on a machine that was started with StartOptions.Incoming and empty
-// memory.
+// PreparePostcopy enables post-copy on a machine that was started with StartOptions.Incoming and
+// empty memory.
 func (m *Machine) PreparePostcopy(ctx context.Context) error {
 	if err := qmp.EnablePostcopy(ctx, m.monitor); err != nil {
 		return fmt.Errorf("%w: %w", errPostcopyUnsupported, err)
@@ -73,8 +73,8 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	return feed, nil
 }
 
-// AwaitPostcopyLoaded waits until the guest can be resumed after LoadPostcopy. Meanwhile the caller must
-// answer the page requests of the Source that LoadPostcopy returned.
+// AwaitPostcopyLoaded waits until the guest can be resumed after LoadPostcopy. Meanwhile the caller
+// must answer the page requests of the Source that LoadPostcopy returned.
 func (m *Machine) AwaitPostcopyLoaded(ctx context.Context) error {
 	if err := qmp.AwaitDeviceStateLoaded(ctx, m.monitor); err != nil {
 		return fmt.Errorf("%w: %w", ErrDeviceState, err)

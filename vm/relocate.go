@@ -15,8 +15,8 @@ func (m *Machine) blockDevice(i int) BlockDevice {
 	return BlockDevice{Monitor: m.monitor, Number: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
 }
 
-// StartRelocation starts to relocate a disk to an existing empty image of the same size, while the guest
-// runs; see BlockDevice.StartRelocation.
+// StartRelocation starts to relocate a disk to an existing empty image of the same size, while the
+// guest runs; see BlockDevice.StartRelocation.
 func (m *Machine) StartRelocation(ctx context.Context, diskIndex int, to DiskFile, progress func(done, total int64)) error {
 	return m.blockDevice(diskIndex).StartRelocation(ctx, to.Path, to.Format, progress)
 }
@@ -33,10 +33,10 @@ func (m *Machine) StreamFromBacking(ctx context.Context, diskIndex int, progress
 	return m.blockDevice(diskIndex).StreamFromBacking(ctx, progress)
 }
 
-// CommitOrAbortRelocation completes or rolls back the relocation of a disk. wantedPath is the image that
-// the caller has durably recorded for the disk; a paused guest is switched to that image. current
-// is the image in use, and is set even if the cleanup fails. Its path is empty if the image in use
-// is unknown.
+// CommitOrAbortRelocation completes or rolls back the relocation of a disk. wantedPath is the image
+// that the caller has durably recorded for the disk; a paused guest is switched to that image.
+// current is the image in use, and is set even if the cleanup fails. Its path is empty if the image
+// in use is unknown.
 func (m *Machine) CommitOrAbortRelocation(ctx context.Context, diskIndex int, wantedPath string) (current DiskFile, err error) {
 	current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
 	return current, err

@@ -20,8 +20,9 @@ func seedArguments(s Spec, l Layout) []string {
 	}
 }
 
-// WriteCloudInitSeed writes the cloud-init seed disk of a guest that is running or about to start on this
-// host. The file is overwritten in place, so a running guest sees the new content at its next boot.
+// WriteCloudInitSeed writes the cloud-init seed disk of a guest that is running or about to start
+// on this host. The file is overwritten in place, so a running guest sees the new content at its
+// next boot.
 func WriteCloudInitSeed(s Spec, l Layout) (err error) {
 	if s.CloudInit == nil {
 		return nil

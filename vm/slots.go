@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// DiskSlotNumber returns the number that determines a disk's PCI slot and its names in QEMU. Unlike the
-// index in Spec.Disks, it does not change when other disks are added or removed.
+// DiskSlotNumber returns the number that determines a disk's PCI slot and its names in QEMU. Unlike
+// the index in Spec.Disks, it does not change when other disks are added or removed.
 func (s Spec) DiskSlotNumber(diskIndex int) int {
 	return orDefault(s.Disks[diskIndex].Slot, diskIndex+1) - 1
 }
@@ -37,8 +37,8 @@ func (s Spec) diskNumbers() (numbers []int) {
 	return numbers
 }
 
-// RAMSize returns the size of the machine's RAM. The balloon withholds the part above Spec.Memory from
-// the guest.
+// RAMSize returns the size of the machine's RAM. The balloon withholds the part above Spec.Memory
+// from the guest.
 func (s Spec) RAMSize() Size { return max(s.Memory, s.MaxMemory) }
 
 // HasHotplug reports whether disks and NICs can be added while the guest runs.

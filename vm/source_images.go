@@ -10,8 +10,8 @@ import (
 // SourceImages maps the disk names of a new guest to the images that provide their initial content.
 type SourceImages map[string]disk.Image
 
-// InspectSourceImages inspects the images that a new guest's disks are copied from, and its existing disk
-// files.
+// InspectSourceImages inspects the images that a new guest's disks are copied from, and its
+// existing disk files.
 func InspectSourceImages(ctx context.Context, s Spec, h Host) (SourceImages, error) {
 	tool, images := disk.QEMUImg{Path: h.QEMUImg}, SourceImages{}
 	for _, d := range s.Disks {
@@ -33,8 +33,8 @@ func InspectSourceImages(ctx context.Context, s Spec, h Host) (SourceImages, err
 	return images, nil
 }
 
-// ReferencedFileWarnings returns a warning for each file that an image refers to, such as a backing file, and
-// that is read although the user did not name it.
+// ReferencedFileWarnings returns a warning for each file that an image refers to, such as a backing
+// file, and that is read although the user did not name it.
 func (i SourceImages) ReferencedFileWarnings(s Spec) (warnings []string) {
 	for _, d := range s.Disks {
 		for _, path := range i[d.Name].Chain {

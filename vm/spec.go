@@ -151,7 +151,8 @@ func (p Protection) OutputLatencyTarget() time.Duration {
 	return time.Duration(orDefault(p.LatencySeconds, defaultLatency) * float64(time.Second))
 }
 
-// ActivityLogHotSetBytes returns how many bytes of the disks the activity log may mark as recently written.
+// ActivityLogHotSetBytes returns how many bytes of the disks the activity log may mark as recently
+// written.
 func (p Protection) ActivityLogHotSetBytes() int64 { return int64(orDefault(p.HotSet, 4*GiB)) }
 
 // CheckpointInterval returns the time between two checkpoints.

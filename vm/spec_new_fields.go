@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// FieldsSinceLastRelease lists the spec fields that were added since the last vmctl release. A peer running
-// that release would ignore them and run different virtual hardware. Nodes exchange these names, so
-// they must not change.
+// FieldsSinceLastRelease lists the spec fields that were added since the last vmctl release. A peer
+// running that release would ignore them and run different virtual hardware. Nodes exchange these
+// names, so they must not change.
 var FieldsSinceLastRelease = slices.Sorted(maps.Keys(Spec{}.newFieldUse()))
 
 func (s Spec) newFieldUse() map[string]bool {

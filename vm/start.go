@@ -40,15 +40,15 @@ type StartRequest struct {
 	// renew the lease. QEMU may take longer to start than the lease lasts.
 	OnGuardStarted func(Guard)
 	// OnWritesTracked, if set, makes QEMU record all disk writes in dirty bitmaps. It is called
-	// once the bitmaps exist and before the guest can write. With StartOptions.Incoming the bitmaps are
-	// added but it is not called.
+	// once the bitmaps exist and before the guest can write. With StartOptions.Incoming the bitmaps
+	// are added but it is not called.
 	OnWritesTracked func() error
 }
 
-// Start boots a guest made by CreateGuestFiles or, with StartOptions.Incoming, starts a QEMU that waits for a
-// device state. It returns once the monitor answers. A failed start leaves nothing behind. The
-// error wraps ErrRunning if the guest is already running, and includes QEMU's message if QEMU
-// refused to start.
+// Start boots a guest made by CreateGuestFiles or, with StartOptions.Incoming, starts a QEMU that
+// waits for a device state. It returns once the monitor answers. A failed start leaves nothing
+// behind. The error wraps ErrRunning if the guest is already running, and includes QEMU's message
+// if QEMU refused to start.
 func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, err error) {
 	var undo undoList
 	defer func() {

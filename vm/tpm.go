@@ -76,9 +76,9 @@ func (d TPMDir) HasUnsavedChanges() bool {
 	return err == nil && !bytes.Equal(stored[min(tpmRecordHeaderSize, len(stored)):], state)
 }
 
-// SaveToTPMDisk writes swtpm's state to the TPM disk. The guest must have run in this QEMU. Store verifies
-// each write with readTPMDisk, which returns the disk's content, because the monitor does not
-// report write errors.
+// SaveToTPMDisk writes swtpm's state to the TPM disk. The guest must have run in this QEMU.
+// SaveToTPMDisk verifies each write with readTPMDisk, which returns the disk's content, because the
+// monitor does not report write errors.
 func (d TPMDir) SaveToTPMDisk(ctx context.Context, monitor qmp.Executor, qemuPID int, readTPMDisk func() ([]byte, error)) error {
 	state, err := os.ReadFile(d.statePath()) // swtpm replaces the file atomically
 	if err != nil {

@@ -61,8 +61,8 @@ func (c NICStats) SwapDirections() NICStats {
 	return c
 }
 
-// NICStats returns the counters of all network interfaces, including taps, by name. It reads the single
-// file /proc/net/dev, whereas /sys would need eight files per interface.
+// NICStats returns the counters of all network interfaces, including taps, by name. It reads the
+// single file /proc/net/dev, whereas /sys would need eight files per interface.
 func (s ProcFS) NICStats() map[string]NICStats {
 	table, _ := os.ReadFile(s.path("/proc/net/dev")) // an error yields an empty result
 	nics := map[string]NICStats{}

@@ -15,8 +15,9 @@ type RunStateLocker interface {
 	Exclusive(ctx context.Context, do func(context.Context) error) error
 }
 
-// NewPauseAwareVNCConn wraps a connection to a guest's VNC socket so that each write waits for the current
-// checkpoint pause, or ctx, to end. QEMU drops input that arrives while the guest is paused.
+// NewPauseAwareVNCConn wraps a connection to a guest's VNC socket so that each write waits for the
+// current checkpoint pause, or ctx, to end. QEMU drops input that arrives while the guest is
+// paused.
 func NewPauseAwareVNCConn(ctx context.Context, machine RunStateLocker, vnc net.Conn) net.Conn {
 	return vncConn{Conn: vnc, exclusive: func(do func(context.Context) error) error { return machine.Exclusive(ctx, do) }}
 }

@@ -9,8 +9,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// IsUpdateFlagSet reports whether -update is set, for tests that store their expectations in their own
-// format.
+// IsUpdateFlagSet reports whether -update is set, for tests that store their expectations in their
+// own format.
 func IsUpdateFlagSet() bool { return *update }
 
 // Compare fails the test if got differs from the file name in testdata. With -update it rewrites

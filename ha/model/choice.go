@@ -7,8 +7,8 @@ import (
 	"vmctl/ha"
 )
 
-// TransitionKind says what happens in a transition of the model: time passes, a message arrives, a fault
-// occurs, and so on.
+// TransitionKind says what happens in a transition of the model: time passes, a message arrives, a
+// fault occurs, and so on.
 type TransitionKind uint8
 
 // Kinds of transition. In the comments below, A and B are the operands of the transition: indexes

@@ -1,7 +1,7 @@
 // Package model is a bounded model checker for the lease protocol. It explores every sequence of
-// events within small bounds, breadth first, over the production ha.LeaseCore and ha.Witness. In every
-// state it checks that no guest runs twice, that epochs only increase, that a replica which lacks
-// acknowledged writes is not promoted automatically, and that nothing stale is acknowledged.
+// events within small bounds, breadth first, over the production ha.LeaseCore and ha.Witness. In
+// every state it checks that no guest runs twice, that epochs only increase, that a replica which
+// lacks acknowledged writes is not promoted automatically, and that nothing stale is acknowledged.
 //
 // Time advances in steps of one second. A link delivers messages immediately, drops them or holds
 // them; a held message may arrive late, out of order or twice. Agents crash, start and are paused.

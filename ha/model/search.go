@@ -38,8 +38,8 @@ type successor struct {
 	key    [16]byte
 }
 
-// SearchForViolation visits every state within the bounds, breadth first, and stops at the first violation. The
-// result does not depend on the number of CPUs.
+// SearchForViolation visits every state within the bounds, breadth first, and stops at the first
+// violation. The result does not depend on the number of CPUs.
 func SearchForViolation(bounds SearchBounds) SearchResult {
 	w := initialState(bounds)
 	seen := map[[16]byte]struct{}{digest(w.key(nil)): {}}

@@ -9,9 +9,10 @@ import (
 // Action is an instruction to the caller of Step, which must execute actions in list order.
 type Action interface{ action() }
 
-// AttemptStart tells the caller to make one attempt to start the guest, as soon as its lease allows. The
-// caller answers with GuestReport (with Running set), StartFailed or GuestExited, even if the user
-// no longer wants the guest running. If the epoch has changed, the caller drops the action.
+// AttemptStart tells the caller to make one attempt to start the guest, as soon as its lease
+// allows. The caller answers with GuestReport (with Running set), StartFailed or GuestExited, even
+// if the user no longer wants the guest running. If the epoch has changed, the caller drops the
+// action.
 type AttemptStart struct {
 	ID    ha.GuestID
 	Epoch uint64
@@ -28,8 +29,8 @@ func (s AttemptStart) IsFailedStart(uptime time.Duration, timing Timing) bool {
 	return s.Counts && uptime < timing.StableAfter
 }
 
-// PersistGiveUpReason tells the caller to store durably why the planner stopped trying to start a guest,
-// so that the reason survives an agent restart. An empty GaveUp clears the stored reason.
+// PersistGiveUpReason tells the caller to store durably why the planner stopped trying to start a
+// guest, so that the reason survives an agent restart. An empty GaveUp clears the stored reason.
 type PersistGiveUpReason struct {
 	ID     ha.GuestID
 	GaveUp string
@@ -50,8 +51,8 @@ type Alarm struct {
 	Text string
 }
 
-// DecisionNote explains to the user why a start or failback is happening, or is not happening yet. It is
-// emitted whenever the explanation changes.
+// DecisionNote explains to the user why a start or failback is happening, or is not happening yet.
+// It is emitted whenever the explanation changes.
 type DecisionNote struct {
 	ID   ha.GuestID
 	Word NoticeKind

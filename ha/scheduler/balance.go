@@ -18,7 +18,8 @@ const (
 // CPUAndMemory is an amount of CPU, in processors, and of memory, in bytes.
 type CPUAndMemory struct{ CPU, Memory float64 }
 
-// BalanceThresholds are the fractions of a host's capacity above which guests should be migrated away.
+// BalanceThresholds are the fractions of a host's capacity above which guests should be migrated
+// away.
 type BalanceThresholds struct {
 	CPU, Memory float64
 	Window      time.Duration // the period over which load is averaged
@@ -56,14 +57,14 @@ type BalanceAdvice struct {
 	StayReasons map[string]string // why each guest of the busier host stays, by name
 }
 
-// LoadToThresholdRatio returns the host's CPU or memory usage relative to its threshold, whichever is higher. A
-// value above 1 means that the host exceeds a threshold.
+// LoadToThresholdRatio returns the host's CPU or memory usage relative to its threshold, whichever
+// is higher. A value above 1 means that the host exceeds a threshold.
 func (p BalanceInput) LoadToThresholdRatio(host HostLoad) float64 {
 	return max(host.Used.CPU/host.Capacity.CPU/p.Thresholds.CPU, host.Used.Memory/host.Capacity.Memory/p.Thresholds.Memory)
 }
 
-// ChooseMigration returns the migration that lowers the busier host's load most, net of the migration's own
-// cost. The advice names no guest if no migration is worthwhile.
+// ChooseMigration returns the migration that lowers the busier host's load most, net of the
+// migration's own cost. The advice names no guest if no migration is worthwhile.
 func (p BalanceInput) ChooseMigration(now time.Time) BalanceAdvice {
 	a, busier := BalanceAdvice{Guest: -1, After: p.Hosts, StayReasons: map[string]string{}}, 0
 	if p.LoadToThresholdRatio(p.Hosts[1]) > p.LoadToThresholdRatio(p.Hosts[0]) {

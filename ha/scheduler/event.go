@@ -36,7 +36,8 @@ type GuestReport struct {
 	// running on this node, or while no lease has arrived. The planner decides nothing about the
 	// guest while Looking is set.
 	Looking bool
-	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistGiveUpReason, or "".
+	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistGiveUpReason,
+	// or "".
 	GaveUp string
 	Synced bool   // while Running: the peer's replica is in sync, including memory
 	Alarm  string // the guest's alarm, or ""
@@ -64,12 +65,12 @@ type StartFailed struct {
 	Reason string
 }
 
-// GuestExited reports that the guest's QEMU has exited, or that a start was aborted through no fault of
-// the guest. The guest may be started again as soon as it should run.
+// GuestExited reports that the guest's QEMU has exited, or that a start was aborted through no
+// fault of the guest. The guest may be started again as soon as it should run.
 type GuestExited struct{ ID ha.GuestID }
 
-// UserRequestedStart reports that the user asked to start the guest. The start waits for no other guest, and
-// the attempt count is reset. Send this event before the GuestReport that sets Run.
+// UserRequestedStart reports that the user asked to start the guest. The start waits for no other
+// guest, and the attempt count is reset. Send this event before the GuestReport that sets Run.
 type UserRequestedStart struct{ ID ha.GuestID }
 
 // FailbackDone answers StartFailback. Err is empty if the guest now runs on its home node.

@@ -39,9 +39,9 @@ type RecoveryPolicy struct {
 // maxBackoff is the longest delay between two start attempts.
 const maxBackoff = 10 * time.Minute
 
-// StartOrderProblem returns why the named guest cannot be made to start after the guests in after, or ""
-// if it can. dependenciesByGuest maps every guest in the cluster to the guests that it currently
-// starts after.
+// StartOrderProblem returns why the named guest cannot be made to start after the guests in after,
+// or "" if it can. dependenciesByGuest maps every guest in the cluster to the guests that it
+// currently starts after.
 func StartOrderProblem(guest string, after []string, dependenciesByGuest map[string][]string) string {
 	for _, other := range after {
 		if _, ok := dependenciesByGuest[other]; !ok {

@@ -2,8 +2,8 @@ package scheduler
 
 import "vmctl/ha"
 
-// RecoveryStatus is a guest's recovery state, for display. Phase is one of the Phase constants, and Text
-// gives the reason.
+// RecoveryStatus is a guest's recovery state, for display. Phase is one of the Phase constants, and
+// Text gives the reason.
 type RecoveryStatus struct {
 	Phase string
 	Text  string

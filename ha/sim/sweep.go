@@ -15,8 +15,8 @@ type FailedSeed struct {
 // as informative as a thousand.
 const maxFailures = 5
 
-// SweepSeeds runs one fault schedule for each of seedCount consecutive seeds, starting at firstSeed, on
-// several workers. The totals do not depend on the order in which the runs finish.
+// SweepSeeds runs one fault schedule for each of seedCount consecutive seeds, starting at
+// firstSeed, on several workers. The totals do not depend on the order in which the runs finish.
 func SweepSeeds(firstSeed, seedCount uint64, workers int, options func(seed uint64) Options) (Stats, []FailedSeed) {
 	var (
 		next     atomic.Uint64

@@ -15,8 +15,8 @@ import (
 // GuestMemory is the RAM of the running guest, which is filled page by page. SendPages skips pages
 // that are already present. Finish declares all remaining pages to be zero.
 type GuestMemory interface {
-	// NextRequest waits for the next page fault and returns its offset. It returns io.EOF once all pages
-	// are present.
+	// NextRequest waits for the next page fault and returns its offset. It returns io.EOF once all
+	// pages are present.
 	NextRequest() (offset int64, err error)
 	HasSent(offset int64) bool
 	SendPages(offset int64, data []byte) error

@@ -49,10 +49,10 @@ func (f chunkMap) has(n int64) bool {
 	return n/8 < int64(len(f.Chunks)) && f.Chunks[n/8]&(1<<(n%8)) != 0
 }
 
-// serveMemory answers requests for a memory file until the connection ends. The file must not be written
-// to any more. The first callback receives the payload size of each response. The second returns
-// the limit for background transfers in bytes per second, or 0 for none; page faults are never
-// delayed.
+// serveMemory answers requests for a memory file until the connection ends. The file must not be
+// written to any more. The first callback receives the payload size of each response. The second
+// returns the limit for background transfers in bytes per second, or 0 for none; page faults are
+// never delayed.
 func serveMemory(ctx context.Context, conn *wire.Conn, memory *os.File, onSent func(bytes int), rateLimit func() int64) error {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	info, err := memory.Stat()

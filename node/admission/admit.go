@@ -89,9 +89,9 @@ func (p HostPair) CheckFailoverCapacity(operation string, spec vm.Spec, allowOve
 	return result, nil
 }
 
-// CPUOvercommitWarnings warns if a new guest would overcommit a node's CPUs after the other node fails.
-// Overcommitted guests still work, so the warning is not repeated for a node that was already
-// overcommitted.
+// CPUOvercommitWarnings warns if a new guest would overcommit a node's CPUs after the other node
+// fails. Overcommitted guests still work, so the warning is not repeated for a node that was
+// already overcommitted.
 func (p HostPair) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
 	without := spec
 	without.Name = ""

@@ -38,9 +38,9 @@ func (p HostPair) Host(name string) Host {
 	return Host{Name: name}
 }
 
-// NeededWithoutPeer returns the resources that a node needs if its peer fails: those of its own guests
-// and of the peer's protected guests. Only guests that run or are meant to run count. If addedGuest
-// has a name, it counts as a guest of p.Self and replaces any guest with the same UUID.
+// NeededWithoutPeer returns the resources that a node needs if its peer fails: those of its own
+// guests and of the peer's protected guests. Only guests that run or are meant to run count. If
+// addedGuest has a name, it counts as a guest of p.Self and replaces any guest with the same UUID.
 func (p HostPair) NeededWithoutPeer(node string, addedGuest vm.Spec) (need vm.ResourceUse) {
 	add := func(spec vm.Spec, owner string) {
 		if owner == node || spec.Protection.Level != vm.ProtectNone {
@@ -61,8 +61,8 @@ func (p HostPair) NeededWithoutPeer(node string, addedGuest vm.Spec) (need vm.Re
 	return need
 }
 
-// FitsWithoutPeer returns what a node needs without its peer and whether its capacity suffices. fits is
-// nil if the capacity is unknown.
+// FitsWithoutPeer returns what a node needs without its peer and whether its capacity suffices.
+// fits is nil if the capacity is unknown.
 func (p HostPair) FitsWithoutPeer(node string) (need vm.ResourceUse, fits *bool) {
 	need = p.NeededWithoutPeer(node, vm.Spec{})
 	if host := p.Host(node); host.Known {
@@ -72,9 +72,9 @@ func (p HostPair) FitsWithoutPeer(node string) (need vm.ResourceUse, fits *bool)
 	return need, fits
 }
 
-// FailoverCapacityProblem describes the nodes that could not run all protected guests alone, or returns "".
-// conclusive is false if no problem was found but a node has not reported its capacity yet, as
-// after an agent restart.
+// FailoverCapacityProblem describes the nodes that could not run all protected guests alone, or
+// returns "". conclusive is false if no problem was found but a node has not reported its capacity
+// yet, as after an agent restart.
 func (p HostPair) FailoverCapacityProblem() (text string, conclusive bool) {
 	if len(p.Hosts) < 2 {
 		return "", true

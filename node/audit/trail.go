@@ -66,7 +66,8 @@ func (t *Trail) Run(ctx context.Context) {
 	}
 }
 
-// WrapSocketHandler returns a handler that audits calls on the agent's socket. The server must use WithSocketCredentials.
+// WrapSocketHandler returns a handler that audits calls on the agent's socket. The server must use
+// WithSocketCredentials.
 func (t *Trail) WrapSocketHandler(next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: localCaller(r)} })
 }
@@ -273,17 +274,17 @@ func (t *Trail) RecordDeniedCall(r *http.Request, user, reason string) {
 		fmt.Sprintf("the call of %s from %s was refused: %s; %s", cmp.Or(user, "an unknown client"), r.RemoteAddr, c, reason), c.detail()...)
 }
 
-// RecordFailedLogin records a failed login. user must be empty unless the account exists, because people
-// sometimes type their password into the name field.
+// RecordFailedLogin records a failed login. user must be empty unless the account exists, because
+// people sometimes type their password into the name field.
 func (t *Trail) RecordFailedLogin(r *http.Request, user, reason string) {
 	who := origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}
 	t.recordLimited(topic{kind: LoginFailed, source: networkKey(r.RemoteAddr), anonymous: true}, events.Warning, "",
 		fmt.Sprintf("the login of %s from %s failed: %s", cmp.Or(user, "an unknown user"), r.RemoteAddr, reason), who.detail()...)
 }
 
-// RecordWebConsoleEvent records an event about the web console's accounts and sessions. Logins and lockouts are
-// rate-limited, because any user can log in, and any client can trigger a lockout, arbitrarily
-// often.
+// RecordWebConsoleEvent records an event about the web console's accounts and sessions. Logins and
+// lockouts are rate-limited, because any user can log in, and any client can trigger a lockout,
+// arbitrarily often.
 func (t *Trail) RecordWebConsoleEvent(kind, text string) {
 	switch kind {
 	case "login":

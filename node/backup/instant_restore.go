@@ -13,8 +13,9 @@ import (
 )
 
 // restoreInstant creates a guest from a backup and starts it before its disks are local. Reads are
-// served from the target while the remaining blocks stream in the background; see RunInstantRestores. A
-// deleted guest resumes from its saved memory, which is loaded before the guest runs.
+// served from the target while the remaining blocks stream in the background; see
+// RunInstantRestores. A deleted guest resumes from its saved memory, which is loaded before the
+// guest runs.
 func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	view, name := found.view(), found.Spec.Name
 	if o.As != "" {

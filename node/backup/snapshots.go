@@ -128,8 +128,8 @@ func snapshotError(op string, err error) error {
 	return api.Errorf(api.Failed, "%s: %v", op, err)
 }
 
-// CheckNewGuestName fails if name is invalid or in use by a guest. Call it before copying data for a new
-// guest.
+// CheckNewGuestName fails if name is invalid or in use by a guest. Call it before copying data for
+// a new guest.
 func (s *SnapshotManager) CheckNewGuestName(name string) error {
 	if err := vm.CheckGuestName(name); err != nil {
 		return api.Errorf(api.Usage, "%v", err)

@@ -106,8 +106,8 @@ const maxBootFileSize = 2 << 30
 // created.
 const clonePrefix = "clone-"
 
-// RemoveStaleTempDirs removes the temporary clone and import directories that a previous agent left in stateDir.
-// No clone or import may run concurrently.
+// RemoveStaleTempDirs removes the temporary clone and import directories that a previous agent left
+// in stateDir. No clone or import may run concurrently.
 func RemoveStaleTempDirs(stateDir string) error {
 	stale, err := filepath.Glob(filepath.Join(stateDir, clonePrefix+"*"))
 	for _, dir := range stale {

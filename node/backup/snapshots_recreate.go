@@ -60,8 +60,8 @@ func (s *SnapshotManager) Recreate(ctx context.Context, snapshotID string, optio
 	return work, nil
 }
 
-// CreateRestoreTestGuest creates a guest for a restore test from a local snapshot. The guest has a new
-// identity and no NICs, and is never failed over or restarted.
+// CreateRestoreTestGuest creates a guest for a restore test from a local snapshot. The guest has a
+// new identity and no NICs, and is never failed over or restarted.
 func (s *SnapshotManager) CreateRestoreTestGuest(ctx context.Context, snapshotID, guestName string, skipAdmission bool, progress func(api.SnapshotWork)) (uuid string, err error) {
 	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"vmctl/node/api"
 )
 
-// GuestBackupStatus returns a guest's backup status from the Catalog. It returns nil if the guest has no
-// backup, has no pending copy, and was not restored from another cluster's backup.
+// GuestBackupStatus returns a guest's backup status from the Catalog. It returns nil if the guest
+// has no backup, has no pending copy, and was not restored from another cluster's backup.
 func (b *Manager) GuestBackupStatus(guestUUID string) *api.GuestBackup {
 	rows, err := b.Catalog.guestStatuses(guestUUID)
 	restored, scheduled := b.foreignRestoreStatus(guestUUID)

@@ -74,9 +74,9 @@ func (f *streamSet) end(id string) {
 	delete(f.active, id)
 }
 
-// RunInstantRestores completes instant restores until ctx is cancelled. It serves guests' disk reads from
-// their backups, and streams the remaining blocks while the guests run. After it returns, a read of
-// a block that is not streamed yet waits until the next agent serves it.
+// RunInstantRestores completes instant restores until ctx is cancelled. It serves guests' disk
+// reads from their backups, and streams the remaining blocks while the guests run. After it
+// returns, a read of a block that is not streamed yet waits until the next agent serves it.
 func (b *Manager) RunInstantRestores(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer waitForShutdown(&jobs)

@@ -63,8 +63,8 @@ type Config struct {
 	Now func() time.Time
 }
 
-// GuestAgentStatus is the last known state of the guest agent. Behind is the lag of the guest's clock at
-// LastSeen, and is negative if the clock was ahead.
+// GuestAgentStatus is the last known state of the guest agent. Behind is the lag of the guest's
+// clock at LastSeen, and is negative if the clock was ahead.
 type GuestAgentStatus struct {
 	Responding  bool
 	LastSeen    time.Time // zero if the guest agent has never answered
@@ -171,8 +171,8 @@ type accessRequest struct {
 	done chan error // capacity 1
 }
 
-// WithExclusiveGuestAgent disconnects from the guest agent, which serves one client at a time, and calls do while
-// syncing is suspended.
+// WithExclusiveGuestAgent disconnects from the guest agent, which serves one client at a time, and
+// calls do while syncing is suspended.
 func (k *Syncer) WithExclusiveGuestAgent(ctx context.Context, do func(context.Context) error) error {
 	l := accessRequest{ctx, do, make(chan error, 1)}
 	select {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// PeerContact tracks when messages from the peer last arrived and when they last stopped. Waiting for a
-// connection to break would reveal a dead peer only much later.
+// PeerContact tracks when messages from the peer last arrived and when they last stopped. Waiting
+// for a connection to break would reveal a dead peer only much later.
 type PeerContact struct {
 	mu                sync.Mutex
 	last, lastSilence time.Time
@@ -38,8 +38,8 @@ func (c *PeerContact) isSilent(now time.Time) bool {
 	return !c.last.IsZero() && now.Sub(c.last) > silenceThreshold
 }
 
-// LatestSilenceStart returns the start of the peer's most recent silence, which may still last. It returns
-// the zero Time if the peer has never gone silent.
+// LatestSilenceStart returns the start of the peer's most recent silence, which may still last. It
+// returns the zero Time if the peer has never gone silent.
 func (c *PeerContact) LatestSilenceStart(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

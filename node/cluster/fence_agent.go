@@ -59,8 +59,8 @@ func (d FenceDevice) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent
 	return a, nil
 }
 
-// CheckAgentInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not installed
-// on this host.
+// CheckAgentInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not
+// installed on this host.
 func (d FenceDevice) CheckAgentInstalled() error {
 	_, err := findFenceAgent(d.Agent)
 	return err

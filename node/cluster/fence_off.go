@@ -103,10 +103,10 @@ func (a *fenceAgent) status(ctx context.Context) (PowerState, error) {
 	return power, nil
 }
 
-// QueryPowerState queries the node's power state without changing it, to test the configuration before it is
-// needed. If a node that is known to be up is reported as off, the device belongs to another
-// machine. If the error is nil, the state is not PowerUnknown. Errors wrap ErrFenceAgent. The query
-// takes at most Timeout.
+// QueryPowerState queries the node's power state without changing it, to test the configuration
+// before it is needed. If a node that is known to be up is reported as off, the device belongs to
+// another machine. If the error is nil, the state is not PowerUnknown. Errors wrap ErrFenceAgent.
+// The query takes at most Timeout.
 func (d FenceDevice) QueryPowerState(ctx context.Context, log *slog.Logger) (PowerState, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, d.timeout(), errors.New("the fencing timeout has expired"))
 	defer cancel()

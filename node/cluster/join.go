@@ -52,8 +52,8 @@ type joinExtra struct {
 	Mode ha.TiebreakerMode `msgpack:"mode,omitempty"`
 }
 
-// AdmitJoiningNode handles a join request. The token is consumed and the node is durably recorded as a member
-// before it receives its certificate.
+// AdmitJoiningNode handles a join request. The token is consumed and the node is durably recorded
+// as a member before it receives its certificate.
 func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr, quorumMode ha.TiebreakerMode) (transport.JoinReply, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -218,8 +218,8 @@ func preferDialedAddr(advertised, dialed string) string {
 	return advertised
 }
 
-// ConnectErrorWithHint converts a connection error to an API error. unreachableHint is shown if nothing
-// answers, and wrongPeerHint if the answer comes from a host that did not issue the token.
+// ConnectErrorWithHint converts a connection error to an API error. unreachableHint is shown if
+// nothing answers, and wrongPeerHint if the answer comes from a host that did not issue the token.
 func ConnectErrorWithHint(err error, unreachableHint, wrongPeerHint string) error {
 	var refused *wire.RefusedError
 	switch {

@@ -130,12 +130,12 @@ func (r MembershipRecord) PeerOf(selfName string) (peer Member, ok bool) {
 	return Member{}, false
 }
 
-// UpdateMemberAddr stores a member's address if its advertised address has changed. from is the remote
-// address of the member's current connection.
+// UpdateMemberAddr stores a member's address if its advertised address has changed. from is the
+// remote address of the member's current connection.
 //
 // A member that advertises a wildcard host, such as 0.0.0.0, advertises the same address after its
-// IP address has changed. For such a member, UpdateMemberAddr switches to the IP address of from once the
-// member stops answering at the old one.
+// IP address has changed. For such a member, UpdateMemberAddr switches to the IP address of from
+// once the member stops answering at the old one.
 func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.Addr) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -100,7 +100,8 @@ func (n *PrivateNetworks) send(ctx context.Context, name string, conn *wire.Conn
 	}
 }
 
-// ReceivePeerFrames receives a private network's Ethernet frames from the peer, and sends keepalives in return.
+// ReceivePeerFrames receives a private network's Ethernet frames from the peer, and sends
+// keepalives in return.
 func (n *PrivateNetworks) ReceivePeerFrames(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, networkTimeout)
 	defer task.Start(ctx, func(ctx context.Context) {

@@ -13,8 +13,8 @@ import (
 	"vmctl/store"
 )
 
-// NodeAdminState says whether a node is in maintenance or was shut down. Each node sends it to its peer
-// with every sync.
+// NodeAdminState says whether a node is in maintenance or was shut down. Each node sends it to its
+// peer with every sync.
 type NodeAdminState struct {
 	Node        string `msgpack:"node"`
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
@@ -67,8 +67,8 @@ type PeerMonitor struct {
 	diverged       map[string][]records.DivergedDisks
 }
 
-// NewPeerMonitor returns a monitor that knows nothing about the peer yet. Call Load to read the stored
-// state.
+// NewPeerMonitor returns a monitor that knows nothing about the peer yet. Call Load to read the
+// stored state.
 func NewPeerMonitor(db *store.DB, journal *events.Journal, alarms *events.Alarms, log *slog.Logger) *PeerMonitor {
 	return &PeerMonitor{db: db, alarms: alarms, journal: journal, log: log}
 }
@@ -175,8 +175,8 @@ func (p *PeerMonitor) updatePlannedAlarms() {
 	p.alarms.Set("peer-maintenance", "", p.state.Maintenance, "protection is reduced: "+state)
 }
 
-// DescribeMaintenanceOrShutdown describes the peer's maintenance or shutdown for display. It returns "" if the peer
-// is in service.
+// DescribeMaintenanceOrShutdown describes the peer's maintenance or shutdown for display. It
+// returns "" if the peer is in service.
 func (p *PeerMonitor) DescribeMaintenanceOrShutdown() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"vmctl/store"
 )
 
-// MembershipRecord is the stored record of the cluster's members and their addresses. The active tiebreaker
-// mode and witness are not part of it; the lease state machine stores those in
+// MembershipRecord is the stored record of the cluster's members and their addresses. The active
+// tiebreaker mode and witness are not part of it; the lease state machine stores those in
 // records.ClusterConfig.
 type MembershipRecord struct {
 	Identity  transport.Credentials `msgpack:"identity"`

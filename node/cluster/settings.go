@@ -5,9 +5,9 @@ import (
 	"vmctl/store"
 )
 
-// DeleteLocalSettings deletes the cluster-wide settings locally, without notifying the peer, and returns
-// the keys that had a value. A joining node calls it under BlockMerges, so that the user accounts
-// of its former cluster do not enter the new one.
+// DeleteLocalSettings deletes the cluster-wide settings locally, without notifying the peer, and
+// returns the keys that had a value. A joining node calls it under BlockMerges, so that the user
+// accounts of its former cluster do not enter the new one.
 func (x *RecordExchange) DeleteLocalSettings() (deletedKeys []string, err error) {
 	err = x.db.Update(func(tx *store.Tx) error {
 		var keys []string

@@ -77,8 +77,8 @@ func (a *Watchdog) WatchGuard(guardLaunch guard.LaunchConfig) (unwatch func()) {
 	}
 }
 
-// DevicePath returns the watchdog device that may reset this host, or "" if there is none. That is the
-// configured device. If none is configured, it is the device that the watchdog process of a
+// DevicePath returns the watchdog device that may reset this host, or "" if there is none. That is
+// the configured device. If none is configured, it is the device that the watchdog process of a
 // previous agent still uses.
 func (a *Watchdog) DevicePath(ctx context.Context) string {
 	if a.config.Device != "" {
@@ -101,9 +101,9 @@ func (a *Watchdog) inherited(ctx context.Context) watchdog.DaemonState {
 	return watchdog.DaemonState{}
 }
 
-// MinSafeLeaseDuration returns the shortest lease duration with which the watchdog still resets a hung
-// host before the peer starts its guests. It returns 0 without a watchdog. The value may rise when
-// the device is armed for the first time.
+// MinSafeLeaseDuration returns the shortest lease duration with which the watchdog still resets a
+// hung host before the peer starts its guests. It returns 0 without a watchdog. The value may rise
+// when the device is armed for the first time.
 func (a *Watchdog) MinSafeLeaseDuration() time.Duration {
 	if a.config.Device == "" { // a previous agent's watchdog process would not learn of a shorter lease, and would reset a healthy host
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)

@@ -12,8 +12,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// effectiveProtection returns a WaitForGuestState condition that requires the guest's current protection to
-// be level.
+// effectiveProtection returns a WaitForGuestState condition that requires the guest's current
+// protection to be level.
 func effectiveProtection(level string) func(api.VM) error {
 	return func(v api.VM) error {
 		if v.Protection.Now != level {

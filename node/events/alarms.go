@@ -67,9 +67,9 @@ const inheritedAlarmTimeout = 30 * time.Second
 // previous agent left active is resolved.
 const inheritedPollInterval = 250 * time.Millisecond
 
-// ExpireFromPreviousAgent clears the alarms that a previous agent left active and that this agent does not
-// raise again, since their cause has disappeared. An alarm is cleared as soon as the lease state
-// shows that it is resolved, and otherwise after inheritedAlarmTimeout.
+// ExpireFromPreviousAgent clears the alarms that a previous agent left active and that this agent
+// does not raise again, since their cause has disappeared. An alarm is cleared as soon as the lease
+// state shows that it is resolved, and otherwise after inheritedAlarmTimeout.
 func (a *Alarms) ExpireFromPreviousAgent(ctx context.Context, leaseStatus func(context.Context) (ha.CoreStatus, error), guestName func(ha.GuestID) string) {
 	ticker := time.NewTicker(inheritedPollInterval)
 	defer ticker.Stop()

@@ -35,8 +35,8 @@ func (r eventRecord) notification(node string) Event {
 	}
 }
 
-// ResumeNotifications makes notifier deliver the events that a previous agent left undelivered. From then on,
-// the journal persists how far each of the notifier's targets has received the log.
+// ResumeNotifications makes notifier deliver the events that a previous agent left undelivered.
+// From then on, the journal persists how far each of the notifier's targets has received the log.
 func (j *Journal) ResumeNotifications(notifier *Notifier, alarms *Alarms) error {
 	var stored cursorRecord
 	err := j.db.View(func(tx *store.Tx) error {

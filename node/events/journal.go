@@ -182,8 +182,8 @@ func (j *Journal) Run(ctx context.Context) {
 // position. It writes nothing if no event is pending.
 func (j *Journal) Flush() { j.storePending(false) }
 
-// FlushWithDeliveryCursors is like Flush, but stores the notification targets' changed delivery positions even
-// if no event is pending.
+// FlushWithDeliveryCursors is like Flush, but stores the notification targets' changed delivery
+// positions even if no event is pending.
 func (j *Journal) FlushWithDeliveryCursors() { j.storePending(true) }
 
 func (j *Journal) storePending(cursorsAlone bool) {

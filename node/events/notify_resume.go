@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// DeliveryCursor records how far a notification target has received the event log, so that the next agent
-// can continue from there.
+// DeliveryCursor records how far a notification target has received the event log, so that the next
+// agent can continue from there.
 type DeliveryCursor struct {
 	// Key, Kind and Name identify the target. None of them contains a secret.
 	Key  string `msgpack:"key"`
@@ -24,8 +24,8 @@ type DeliveryCursor struct {
 	Ended int `msgpack:"-"`
 }
 
-// RemovedNotifyTarget describes a notification target that was removed from the configuration before it
-// had received all events.
+// RemovedNotifyTarget describes a notification target that was removed from the configuration
+// before it had received all events.
 type RemovedNotifyTarget struct {
 	Name  string
 	Count int // events that the target never received, including those below its minimum severity
@@ -56,8 +56,8 @@ func (c NotifyConfig) identity(i int) (kind, key string) {
 	return kind, fmt.Sprintf("%s-%s-%d", kind, hex.EncodeToString(sum[:12]), duplicates)
 }
 
-// DeliveryCursors returns how far each target has received the event log, in configuration order. Every
-// event up to a returned Position was passed to Notify before this call.
+// DeliveryCursors returns how far each target has received the event log, in configuration order.
+// Every event up to a returned Position was passed to Notify before this call.
 func (n *Notifier) DeliveryCursors() []DeliveryCursor {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -75,8 +75,9 @@ func (n *Notifier) DeliveryCursors() []DeliveryCursor {
 	return list
 }
 
-// ReplayUndelivered queues the events that the previous agent left undelivered, and returns the targets that
-// missed events but are no longer configured. It must be called once, before the first Notify.
+// ReplayUndelivered queues the events that the previous agent left undelivered, and returns the
+// targets that missed events but are no longer configured. It must be called once, before the first
+// Notify.
 //
 // cursors holds the delivery positions that the previous agent stored, and newestPosition is the
 // position of the journal's newest event. eventsAfter returns the events after a position, oldest

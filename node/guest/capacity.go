@@ -9,9 +9,9 @@ import (
 	"vmctl/vm/host"
 )
 
-// ReplicaMemoryImages returns the sizes of the memory images that this host holds for the peer's guests.
-// To free an image, this host refuses the guest's next checkpoint, so that the guest's owner always
-// knows of the loss.
+// ReplicaMemoryImages returns the sizes of the memory images that this host holds for the peer's
+// guests. To free an image, this host refuses the guest's next checkpoint, so that the guest's
+// owner always knows of the loss.
 func (a *Manager) ReplicaMemoryImages() (images []host.RAMCopy) {
 	for _, g := range a.List() {
 		images = append(images, host.RAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})

@@ -14,8 +14,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// RemovalReport returns the files that the guest's removal deleted on this node, and those that it left.
-// The result is valid once the channel from CleanupDone is closed.
+// RemovalReport returns the files that the guest's removal deleted on this node, and those that it
+// left. The result is valid once the channel from CleanupDone is closed.
 func (g *Guest) RemovalReport() model.Removal { return g.removal }
 
 // deleteFiles deletes the local files of a removed guest. It leaves the disk files that the user

@@ -9,8 +9,8 @@ import (
 	"vmctl/vm"
 )
 
-// IsReplicaInSync reports whether the guest is running with a replica that is in sync. It works on both
-// the owner and the peer.
+// IsReplicaInSync reports whether the guest is running with a replica that is in sync. It works on
+// both the owner and the peer.
 func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 	st := g.State()
 	if owned := st.IsOwner(); owned || st.Record().Spec.Protection.Level == vm.ProtectNone {

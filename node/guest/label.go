@@ -10,8 +10,8 @@ import (
 	"vmctl/node/state"
 )
 
-// ClusterMembership names this node's cluster and peer, for the label files (records.GuestLabel) in guest
-// directories.
+// ClusterMembership names this node's cluster and peer, for the label files (records.GuestLabel) in
+// guest directories.
 type ClusterMembership struct{ Cluster, Peer string }
 
 // labelInputs holds the values on which a label depends, to detect when it must be rewritten.
@@ -23,7 +23,8 @@ type labelInputs struct {
 	moved          string
 }
 
-// WriteLabelFiles updates the label file (records.GuestLabel) in the directory of every guest on this node.
+// WriteLabelFiles updates the label file (records.GuestLabel) in the directory of every guest on
+// this node.
 func (a *Manager) WriteLabelFiles(membership ClusterMembership) {
 	for _, g := range a.List() {
 		if err := g.WriteLabelFile(membership); err != nil {
@@ -32,8 +33,8 @@ func (a *Manager) WriteLabelFiles(membership ClusterMembership) {
 	}
 }
 
-// WriteLabelFile writes the label file, which describes the guest whose files are in the directory, if
-// its content has changed. A guest without a directory has no label.
+// WriteLabelFile writes the label file, which describes the guest whose files are in the directory,
+// if its content has changed. A guest without a directory has no label.
 func (g *Guest) WriteLabelFile(membership ClusterMembership) error {
 	return g.WithStoreLock(func(s state.State) error {
 		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Moved, s.LocalState().UserFiles)}

@@ -4,8 +4,8 @@ import (
 	"vmctl/ha"
 )
 
-// The methods in this file forward the lease core's actions to the guests; see lease.GuestActionHandler.
-// Actions for unknown or removed guests are ignored.
+// The methods in this file forward the lease core's actions to the guests; see
+// lease.GuestActionHandler. Actions for unknown or removed guests are ignored.
 
 // SetOwner updates a guest's owner and epoch from its lease record.
 func (a *Manager) SetOwner(record ha.GuestRecord) {

@@ -317,7 +317,8 @@ func (a *Manager) SecondaryOf(uuid string) *replication.Secondary {
 	return nil
 }
 
-// ReplicationHandlers returns the handlers for replication connections from the peer, keyed by purpose.
+// ReplicationHandlers returns the handlers for replication connections from the peer, keyed by
+// purpose.
 func (a *Manager) ReplicationHandlers() map[string]transport.ConnHandler {
 	return a.host.Secondary.Handlers()
 }
@@ -331,8 +332,8 @@ func (a *Manager) ExpirePostCopyMemory(ctx context.Context) {
 // WaitForPostCopy waits until the peer has pulled all guest memory that it needs from this node.
 func (a *Manager) WaitForPostCopy(ctx context.Context) { a.host.Secondary.WaitUntilPostCopyServed(ctx) }
 
-// NewGuestFromFiles returns a Guest for files that already exist on this node. The Manager does not know
-// the guest until it is passed to Add.
+// NewGuestFromFiles returns a Guest for files that already exist on this node. The Manager does not
+// know the guest until it is passed to Add.
 func (a *Manager) NewGuestFromFiles(spec vm.Spec, local records.LocalState) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: 1, Version: 1}, local)
 }
@@ -340,8 +341,9 @@ func (a *Manager) NewGuestFromFiles(spec vm.Spec, local records.LocalState) *Gue
 // NewGuest returns a new Guest. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewGuest(spec vm.Spec) *Guest { return a.NewGuestAtEpoch(spec, 1) }
 
-// NewGuestAtEpoch returns a new Guest that reuses the UUID of a removed guest. epoch must be higher than
-// all epochs of the removed guest. The Manager does not know the guest until it is passed to Add.
+// NewGuestAtEpoch returns a new Guest that reuses the UUID of a removed guest. epoch must be higher
+// than all epochs of the removed guest. The Manager does not know the guest until it is passed to
+// Add.
 func (a *Manager) NewGuestAtEpoch(spec vm.Spec, epoch uint64) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.LocalState{})
 }

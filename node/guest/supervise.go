@@ -152,8 +152,8 @@ func isFailure(exit vm.Exit) bool {
 // stopConfirmTimeout is how long a stop waits for the peer or the witness to acknowledge it.
 const stopConfirmTimeout = 2 * time.Second
 
-// SetShouldRun stores whether the guest should run, both in the guest record and in the lease core, which
-// propagates the setting to the peer and the witness.
+// SetShouldRun stores whether the guest should run, both in the guest record and in the lease core,
+// which propagates the setting to the peer and the witness.
 func (g *Guest) SetShouldRun(ctx context.Context, shouldRun bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

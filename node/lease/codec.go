@@ -70,8 +70,8 @@ type Decoder struct {
 // node.
 func NewDecoder(authenticatedSender ha.NodeID) Decoder { return Decoder{from: authenticatedSender} }
 
-// DecodeFrame decodes a frame and checks that its sender is the authenticated node. The message shares
-// memory with other messages of this connection and must not be modified.
+// DecodeFrame decodes a frame and checks that its sender is the authenticated node. The message
+// shares memory with other messages of this connection and must not be modified.
 func (d *Decoder) DecodeFrame(kind wire.FrameKind, body []byte) (ha.Message, error) {
 	message, err := d.read(kind, body)
 	if err != nil {

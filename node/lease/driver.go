@@ -41,8 +41,8 @@ type Driver struct {
 	waiting map[uint64]chan ha.Reply
 }
 
-// GuestActionHandler executes the lease state machine's decisions about the guests on this node. Its methods
-// must not block.
+// GuestActionHandler executes the lease state machine's decisions about the guests on this node.
+// Its methods must not block.
 type GuestActionHandler interface {
 	SetOwner(ha.GuestRecord)
 	Renew(ha.Renew)
@@ -100,9 +100,9 @@ func (d *Driver) updateLeaseTime(c ha.ClusterConfig) {
 	d.leaseTime.Store(int64(c.Lease))
 }
 
-// FatalErrors returns a channel that receives an error if a database write of the lease protocol may or
-// may not have reached the disk. The agent must then exit, because only reopening the database
-// shows what was stored.
+// FatalErrors returns a channel that receives an error if a database write of the lease protocol
+// may or may not have reached the disk. The agent must then exit, because only reopening the
+// database shows what was stored.
 func (d *Driver) FatalErrors() <-chan error { return d.fatal }
 
 // Run feeds events and clock ticks to the lease state machine until ctx is done.

@@ -64,8 +64,8 @@ type VoterLinks struct {
 	incoming map[ha.NodeID]*sendQueue
 }
 
-// NewVoterLinks returns a set of lease connections, none of which is open yet. dial connects to the peer
-// or a witness. deliver receives every incoming message, and status is called when an outgoing
+// NewVoterLinks returns a set of lease connections, none of which is open yet. dial connects to the
+// peer or a witness. deliver receives every incoming message, and status is called when an outgoing
 // connection comes up or goes down. deliver and status must not block. A witness never dials, so it
 // passes nil for dial and status. The connections close in the background when ctx is done.
 func NewVoterLinks(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),

@@ -12,8 +12,8 @@ import (
 // long lease makes the protocol wait longer.
 var defaultWindow = ha.Time(ha.DefaultTiming().LeaseExpiryWait())
 
-// IsVoterReachable reports whether the peer or witness whose last message arrived at lastSeen still counts
-// as reachable.
+// IsVoterReachable reports whether the peer or witness whose last message arrived at lastSeen still
+// counts as reachable.
 func IsVoterReachable(coreStatus ha.CoreStatus, lastSeen ha.Time) bool {
 	return lastSeen != 0 && coreStatus.Now-lastSeen <= min(coreStatus.FailureTimeout, defaultWindow)
 }

@@ -11,8 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// StatusAndUsageSource provides the status and usage of this node and the guests it owns, without contacting the
-// peer.
+// StatusAndUsageSource provides the status and usage of this node and the guests it owns, without
+// contacting the peer.
 type StatusAndUsageSource interface {
 	Status(ctx context.Context) (api.Status, error)
 	Usage(ctx context.Context) (api.NodeUsage, error)

@@ -54,8 +54,8 @@ type alarmState struct {
 	text    string
 }
 
-// RestoreState takes over the alarms that a previous agent left active, and loads the disk usage history.
-// It must be called before the first load sample is processed.
+// RestoreState takes over the alarms that a previous agent left active, and loads the disk usage
+// history. It must be called before the first load sample is processed.
 func (w *ThresholdMonitor) RestoreState(activeAlarms []api.Alarm, loadHistory []api.LoadPoint) {
 	w.alarms = map[[2]string]*alarmState{}
 	for _, a := range activeAlarms {
@@ -73,7 +73,8 @@ func (w *ThresholdMonitor) RestoreState(activeAlarms []api.Alarm, loadHistory []
 	}
 }
 
-// EvaluateMinute compares the load of the last minute with the thresholds, and raises or clears alarms.
+// EvaluateMinute compares the load of the last minute with the thresholds, and raises or clears
+// alarms.
 func (w *ThresholdMonitor) EvaluateMinute(now time.Time, load api.Load) {
 	t, observed := w.Thresholds, map[[2]string]bool{}
 	observe := func(kind, guest string, value, raiseAt, clearAt float64, text string) {

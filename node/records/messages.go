@@ -70,9 +70,9 @@ type MissingBootFiles struct {
 	Names []string `msgpack:"names"`
 }
 
-// CompatCheckRequest starts the check whether the secondary's QEMU can load the guest's state. It asks
-// for the identity of that QEMU. The primary then sends the guest's state, unless it already knows
-// the result for that QEMU and the guest's hardware.
+// CompatCheckRequest starts the check whether the secondary's QEMU can load the guest's state. It
+// asks for the identity of that QEMU. The primary then sends the guest's state, unless it already
+// knows the result for that QEMU and the guest's hardware.
 type CompatCheckRequest struct {
 	// Spec identifies the record whose hardware is checked. Older versions do not send it.
 	Spec *GuestRevision `msgpack:"spec,omitempty"`

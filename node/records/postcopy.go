@@ -12,8 +12,8 @@ type PostCopyRequest struct {
 	Token string `msgpack:"token"` // identifies the guest's memory on the source
 }
 
-// PostCopyDeviceState carries the device state of the paused guest. The destination replies once QEMU has
-// loaded it.
+// PostCopyDeviceState carries the device state of the paused guest. The destination replies once
+// QEMU has loaded it.
 type PostCopyDeviceState struct {
 	Devices []byte `msgpack:"devices"`
 	Ran     bool   `msgpack:"ran"` // the guest was running and is to be resumed
@@ -22,8 +22,8 @@ type PostCopyDeviceState struct {
 // PostCopyAbort tells the destination that the guest stays on the source.
 type PostCopyAbort struct{}
 
-// PostCopyPagesRequest asks the source for a guest's memory. A refusal means that the source does not have
-// it.
+// PostCopyPagesRequest asks the source for a guest's memory. A refusal means that the source does
+// not have it.
 type PostCopyPagesRequest struct {
 	Token string `msgpack:"token"`
 	// Given asks the source to serve the memory only if it has committed the guest's switchover.

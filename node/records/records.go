@@ -60,8 +60,8 @@ func (r Guest) NewerThan(other Guest) bool {
 }
 
 // newerSettings counts the record's settings that an older vmctl does not know and would drop.
-// Spec.UsedFieldsSinceLastRelease covers those that change the machine. The others, such as the load balancing
-// settings, are counted here.
+// Spec.UsedFieldsSinceLastRelease covers those that change the machine. The others, such as the
+// load balancing settings, are counted here.
 func (r Guest) newerSettings() int {
 	n := len(r.Spec.UsedFieldsSinceLastRelease()) + len(r.Spec.Recovery.ApartFrom)
 	if r.Spec.Recovery.Pinned {

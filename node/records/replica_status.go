@@ -2,7 +2,8 @@ package records
 
 import "time"
 
-// StandbyStatus is the status of the QEMU that waits to take over a guest. Both nodes show it to users.
+// StandbyStatus is the status of the QEMU that waits to take over a guest. Both nodes show it to
+// users.
 type StandbyStatus struct {
 	State  string `msgpack:"state"` // such as model.StandbyReady; empty if not checked yet
 	Reason string `msgpack:"reason"`

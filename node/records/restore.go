@@ -6,9 +6,9 @@ import (
 	"vmctl/vm"
 )
 
-// PendingRestore is a pending snapshot restore. It is recorded once the snapshot's data is available, and
-// cleared just before the guest resumes. If a newly started agent finds it, the agent kills any
-// QEMU process of the guest and completes the restore before anything else.
+// PendingRestore is a pending snapshot restore. It is recorded once the snapshot's data is
+// available, and cleared just before the guest resumes. If a newly started agent finds it, the
+// agent kills any QEMU process of the guest and completes the restore before anything else.
 type PendingRestore struct {
 	Snapshot string          `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
 	Place    string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
@@ -29,8 +29,8 @@ type StagedDisk struct {
 	To   string `msgpack:"to"`
 }
 
-// ApplyDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A restore without
-// memory is then complete and is cleared.
+// ApplyDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A restore
+// without memory is then complete and is cleared.
 func (r PendingRestore) ApplyDisks(local *LocalState) {
 	local.Moved, local.Sizes = r.Disks, nil
 	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// UserDiskFile is a disk file on this node that the user supplied with path=. It is recorded per node,
-// because the same path on the other node may be an unrelated file.
+// UserDiskFile is a disk file on this node that the user supplied with path=. It is recorded per
+// node, because the same path on the other node may be an unrelated file.
 //
 // vmctl never deletes this file. Whenever possible, the file holds the disk or the disk's replica.
 type UserDiskFile struct {
@@ -28,9 +28,9 @@ func (f UserDiskFile) IsInSpec(spec vm.Spec) bool {
 	return slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == f.Name && d.Path == f.Path })
 }
 
-// IsSafeToOverwrite reports whether vmctl may copy the disk's current data back to this outdated file.
-// The file must be unchanged since it became outdated, or have been deleted from a directory that
-// still exists.
+// IsSafeToOverwrite reports whether vmctl may copy the disk's current data back to this outdated
+// file. The file must be unchanged since it became outdated, or have been deleted from a directory
+// that still exists.
 func (f UserDiskFile) IsSafeToOverwrite() bool {
 	if f.Path != "" && disk.IsMissing(f.Path) {
 		return !disk.IsMissing(filepath.Dir(disk.FollowSymlinks(f.Path)))
@@ -38,8 +38,8 @@ func (f UserDiskFile) IsSafeToOverwrite() bool {
 	return f.Fingerprint != "" && f.Fingerprint == disk.SizeAndMtimeStamp(f.Path)
 }
 
-// UserDiskFile returns the file on this node that the user supplied for a disk with path=, and reports
-// whether there is one.
+// UserDiskFile returns the file on this node that the user supplied for a disk with path=, and
+// reports whether there is one.
 func (p LocalState) UserDiskFile(diskName string) (UserDiskFile, bool) {
 	i := slices.IndexFunc(p.UserFiles, func(f UserDiskFile) bool { return f.Name == diskName })
 	if i < 0 {

@@ -24,7 +24,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// SnapshotCapturer takes point-in-time captures of one guest for snapshots and backups, one at a time.
+// SnapshotCapturer takes point-in-time captures of one guest for snapshots and backups, one at a
+// time.
 type SnapshotCapturer struct {
 	primary *Primary
 	guest   *state.Guest
@@ -34,12 +35,12 @@ type SnapshotCapturer struct {
 	baseline atomic.Pointer[memory.SnapshotBaseline]
 }
 
-// LastMemoryBaseline returns the page hashes of the guest's last snapshot with memory, or nil if they are
-// unknown. They let the next capture copy only the changed pages.
+// LastMemoryBaseline returns the page hashes of the guest's last snapshot with memory, or nil if
+// they are unknown. They let the next capture copy only the changed pages.
 func (s *SnapshotCapturer) LastMemoryBaseline() *memory.SnapshotBaseline { return s.baseline.Load() }
 
-// SnapshotCapture is a point-in-time view of a guest that stays readable while the guest keeps running. The
-// caller must close it.
+// SnapshotCapture is a point-in-time view of a guest that stays readable while the guest keeps
+// running. The caller must close it.
 type SnapshotCapture struct {
 	checkpoint.GuestCapture
 	capturer    *SnapshotCapturer
@@ -113,8 +114,8 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	return capture, err
 }
 
-// DropMemoryBaseline discards the page hashes of the last snapshot, so that the next capture copies all
-// of the guest's memory.
+// DropMemoryBaseline discards the page hashes of the last snapshot, so that the next capture copies
+// all of the guest's memory.
 func (i *SnapshotCapture) DropMemoryBaseline() { i.capturer.baseline.Swap(nil).Close() }
 
 // CaptureOffline captures a stopped guest. It does not prevent the guest from being started;

@@ -30,8 +30,8 @@ const (
 // alarmIncompatible is raised while the peer's QEMU cannot load the guest's state.
 const alarmIncompatible = "state-would-not-load"
 
-// QEMUCompatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU can
-// load a guest's state. It allows one check at a time, because each costs half a CPU second.
+// QEMUCompatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU
+// can load a guest's state. It allows one check at a time, because each costs half a CPU second.
 type QEMUCompatChecker struct {
 	checking  chan struct{} // semaphore of capacity 1
 	installed *vm.InstalledQEMU

@@ -23,8 +23,9 @@ import (
 // connection is retried, and the copy continues where it stopped.
 const offlineStallTimeout = 10 * time.Second
 
-// ResyncStoppedGuest resyncs the peer's replica of a stopped guest. The replica is in sync if it returns
-// nil. The caller must prevent the guest from starting and its disks from changing in the meantime.
+// ResyncStoppedGuest resyncs the peer's replica of a stopped guest. The replica is in sync if it
+// returns nil. The caller must prevent the guest from starting and its disks from changing in the
+// meantime.
 func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
 	// Mark the replica outdated first: the user may start the guest before the copy is complete.
 	if err := s.markOutdated(ctx); err != nil {

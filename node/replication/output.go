@@ -94,8 +94,8 @@ func (o *OutputBuffer) budget() checkpoint.OutputBufferingBudget {
 	return checkpoint.OutputBufferingBudget{Latency: p.OutputLatencyTarget(), Slowdown: p.MaxSlowdown / 100}
 }
 
-// AssignToCheckpoint assigns the packets buffered so far to a checkpoint, and reports whether later packets are
-// held. It implements checkpoint.OutputBuffer.
+// AssignToCheckpoint assigns the packets buffered so far to a checkpoint, and reports whether later
+// packets are held. It implements checkpoint.OutputBuffer.
 func (o *OutputBuffer) AssignToCheckpoint(sequence uint64) (buffering bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -123,7 +123,8 @@ func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	o.safe = o.safe || sequence == o.marked
 }
 
-// BlocksWhenUnprotected reports whether all output is blocked while the guest is unprotected (`degraded: hold`).
+// BlocksWhenUnprotected reports whether all output is blocked while the guest is unprotected
+// (`degraded: hold`).
 func (o *OutputBuffer) BlocksWhenUnprotected() bool {
 	p := o.primary.guest.Spec().Protection
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
@@ -323,8 +324,8 @@ func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// PacketDelay returns how long the guest's packets have recently waited in the buffer. The bool is true
-// if output is being buffered and a failover would roll back no released output. Otherwise the
+// PacketDelay returns how long the guest's packets have recently waited in the buffer. The bool is
+// true if output is being buffered and a failover would roll back no released output. Otherwise the
 // delays are zero.
 func (o *OutputBuffer) PacketDelay() (median, p99 time.Duration, buffering bool) {
 	o.mu.Lock()

@@ -418,8 +418,8 @@ func (p MigrationPacer) diskRate() int64 {
 	return min(resyncRate, migrationRate)
 }
 
-// ServeAdoptedMirrors starts serving the disk mirrors that a previous agent set up in an adopted QEMU.
-// Call it before the first QMP command, because QEMU may hang until its mirrors are served.
+// ServeAdoptedMirrors starts serving the disk mirrors that a previous agent set up in an adopted
+// QEMU. Call it before the first QMP command, because QEMU may hang until its mirrors are served.
 func (s *Primary) ServeAdoptedMirrors(m *state.Machine) error {
 	if err := s.guest.Ledger().AdoptGuestRun(); err != nil {
 		return err

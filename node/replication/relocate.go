@@ -46,8 +46,8 @@ const (
 )
 
 // DiskRelocator moves the disks of one guest to other files on the same host, one at a time. A
-// relocation first reserves the guest's disks with TryReserveDisks. Snapshots and restores do the same, so
-// that they do not overlap with a relocation.
+// relocation first reserves the guest's disks with TryReserveDisks. Snapshots and restores do the
+// same, so that they do not overlap with a relocation.
 type DiskRelocator struct {
 	primary *Primary
 	guest   *state.Guest
@@ -61,8 +61,8 @@ type DiskRelocator struct {
 	background *backgroundJob // the current relocation, if it is preemptible
 }
 
-// TryReserveDisks cancels any background relocation and tries to reserve the guest's disks. If it returns
-// true, the caller must release the reservation.
+// TryReserveDisks cancels any background relocation and tries to reserve the guest's disks. If it
+// returns true, the caller must release the reservation.
 func (s *DiskRelocator) TryReserveDisks() (reserved bool) {
 	s.CancelBackground()
 	s.mu.Lock()
@@ -314,7 +314,8 @@ func (s *DiskRelocator) sweep() {
 	}
 }
 
-// RemoveLeftoverFiles deletes the files left over from relocations of a stopped guest, unless a copy is running.
+// RemoveLeftoverFiles deletes the files left over from relocations of a stopped guest, unless a
+// copy is running.
 func (s *DiskRelocator) RemoveLeftoverFiles() {
 	s.mu.Lock()
 	copying := s.copying

@@ -21,7 +21,8 @@ type CompatStateLoader struct {
 	loading   chan struct{} // semaphore of capacity 1
 }
 
-// NewCompatStateLoader returns a CompatStateLoader that runs the installed QEMU in the given environment.
+// NewCompatStateLoader returns a CompatStateLoader that runs the installed QEMU in the given
+// environment.
 func NewCompatStateLoader(env vm.CompatCheckEnv, installed *vm.InstalledQEMU) *CompatStateLoader {
 	return &CompatStateLoader{place: env, installed: installed, loading: make(chan struct{}, 1)}
 }

@@ -133,8 +133,8 @@ func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []recor
 	return slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return hasDisk(reused, d.Name) })
 }
 
-// RemoveDivergedDisks deletes diverged disks, after logging an event that includes reason. If the agent
-// stops halfway, FinishDivergedRemovals completes the removal.
+// RemoveDivergedDisks deletes diverged disks, after logging an event that includes reason. If the
+// agent stops halfway, FinishDivergedRemovals completes the removal.
 func (s *Secondary) RemoveDivergedDisks(diverged records.DivergedDisks, reason string) error {
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",

@@ -279,8 +279,8 @@ func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
 	return nil
 }
 
-// ExportDivergedDisks writes a raw image into dir for each diverged disk that is stored as a block log.
-// It returns the new files and whether they match the old disks exactly.
+// ExportDivergedDisks writes a raw image into dir for each diverged disk that is stored as a block
+// log. It returns the new files and whether they match the old disks exactly.
 func (s *Secondary) ExportDivergedDisks(ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
 	entries, err := os.ReadDir(diverged.Path)
 	if err != nil {

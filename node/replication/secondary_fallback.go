@@ -47,8 +47,8 @@ func (s *Secondary) refreshFallback(ctx context.Context) {
 	}
 }
 
-// LastConsistentState returns the last consistent state that the local replica can be rolled back to. ok
-// is false if this node owns the guest or there is no fallback to report.
+// LastConsistentState returns the last consistent state that the local replica can be rolled back
+// to. ok is false if this node owns the guest or there is no fallback to report.
 func LastConsistentState(guestState *state.State) (fallback records.ReplicaFallback, ok bool) {
 	return guestState.ReplicaFallback(), !guestState.IsOwner() && guestState.ReplicaFallback().To != ""
 }

@@ -77,8 +77,8 @@ func (h *SecondaryService) openPages(ctx context.Context, guest string, request 
 	}
 }
 
-// WaitUntilPostCopyServed blocks until the other node has pulled all guest memory that it needs from this
-// node, or ctx is canceled.
+// WaitUntilPostCopyServed blocks until the other node has pulled all guest memory that it needs
+// from this node, or ctx is canceled.
 func (h *SecondaryService) WaitUntilPostCopyServed(ctx context.Context) {
 	for h.postCopyStore().InUse() && ctx.Err() == nil {
 		task.Sleep(ctx, replicaPollInterval)

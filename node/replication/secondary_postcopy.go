@@ -77,7 +77,8 @@ func (a *incomingSlot) take() *incomingMigration {
 	return next
 }
 
-// PostCopyEndpoint groups a Secondary's operations for post-copy migration, as destination and as source.
+// PostCopyEndpoint groups a Secondary's operations for post-copy migration, as destination and as
+// source.
 type PostCopyEndpoint struct{ *Secondary }
 
 // PostCopyEndpoint returns the guest's post-copy operations.
@@ -420,7 +421,8 @@ func (s PostCopyEndpoint) ResumeMemoryPull(ctx context.Context, qemuPID int) (*p
 	return p, nil
 }
 
-// IsServingMemory reports whether this node still holds memory of the guest for the other node to pull.
+// IsServingMemory reports whether this node still holds memory of the guest for the other node to
+// pull.
 func (s PostCopyEndpoint) IsServingMemory() bool {
 	return s.host.postCopyStore().HasCommittedMemory(s.guest.ID)
 }
@@ -429,9 +431,9 @@ func (s PostCopyEndpoint) IsServingMemory() bool {
 // post-copy migrations.
 func (s PostCopyEndpoint) ServedBytes() int64 { return s.servedBytes.Load() }
 
-// FinishIncoming tells the source to free the guest's memory, all of which has arrived, and records that
-// the migration is complete. It retries an unreachable source for a while. That delays nothing,
-// because replication to that node could not start either.
+// FinishIncoming tells the source to free the guest's memory, all of which has arrived, and records
+// that the migration is complete. It retries an unreachable source for a while. That delays
+// nothing, because replication to that node could not start either.
 func (s PostCopyEndpoint) FinishIncoming(ctx context.Context) error {
 	memory := s.guest.State().LocalState().Arriving
 	if memory == nil {

@@ -17,7 +17,7 @@ import (
 // ports can change at any time.
 const hostCheckInterval = 2 * time.Second
 
-// watchPrerequisites calls CheckPrerequisites periodically until ctx is canceled.
+// watchPrerequisites calls RefreshMissingPrerequisites periodically until ctx is canceled.
 func (s *Secondary) watchPrerequisites(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := s.guest.Watch()
@@ -29,8 +29,8 @@ func (s *Secondary) watchPrerequisites(ctx context.Context) {
 	}
 }
 
-// RefreshMissingPrerequisites determines what this host is missing to run the guest with its current spec.
-// It stores the result in the guest's state and notifies the owner of a change.
+// RefreshMissingPrerequisites determines what this host is missing to run the guest with its
+// current spec. It stores the result in the guest's state and notifies the owner of a change.
 func (s *Secondary) RefreshMissingPrerequisites() {
 	spec, missing := s.guest.Spec(), ""
 	if err := s.host.Runner.Platform.CheckPrerequisites(spec); err != nil {

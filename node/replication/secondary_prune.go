@@ -9,8 +9,8 @@ import (
 	"vmctl/node/records"
 )
 
-// DivergedRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as an event
-// first.
+// DivergedRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as an
+// event first.
 type DivergedRetentionPolicy struct {
 	// KeepNewest is how many of a guest's newest sets of diverged disks, one per epoch, are always
 	// retained, counted across both nodes. A negative value retains all.

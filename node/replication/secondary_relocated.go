@@ -130,8 +130,8 @@ func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 	return err
 }
 
-// RemoveRelocatedAndDivergedDisks deletes the guest's relocated disks and its diverged disks, which may be
-// outside the guest's directory.
+// RemoveRelocatedAndDivergedDisks deletes the guest's relocated disks and its diverged disks, which
+// may be outside the guest's directory.
 func (s *Secondary) RemoveRelocatedAndDivergedDisks() error {
 	list, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"))
 	for _, dir := range list {

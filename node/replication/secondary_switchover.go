@@ -12,9 +12,9 @@ import (
 
 // After a switchover the former owner's disks are identical to those that the new owner started
 // from. They become the replica in place: nothing is stored twice, and only later writes cross the
-// link. This requires both nodes to name the same records.SwitchoverPoint. The former owner records it at
-// the switchover and writes nothing afterwards. The new owner derives it from the state that it
-// resumed or booted, so it names a different moment if it had to use an older checkpoint.
+// link. This requires both nodes to name the same records.SwitchoverPoint. The former owner records
+// it at the switchover and writes nothing afterwards. The new owner derives it from the state that
+// it resumed or booted, so it names a different moment if it had to use an older checkpoint.
 
 // switchoverMoment returns the epoch and checkpoint at which this node transferred the guest, if
 // the local disks can become the replica unchanged. Otherwise it returns nil.

@@ -26,9 +26,9 @@ const verifyProgressInterval = 250 * time.Millisecond
 // in sync again.
 const alarmDiffers = "replica-differed"
 
-// VerifyReplica compares the guest's disks and memory with the replica, and waits until any differences
-// are repaired. If inBackground is set, it idles half of the time to spare the disks and the link,
-// and a foreground verification preempts it.
+// VerifyReplica compares the guest's disks and memory with the replica, and waits until any
+// differences are repaired. If inBackground is set, it idles half of the time to spare the disks
+// and the link, and a foreground verification preempts it.
 func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verification), inBackground bool) (model.Verification, error) {
 	now, name := s.guest.State(), s.guest.Name()
 	switch {

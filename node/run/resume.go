@@ -28,8 +28,8 @@ type SavedState struct {
 	Commit func(context.Context) error
 }
 
-// StartFromSavedState resumes the guest from saved in a new QEMU process. options describes the guest's
-// disks.
+// StartFromSavedState resumes the guest from saved in a new QEMU process. options describes the
+// guest's disks.
 func (r *Runner) StartFromSavedState(ctx context.Context, g *state.Guest, epoch uint64, saved SavedState, options vm.StartOptions) (*state.Machine, error) {
 	if st := g.State(); !st.HasLease() {
 		return nil, ErrNoLease
@@ -129,10 +129,10 @@ func mustBlockOutput(g *state.Guest) bool {
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// BlockOutputIfRequired blocks the guest's NICs if the guest may send nothing while it is unprotected, as at
-// level ft with degraded=hold. Such a guest must not run if BlockOutputIfRequired fails. The error wraps
-// vm.ErrMissingPrerequisite, so the failure is blamed on the host and the guest's saved state is
-// retained.
+// BlockOutputIfRequired blocks the guest's NICs if the guest may send nothing while it is
+// unprotected, as at level ft with degraded=hold. Such a guest must not run if
+// BlockOutputIfRequired fails. The error wraps vm.ErrMissingPrerequisite, so the failure is blamed
+// on the host and the guest's saved state is retained.
 func BlockOutputIfRequired(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !mustBlockOutput(g) {
 		return nil

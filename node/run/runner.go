@@ -75,7 +75,8 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 	return m, nil
 }
 
-// NewStartRequest builds the start request for a guest. leaseDeadline is in nanoseconds of CLOCK_BOOTTIME.
+// NewStartRequest builds the start request for a guest. leaseDeadline is in nanoseconds of
+// CLOCK_BOOTTIME.
 func (r *Runner) NewStartRequest(g *state.Guest, epoch uint64, leaseDeadline int64, options vm.StartOptions) vm.StartRequest {
 	return vm.StartRequest{
 		Spec: g.Spec(), Layout: g.DiskLayout(), Host: r.Host, Options: options,
@@ -100,8 +101,8 @@ func ActivityLogSocket(layout vm.Layout) string { return filepath.Join(layout.Ru
 // replica. The file is valid only for the current QEMU process and host boot.
 func DirtyMapFile(layout vm.Layout) string { return filepath.Join(layout.Runtime, "dirty.map") }
 
-// CleanUpAfterExit removes what an exited guest left outside its own directory: QEMU's resources, and those
-// that a killed agent created for it.
+// CleanUpAfterExit removes what an exited guest left outside its own directory: QEMU's resources,
+// and those that a killed agent created for it.
 func (r *Runner) CleanUpAfterExit(g *state.Guest) {
 	r.RemoveReplicationFiles(g)
 	vm.RemoveStaleCgroups()

@@ -48,8 +48,8 @@ func TestChangeOfRunningGuest(t *testing.T) {
 	})
 }
 
-// TestProtectionReachesPeer checks that the lease protocol, which decides on failovers, gets the level
-// that the user sees.
+// TestProtectionReachesPeer checks that the lease protocol, which decides on failovers, gets the
+// level that the user sees.
 func TestProtectionReachesPeer(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		id := n.mustCreate(guestSpec("web", vm.ProtectNone))

@@ -125,8 +125,8 @@ func (c *GuestCommands) ExportKept(ctx context.Context, guestName string, o api.
 // pruneInterval is how often diverged disks are checked for pruning.
 const pruneInterval = 10 * time.Second
 
-// RunDivergedDiskPruning periodically deletes diverged disks according to DivergedPolicy, until ctx is
-// done.
+// RunDivergedDiskPruning periodically deletes diverged disks according to DivergedPolicy, until ctx
+// is done.
 func (c *GuestCommands) RunDivergedDiskPruning(ctx context.Context) {
 	for _, g := range c.Guests.List() {
 		g.Secondary.FinishDivergedRemovals()

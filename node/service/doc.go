@@ -8,8 +8,8 @@
 //
 // Migrator runs live and offline migrations, DiskMover relocates disks within a host, and
 // HardwareEditor adds and removes disks and NICs. Creating disks can take hours and other commands
-// run meanwhile, so ProvisioningGuests tracks the guests being provisioned and DiskSpaceTracker reserves
-// space for them.
+// run meanwhile, so ProvisioningGuests tracks the guests being provisioned and DiskSpaceTracker
+// reserves space for them.
 //
 // # Cluster
 //

@@ -11,8 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// FailureForecaster predicts what happens to each guest if a node or the witness is lost. It implements
-// api.Forecaster.
+// FailureForecaster predicts what happens to each guest if a node or the witness is lost. It
+// implements api.Forecaster.
 type FailureForecaster struct{ Commands *GuestCommands }
 
 // Without predicts what happens to each guest if the named node or witness fails. If localOnly is

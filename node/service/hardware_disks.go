@@ -16,8 +16,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// HardwareEditor adds and removes disks and NICs, and tunes guests through the guest agent. It implements
-// api.Fitter.
+// HardwareEditor adds and removes disks and NICs, and tunes guests through the guest agent. It
+// implements api.Fitter.
 type HardwareEditor struct{ Commands InternalAPI }
 
 // AddDisk attaches a disk to a guest.

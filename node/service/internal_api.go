@@ -18,8 +18,8 @@ type InternalAPI struct{ *GuestCommands }
 // OwnedGuest returns the named guest, or an error if this node does not own it.
 func (b InternalAPI) OwnedGuest(guestName string) (*guest.Guest, error) { return b.ownGuest(guestName) }
 
-// CheckNodeAcceptsGuests returns an error if users may not create or start guests on this node, because
-// it is in maintenance or shutting down.
+// CheckNodeAcceptsGuests returns an error if users may not create or start guests on this node,
+// because it is in maintenance or shutting down.
 func (b InternalAPI) CheckNodeAcceptsGuests(operation, guestName string) error {
 	return b.refuseIfUnavailable(operation, guestName)
 }
@@ -30,20 +30,21 @@ func (b InternalAPI) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipA
 	return create(ctx, b.GuestCommands, b.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }
 
-// CreateKeepingHardware creates a cloned or restored guest, which keeps the hardware in spec. If writeDisks is not
-// nil, it is called to write the disks before the guest is registered.
+// CreateKeepingHardware creates a cloned or restored guest, which keeps the hardware in spec. If
+// writeDisks is not nil, it is called to write the disks before the guest is registered.
 func (b InternalAPI) CreateKeepingHardware(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
 	return create(ctx, b.GuestCommands, spec, createOptions{force: skipAdmission}, writeDisks)
 }
 
-// CheckHardwareRestorable returns an error if a restore on this host cannot change a guest's hardware from
-// currentSpec back to snapshotSpec.
+// CheckHardwareRestorable returns an error if a restore on this host cannot change a guest's
+// hardware from currentSpec back to snapshotSpec.
 func (b InternalAPI) CheckHardwareRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
 	host, _ := b.hostFor(ctx, snapshotSpec)
 	return specError(snapshotSpec.ValidateChange(currentSpec, host))
 }
 
-// CheckMemoryToStart returns an error if this host lacks the memory to start a stopped guest with spec.
+// CheckMemoryToStart returns an error if this host lacks the memory to start a stopped guest with
+// spec.
 func (b InternalAPI) CheckMemoryToStart(operation string, spec vm.Spec) error {
 	_, err := b.admitHere(operation, spec, false)
 	return err

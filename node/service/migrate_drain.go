@@ -42,8 +42,8 @@ func migrationFailureReason(name, node string, err error) string {
 	return strings.Join(strings.Fields(strings.TrimPrefix(text, "it stays on node "+node+": ")), " ")
 }
 
-// HasConfiguredProtection reports whether the user has configured protection for the guest. It ignores the
-// temporary level used during a migration.
+// HasConfiguredProtection reports whether the user has configured protection for the guest. It
+// ignores the temporary level used during a migration.
 func HasConfiguredProtection(g *guest.Guest) bool {
 	record := g.State().Record()
 	if record.Move != nil {

@@ -32,8 +32,8 @@ func (c *GuestCommands) List(ctx context.Context) ([]api.VM, error) {
 
 type fromPeer struct{}
 
-// MarkRequestFromPeer marks ctx as a request from the peer's agent. List answers such requests without
-// querying the peer in turn.
+// MarkRequestFromPeer marks ctx as a request from the peer's agent. List answers such requests
+// without querying the peer in turn.
 func MarkRequestFromPeer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, fromPeer{}, true)
 }

@@ -95,8 +95,8 @@ func needsManualPromotion(core ha.CoreStatus, id ha.GuestID) bool {
 	return i >= 0 && BlocksFailoverPersistently(core.Guests[i].Verdict)
 }
 
-// BlocksFailoverPersistently reports whether the lease core's reason for not failing a guest over will
-// stay the same for as long as the guest's owner is unreachable.
+// BlocksFailoverPersistently reports whether the lease core's reason for not failing a guest over
+// will stay the same for as long as the guest's owner is unreachable.
 func BlocksFailoverPersistently(verdict ha.LeaseVerdict) bool {
 	switch verdict {
 	case ha.NoTiebreaker, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:

@@ -29,7 +29,8 @@ func (b InternalAPI) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 	return vm.WithCreationDefaults(spec)
 }
 
-// CheckDiskSpace returns an error if new disks do not fit on this host or, if replicated, on the peer.
+// CheckDiskSpace returns an error if new disks do not fit on this host or, if replicated, on the
+// peer.
 func (b InternalAPI) CheckDiskSpace(spec vm.Spec, images vm.SourceImages, allowOvercommit bool) ([]string, error) {
 	return b.admitDisks(spec, images, allowOvercommit)
 }

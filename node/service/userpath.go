@@ -33,8 +33,8 @@ func (b InternalAPI) CheckOutsideGuestDirs(operation, path string) error {
 	return nil
 }
 
-// CheckUserDiskPaths rejects new path= disks that vmctl would delete, and those that another disk uses
-// as its backing file or data file.
+// CheckUserDiskPaths rejects new path= disks that vmctl would delete, and those that another disk
+// uses as its backing file or data file.
 func (b InternalAPI) CheckUserDiskPaths(operation string, added ...vm.Disk) error {
 	added = slices.DeleteFunc(slices.Clone(added), func(d vm.Disk) bool { return d.Path == "" })
 	if len(added) == 0 {

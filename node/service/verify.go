@@ -28,8 +28,8 @@ const (
 	verifyRetryInterval = time.Hour
 )
 
-// RunReplicaVerification periodically verifies the replicas of this node's guests, one at a time, until
-// ctx is done.
+// RunReplicaVerification periodically verifies the replicas of this node's guests, one at a time,
+// until ctx is done.
 func (c *GuestCommands) RunReplicaVerification(ctx context.Context) {
 	ticker := time.NewTicker(verifyPollInterval)
 	defer ticker.Stop()

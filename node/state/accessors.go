@@ -25,21 +25,23 @@ func (s State) Epoch() uint64 { return s.epoch }
 // LeaseDeadline returns the lease expiry in CLOCK_BOOTTIME, or 0 if there is no lease yet.
 func (s State) LeaseDeadline() int64 { return s.deadline }
 
-// PendingArmRequest returns the ID of the lease core's pending request to make the guard enforce a lease, or 0 if
-// there is none. The core makes this request when a guest that ran without a lease gets one.
+// PendingArmRequest returns the ID of the lease core's pending request to make the guard enforce a
+// lease, or 0 if there is none. The core makes this request when a guest that ran without a lease
+// gets one.
 func (s State) PendingArmRequest() uint64 { return s.arm }
 
 // PendingFailover returns the pending failover to this node, or nil.
 func (s State) PendingFailover() *ha.TakeOver { return s.failover }
 
-// IsReplicaDetached reports whether the peer's replica is durably marked outdated, so that it cannot take
-// over.
+// IsReplicaDetached reports whether the peer's replica is durably marked outdated, so that it
+// cannot take over.
 func (s State) IsReplicaDetached() bool { return s.detached }
 
 // IsReplicaAttached reports whether the peer's replica is eligible for failover, and the peer knows.
 func (s State) IsReplicaAttached() bool { return s.attached }
 
-// AckedLeaseChanges returns the number of lease record changes that the peer or the witness has acknowledged.
+// AckedLeaseChanges returns the number of lease record changes that the peer or the witness has
+// acknowledged.
 func (s State) AckedLeaseChanges() uint64 { return s.settled }
 
 // LeaseVerdict returns the lease core's explanation of its latest decision.
@@ -58,7 +60,8 @@ func (s State) Protector() *checkpoint.Protector { return s.protector }
 // Replica returns the open replica of a peer's guest, or nil.
 func (s State) Replica() *checkpoint.Replica { return s.replica }
 
-// CheckedForLeftoverQEMU reports whether the agent has checked for a QEMU process that a previous agent left.
+// CheckedForLeftoverQEMU reports whether the agent has checked for a QEMU process that a previous
+// agent left.
 func (s State) CheckedForLeftoverQEMU() bool { return s.probed }
 
 // Starting reports whether a start attempt is in progress.
@@ -97,7 +100,8 @@ func (s State) InstantRestoreProgress() float64 { return s.streamedFraction }
 // ReplicationPhase returns the replication state of the peer's replica.
 func (s State) ReplicationPhase() ReplicationPhase { return s.phase }
 
-// ReplicationReason returns why replication is in its current phase, such as why the replica is outdated.
+// ReplicationReason returns why replication is in its current phase, such as why the replica is
+// outdated.
 func (s State) ReplicationReason() string { return s.reason }
 
 // ResyncFailure returns why the resync keeps failing, or "".
@@ -112,8 +116,8 @@ func (s State) ActiveVerification() *model.Verification { return s.verifying }
 // CompatCheckResult returns the result of the check whether the peer can resume the guest.
 func (s State) CompatCheckResult() model.Trial { return s.compatCheck }
 
-// MigrationPace returns the checkpoint interval and CPU throttling that the guest's migration requests, or
-// nil if there is no migration.
+// MigrationPace returns the checkpoint interval and CPU throttling that the guest's migration
+// requests, or nil if there is no migration.
 func (s State) MigrationPace() *checkpoint.MigrationPace { return s.pace }
 
 // CheckpointSequence returns the sequence number of the replica's newest checkpoint.
@@ -122,15 +126,16 @@ func (s State) CheckpointSequence() uint64 { return s.sequence }
 // ReplicaMemoryBytes returns the bytes that the replica's memory image occupies.
 func (s State) ReplicaMemoryBytes() int64 { return s.imageSize }
 
-// ReplicaMemoryLost reports whether a host reboot lost the replica's memory, so the guest can only boot.
+// ReplicaMemoryLost reports whether a host reboot lost the replica's memory, so the guest can only
+// boot.
 func (s State) ReplicaMemoryLost() bool { return s.memoryLost }
 
-// StandbyStatus returns the status of the standby, the QEMU process on this node that waits to take the
-// guest over.
+// StandbyStatus returns the status of the standby, the QEMU process on this node that waits to take
+// the guest over.
 func (s State) StandbyStatus() records.StandbyStatus { return s.standby }
 
-// ReplicaFallback returns the earlier state from which the guest would start if its out-of-sync replica
-// were promoted.
+// ReplicaFallback returns the earlier state from which the guest would start if its out-of-sync
+// replica were promoted.
 func (s State) ReplicaFallback() records.ReplicaFallback { return s.fallback }
 
 // MissingPrerequisites returns what this host is missing to run the guest, or "".

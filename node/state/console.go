@@ -19,9 +19,9 @@ var ErrSerialInUse = errors.New("its serial console is in use by another client"
 // reload.
 const serialWaitTimeout = 2 * time.Second
 
-// DialSerial connects to the machine's serial console. Only one client is allowed at a time: QEMU would
-// accept a second connection, send it no output, and deliver its input to the guest after the first
-// client disconnects.
+// DialSerial connects to the machine's serial console. Only one client is allowed at a time: QEMU
+// would accept a second connection, send it no output, and deliver its input to the guest after the
+// first client disconnects.
 func (m *Machine) DialSerial(ctx context.Context, socketPath string) (io.ReadWriteCloser, error) {
 	for end := time.Now().Add(serialWaitTimeout); !m.serialInUse.CompareAndSwap(false, true); task.Sleep(ctx, serialWaitTimeout/100) {
 		if time.Now().After(end) || ctx.Err() != nil {

@@ -202,8 +202,8 @@ func (g *Guest) UpdateLocalIf(check func(State) error, change func(*records.Loca
 	return nil
 }
 
-// EpochEndedInSync reports whether the node that took the guest over after epoch had every acknowledged
-// write. It returns false if that is unknown.
+// EpochEndedInSync reports whether the node that took the guest over after epoch had every
+// acknowledged write. It returns false if that is unknown.
 func (g *Guest) EpochEndedInSync(epoch uint64) bool {
 	inSync := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {

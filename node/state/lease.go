@@ -121,8 +121,8 @@ func (g *Guest) DetachReplica(ctx context.Context, leaseCore LeaseEventSink) err
 // attachTimeout is how long the peer may take to store that its replica is in sync.
 const attachTimeout = 10 * time.Second
 
-// AttachReplica marks the peer's replica in sync and waits until the peer knows. If this node fails any
-// time after the call succeeds, the peer takes the guest over.
+// AttachReplica marks the peer's replica in sync and waits until the peer knows. If this node fails
+// any time after the call succeeds, the peer takes the guest over.
 func (g *Guest) AttachReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
@@ -137,8 +137,8 @@ func (g *Guest) AttachReplica(ctx context.Context, leaseCore LeaseEventSink) err
 	return nil
 }
 
-// ClearArmRequest records that the guard now enforces the lease, as the lease core asked in the request
-// with the given ID.
+// ClearArmRequest records that the guard now enforces the lease, as the lease core asked in the
+// request with the given ID.
 func (g *Guest) ClearArmRequest(requestID uint64) {
 	g.updateQuietly(func(s *State) {
 		if s.arm == requestID {
@@ -147,8 +147,8 @@ func (g *Guest) ClearArmRequest(requestID uint64) {
 	})
 }
 
-// CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of the lease
-// record.
+// CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of
+// the lease record.
 func (g *Guest) CountAckedLeaseChange() { g.update(func(s *State) { s.settled++ }) }
 
 // SetLeaseVerdict stores the lease core's explanation of its latest decision.

@@ -7,7 +7,8 @@ import (
 	"vmctl/node/records"
 )
 
-// LifecycleStage is the stage of a guest's life on this node. The package comment lists the transitions.
+// LifecycleStage is the stage of a guest's life on this node. The package comment lists the
+// transitions.
 type LifecycleStage string
 
 // Values of LifecycleStage.
@@ -167,7 +168,8 @@ func (g *Guest) EndOfflineMigration() { g.update(func(s *State) { s.migratingOff
 // MarkRemoved starts the local cleanup of a guest that its owner has removed.
 func (g *Guest) MarkRemoved() { g.update(func(s *State) { s.removed = true }) }
 
-// MarkLeftCluster drops a guest of a cluster that this node has left. The guest's files are not deleted.
+// MarkLeftCluster drops a guest of a cluster that this node has left. The guest's files are not
+// deleted.
 func (g *Guest) MarkLeftCluster() { g.update(func(s *State) { s.removed, s.leftCluster = true, true }) }
 
 // SetAlarmText stores the text of the active alarm about the guest, or "" if there is none.

@@ -24,7 +24,8 @@ func (g *Guest) MarkReplicaSynced() {
 	g.update(func(s *State) { s.phase, s.reason, s.resyncFailure = Synced, "", "" })
 }
 
-// MarkReplicaOutdated enters the phase Outdated. Unlike DetachReplica, it does not tell the lease core.
+// MarkReplicaOutdated enters the phase Outdated. Unlike DetachReplica, it does not tell the lease
+// core.
 func (g *Guest) MarkReplicaOutdated(reason string) {
 	g.update(func(s *State) { s.phase, s.reason = Outdated, reason })
 }
@@ -41,7 +42,8 @@ func (g *Guest) SetResyncFailure(reason string) {
 // replication ends.
 func (g *Guest) SetProtector(p *checkpoint.Protector) { g.update(func(s *State) { s.protector = p }) }
 
-// SetActiveVerification stores the progress of a verification, or nil when it ends. It wakes no waiters.
+// SetActiveVerification stores the progress of a verification, or nil when it ends. It wakes no
+// waiters.
 func (g *Guest) SetActiveVerification(v *model.Verification) {
 	g.updateQuietly(func(s *State) { s.verifying = v })
 }
@@ -71,14 +73,14 @@ func (g *Guest) BeginFTMeasurement() (begun bool) {
 // EndFTMeasurement turns temporary output buffering off.
 func (g *Guest) EndFTMeasurement() { g.update(func(s *State) { s.measuringFT = false }) }
 
-// SetMigrationPace stores the checkpoint interval and CPU throttling that a migration requests, or nil when
-// the migration ends.
+// SetMigrationPace stores the checkpoint interval and CPU throttling that a migration requests, or
+// nil when the migration ends.
 func (g *Guest) SetMigrationPace(pace *checkpoint.MigrationPace) {
 	g.update(func(s *State) { s.pace = pace })
 }
 
-// ChangeMigrationPace replaces the pace of the migration, if there is one, with a changed copy. It calls
-// change under the lock.
+// ChangeMigrationPace replaces the pace of the migration, if there is one, with a changed copy. It
+// calls change under the lock.
 func (g *Guest) ChangeMigrationPace(change func(*checkpoint.MigrationPace)) {
 	g.update(func(s *State) {
 		if s.pace != nil {
@@ -94,8 +96,8 @@ func (g *Guest) ChangeMigrationPace(change func(*checkpoint.MigrationPace)) {
 // SetReplica stores the open replica, or nil after it was closed.
 func (g *Guest) SetReplica(r *checkpoint.Replica) { g.update(func(s *State) { s.replica = r }) }
 
-// SetReplicaCheckpoint stores the replica's newest checkpoint and the size of its memory image. It wakes no
-// waiters.
+// SetReplicaCheckpoint stores the replica's newest checkpoint and the size of its memory image. It
+// wakes no waiters.
 func (g *Guest) SetReplicaCheckpoint(sequence uint64, memoryBytes int64) {
 	g.updateQuietly(func(s *State) { s.sequence, s.imageSize = sequence, memoryBytes })
 }
@@ -108,8 +110,8 @@ func (g *Guest) SetStandbyStatus(status records.StandbyStatus) {
 	g.update(func(s *State) { s.standby = status })
 }
 
-// SetReplicaFallback stores the earlier state from which the guest would start if its out-of-sync replica
-// were promoted.
+// SetReplicaFallback stores the earlier state from which the guest would start if its out-of-sync
+// replica were promoted.
 func (g *Guest) SetReplicaFallback(f records.ReplicaFallback) {
 	g.update(func(s *State) { s.fallback = f })
 }

@@ -24,8 +24,8 @@ type StatusCache struct {
 	runningAt, changedAt time.Time
 }
 
-// SetDiskStats stores QEMU's disk statistics. nil means that QEMU did not answer. An older result never
-// replaces a newer one, because a decreasing counter would look like a counter reset.
+// SetDiskStats stores QEMU's disk statistics. nil means that QEMU did not answer. An older result
+// never replaces a newer one, because a decreasing counter would look like a counter reset.
 func (l *StatusCache) SetDiskStats(disks *vm.DiskStatsSample) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

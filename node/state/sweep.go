@@ -9,8 +9,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// DeleteUnusedDiskFiles deletes the source files of finished disk relocations and the target files of failed
-// ones. No relocation may be in progress.
+// DeleteUnusedDiskFiles deletes the source files of finished disk relocations and the target files
+// of failed ones. No relocation may be in progress.
 func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 	unused := g.State().local.Unused
 	if len(unused) == 0 { // a relocation lists its files before it creates any, so nothing can be left

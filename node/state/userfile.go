@@ -37,9 +37,10 @@ func (g *Guest) RecordUserDiskFiles() error {
 	})
 }
 
-// RestoreUserDiskFileNames undoes an interrupted attempt to copy a disk back to the file that the user
-// supplied (path=). The attempt renamed that file with OutdatedSuffix, and RestoreUserDiskFileNames
-// restores the original name. No disk relocation of the guest may be in progress.
+// RestoreUserDiskFileNames undoes an interrupted attempt to copy a disk back to the file that the
+// user supplied (path=). The attempt renamed that file with OutdatedSuffix, and
+// RestoreUserDiskFileNames restores the original name. No disk relocation of the guest may be in
+// progress.
 func (g *Guest) RestoreUserDiskFileNames() (err error) {
 	st := g.State()
 	local := st.local

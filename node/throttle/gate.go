@@ -14,8 +14,8 @@ var (
 	ErrOverloaded  = errors.New("the agent has too many requests in progress")
 )
 
-// ConcurrencyLimit is a maximum number of simultaneous requests or connections, for one client and for all
-// clients together.
+// ConcurrencyLimit is a maximum number of simultaneous requests or connections, for one client and
+// for all clients together.
 type ConcurrencyLimit struct{ PerClient, Total int }
 
 // fairSemaphore is a semaphore with a bounded queue that serves clients round-robin.

@@ -161,7 +161,8 @@ func (l *Lane) acquireWorker(ctx context.Context, client string) (done func(), e
 	return sync.OnceFunc(func() { hold.Stop(); rest() }), nil
 }
 
-// RefusalHTTPStatus returns the HTTP status for an error from Serve, and sets Retry-After if a retry can help.
+// RefusalHTTPStatus returns the HTTP status for an error from Serve, and sets Retry-After if a
+// retry can help.
 func RefusalHTTPStatus(w http.ResponseWriter, err error) int {
 	if errors.Is(err, ErrBody) {
 		return http.StatusBadRequest

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// LimitServer applies the connection limits to an HTTP server, whose Handler must already be set. It
-// returns a wrapped listener, which the server must use. The server's own WithSocketCredentials hook still
-// receives the unwrapped connections.
+// LimitServer applies the connection limits to an HTTP server, whose Handler must already be set.
+// It returns a wrapped listener, which the server must use. The server's own WithSocketCredentials
+// hook still receives the unwrapped connections.
 func (t *ConnLimiter) LimitServer(server *http.Server, listener net.Listener) net.Listener {
 	next, annotate := server.Handler, server.ConnContext
 	server.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
@@ -50,8 +50,8 @@ func entryOf(ctx context.Context) *TrackedConn {
 	return e
 }
 
-// RequestClientKey returns the key by which the client of a request is limited: its IPv4 address, IPv6 /64
-// or local process. It returns "" if the request's server has no connection limits.
+// RequestClientKey returns the key by which the client of a request is limited: its IPv4 address,
+// IPv6 /64 or local process. It returns "" if the request's server has no connection limits.
 func RequestClientKey(ctx context.Context) string {
 	if e := entryOf(ctx); e != nil {
 		return e.name
@@ -59,8 +59,8 @@ func RequestClientKey(ctx context.Context) string {
 	return ""
 }
 
-// PreventConnEviction keeps the connection of a request from being closed to make room for new connections, until
-// unpin is called.
+// PreventConnEviction keeps the connection of a request from being closed to make room for new
+// connections, until unpin is called.
 func PreventConnEviction(ctx context.Context) (unpin func()) {
 	e := entryOf(ctx)
 	if e == nil {

@@ -51,8 +51,8 @@ type TrackedConn struct {
 
 func (e *TrackedConn) weight() int { return max(1, e.requests) }
 
-// connClientKey returns the key by which the client of a connection is limited: its IPv4 address, IPv6 /64
-// or local process.
+// connClientKey returns the key by which the client of a connection is limited: its IPv4 address,
+// IPv6 /64 or local process.
 func connClientKey(conn net.Conn) string {
 	if local, ok := conn.(*net.UnixConn); ok {
 		return ProcessClientKey(peerPID(local))
@@ -172,7 +172,8 @@ func (e *TrackedConn) Untrack() {
 	e.table.remove(e)
 }
 
-// WaitUntilHandshakeAllowed waits until the rate limits allow the connection to begin a TLS handshake.
+// WaitUntilHandshakeAllowed waits until the rate limits allow the connection to begin a TLS
+// handshake.
 func (e *TrackedConn) WaitUntilHandshakeAllowed() error {
 	if err := e.source.handshakes.Wait(e.ctx); err != nil {
 		return err

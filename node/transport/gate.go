@@ -16,8 +16,8 @@ import (
 // ErrNoCluster means that this node is not a member of a cluster.
 var ErrNoCluster = errors.New("this node is not in a cluster; run `vmctl cluster init` or `vmctl cluster join`")
 
-// NodeAuthorizer decides which connections a node accepts. It admits members of the node's cluster, and
-// admits unauthenticated clients only to join.
+// NodeAuthorizer decides which connections a node accepts. It admits members of the node's cluster,
+// and admits unauthenticated clients only to join.
 type NodeAuthorizer struct {
 	Identity    func() *Identity        // returns nil outside a cluster
 	CheckMember func(node string) error // returns nil for a current member
@@ -50,8 +50,8 @@ func (g NodeAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate) e
 	return g.CheckMember(hello.Node)
 }
 
-// WitnessAuthorizer decides which connections a witness accepts. It admits nodes of enrolled clusters,
-// and admits unauthenticated clients only to enrol.
+// WitnessAuthorizer decides which connections a witness accepts. It admits nodes of enrolled
+// clusters, and admits unauthenticated clients only to enrol.
 type WitnessAuthorizer struct {
 	KeyPair  tls.Certificate
 	LookupCA func(cluster string) (caDER []byte, err error)

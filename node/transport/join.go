@@ -36,8 +36,8 @@ type JoinReply struct {
 	Extra  []byte      `msgpack:"extra"`
 }
 
-// JoinCluster asks the cluster member at the given address to admit this node. It returns this node's new
-// identity and JoinReply.Extra.
+// JoinCluster asks the cluster member at the given address to admit this node. It returns this
+// node's new identity and JoinReply.Extra.
 func JoinCluster(ctx context.Context, memberAddr string, token Token, ownName, ownAddr string) (_ *Identity, clusterState []byte, _ error) {
 	key, err := NewPrivateKeyDER()
 	if err != nil {

@@ -28,8 +28,8 @@ var accountNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
 
 var roleNames = map[api.Role]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
 
-// RoleDisplayName returns the name of a role as users see and type it, such as "viewer". The JSON API uses
-// the values of api.Role instead.
+// RoleDisplayName returns the name of a role as users see and type it, such as "viewer". The JSON
+// API uses the values of api.Role instead.
 func RoleDisplayName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
 
 type account struct {

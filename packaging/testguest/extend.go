@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// WriteExtendedInitrd writes to path a copy of the image's initramfs in which the given files from the host are
-// added or replaced.
+// WriteExtendedInitrd writes to path a copy of the image's initramfs in which the given files from
+// the host are added or replaced.
 func (i Image) WriteExtendedInitrd(path string, hostPathByGuestPath map[string]string) error {
 	extra := &bytes.Buffer{}
 	archive := &cpio{out: extra}

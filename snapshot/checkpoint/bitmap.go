@@ -9,8 +9,8 @@ import (
 	"vmctl/vm"
 )
 
-// ReadDirtyBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a bitmap
-// has no entry. Concurrent callers must use different labels.
+// ReadDirtyBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a
+// bitmap has no entry. Concurrent callers must use different labels.
 func ReadDirtyBitmaps(ctx context.Context, tracker *vm.WriteTracker, label string) (ledger.ChunksByDisk, error) {
 	written := ledger.ChunksByDisk{}
 	err := tracker.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
@@ -40,8 +40,8 @@ func ReadDirtyBitmaps(ctx context.Context, tracker *vm.WriteTracker, label strin
 	return written, err
 }
 
-// MoveDirtyBitmapsToLedger moves the contents of QEMU's dirty bitmaps into the ledger, for a guest without
-// mirrors. Concurrent writes stay in the new bitmap.
+// MoveDirtyBitmapsToLedger moves the contents of QEMU's dirty bitmaps into the ledger, for a guest
+// without mirrors. Concurrent writes stay in the new bitmap.
 func MoveDirtyBitmapsToLedger(ctx context.Context, tracker *vm.WriteTracker, diskLedger *ledger.Ledger) error {
 	if len(tracker.Disks) == 0 {
 		return nil
@@ -107,8 +107,9 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	return nil
 }
 
-// ShareChangedBlockTracking asks the replica to start tracking the disk blocks that change after the ledger's
-// newest snapshots, so that backups from the replica can be incremental. It does not wait.
+// ShareChangedBlockTracking asks the replica to start tracking the disk blocks that change after
+// the ledger's newest snapshots, so that backups from the replica can be incremental. It does not
+// wait.
 func (p *Protector) ShareChangedBlockTracking() {
 	if p.replicator != nil {
 		p.replicator.RequestLedgerGeneration()

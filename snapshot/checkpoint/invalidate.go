@@ -14,8 +14,8 @@ type invalidateRequest struct {
 	done   chan error // capacity 1
 }
 
-// InvalidateCheckpoints tells the replica that the guest was stopped deliberately and must not be resumed. A
-// checkpoint in progress is sent first. The call fails if there is no link.
+// InvalidateCheckpoints tells the replica that the guest was stopped deliberately and must not be
+// resumed. A checkpoint in progress is sent first. The call fails if there is no link.
 func (p *Protector) InvalidateCheckpoints(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()

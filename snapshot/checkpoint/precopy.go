@@ -47,9 +47,9 @@ func bufferSize(ram int64) int64 { return min(max(ram/50, 32<<20), 256<<20) }
 // spare the memory.
 func burstSize(ram int64) int64 { return max(ram/8, 64<<20) }
 
-// HostMemoryOverhead returns the memory that the owner needs to checkpoint a guest with the given RAM size:
-// the buffer, plus 0.2 % of RAM each for page hashes, the garbage they create, and QEMU's page
-// tables.
+// HostMemoryOverhead returns the memory that the owner needs to checkpoint a guest with the given
+// RAM size: the buffer, plus 0.2 % of RAM each for page hashes, the garbage they create, and QEMU's
+// page tables.
 func HostMemoryOverhead(guestRAM int64) (bytes int64) {
 	return min(bufferSize(guestRAM), guestRAM) + 3*guestRAM/512
 }

@@ -35,8 +35,8 @@ type Machine interface {
 	Exclusive(ctx context.Context, f func(context.Context) error) error
 }
 
-// DiskMirror is QEMU's side of disk replication. It delivers every guest write to the replicator before
-// the write completes, and exports the disks for resync.
+// DiskMirror is QEMU's side of disk replication. It delivers every guest write to the replicator
+// before the write completes, and exports the disks for resync.
 type DiskMirror interface {
 	// Start creates the mirror jobs and exports from scratch. The replicator must already be
 	// listening.
@@ -53,15 +53,15 @@ type DiskMirror interface {
 	BlockedDisk(ctx context.Context, missing []string) (disk string, err error)
 }
 
-// OutputBuffer buffers a guest's outgoing network traffic until the peer has the checkpoint that produced
-// it.
+// OutputBuffer buffers a guest's outgoing network traffic until the peer has the checkpoint that
+// produced it.
 type OutputBuffer interface {
 	// StartBuffering starts output buffering. needsCheckpoint reports whether output that has
 	// already left may be newer than the last checkpoint. The replica is then in sync only from the
 	// next checkpoint on.
 	StartBuffering(ctx context.Context) (needsCheckpoint bool, err error)
-	// AssignToCheckpoint is called while the guest is paused, and assigns the output so far to the checkpoint
-	// with the given sequence number. It reports whether later output is buffered.
+	// AssignToCheckpoint is called while the guest is paused, and assigns the output so far to the
+	// checkpoint with the given sequence number. It reports whether later output is buffered.
 	AssignToCheckpoint(sequence uint64) (buffering bool)
 	// ReleaseCheckpoint sends the output of a checkpoint that the peer has committed.
 	ReleaseCheckpoint(sequence uint64)
@@ -268,8 +268,8 @@ func (p *Protector) StartDiskMirrors(ctx context.Context) error {
 	return p.afterMirrorsStart(ctx, false)
 }
 
-// StopDiskMirrors stops QEMU's mirrors, after which writes go only to the local disks. Writes that are
-// waiting for the lost link complete immediately, so the replica must be durably outdated and
+// StopDiskMirrors stops QEMU's mirrors, after which writes go only to the local disks. Writes that
+// are waiting for the lost link complete immediately, so the replica must be durably outdated and
 // no link may be replicating.
 func (p *Protector) StopDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
@@ -321,8 +321,8 @@ func (p *Protector) onDisksSynced(ctx context.Context) error {
 // replica.
 type DialFunc func(ctx context.Context) (Stream, mirror.ReplicaInfo, error)
 
-// ReplicateOverLink replicates the guest over one link until the link is lost or ctx ends, and returns the
-// cause. interval returns the time between checkpoints.
+// ReplicateOverLink replicates the guest over one link until the link is lost or ctx ends, and
+// returns the cause. interval returns the time between checkpoints.
 func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckpoints DialFunc, interval func() time.Duration) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var parts sync.WaitGroup
@@ -400,15 +400,16 @@ func (p *Protector) waitForDiskSync(ctx context.Context) error {
 	return nil
 }
 
-// LastCheckpoint returns the report of the newest committed checkpoint, or the zero value if there is none.
+// LastCheckpoint returns the report of the newest committed checkpoint, or the zero value if there
+// is none.
 func (p *Protector) LastCheckpoint() Stats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.last
 }
 
-// WatchCheckpoints returns the report of the newest committed checkpoint, and a channel that is closed when a
-// newer report is available.
+// WatchCheckpoints returns the report of the newest committed checkpoint, and a channel that is
+// closed when a newer report is available.
 func (p *Protector) WatchCheckpoints() (latest Stats, updated <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -442,6 +443,6 @@ func (p *Protector) Close() error {
 	return p.closeMemory()
 }
 
-// HasSwitchedOver reports whether the guest has been switched over, so that killing QEMU cannot interrupt
-// a write.
+// HasSwitchedOver reports whether the guest has been switched over, so that killing QEMU cannot
+// interrupt a write.
 func (p *Protector) HasSwitchedOver() bool { return p.quiesced.Load() }

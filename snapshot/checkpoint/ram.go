@@ -29,8 +29,8 @@ func (p *Protector) openMemory() (err error) {
 	return err
 }
 
-// DirtyPageTracking returns how the guest's dirty pages are detected, or the zero value for a guest without
-// checkpoints.
+// DirtyPageTracking returns how the guest's dirty pages are detected, or the zero value for a guest
+// without checkpoints.
 func (p *Protector) DirtyPageTracking() memory.DirtyTrackingStatus {
 	if p.copy == nil {
 		return memory.DirtyTrackingStatus{}

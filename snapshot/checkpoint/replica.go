@@ -117,8 +117,8 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 	return r, err
 }
 
-// IsReplicaDamaged reports whether OpenReplica failed because of the contents of the replica's files, in
-// which case retrying cannot help.
+// IsReplicaDamaged reports whether OpenReplica failed because of the contents of the replica's
+// files, in which case retrying cannot help.
 func IsReplicaDamaged(err error) bool {
 	return errors.Is(err, undo.ErrSize) || errors.Is(err, undo.ErrDamaged) || errors.Is(err, undo.ErrMarker) || errors.Is(err, replica.ErrRecord)
 }
@@ -151,9 +151,9 @@ func (r *Replica) ReceiveCheckpoints(ctx context.Context, stream Stream) error {
 // PrepareRAMFile creates the RAM file for the first checkpoint before that checkpoint arrives.
 func (r *Replica) PrepareRAMFile(ctx context.Context) error { return r.replica.PrepareRAMFile(ctx) }
 
-// PrepareDiskHandshake returns the replica's identity, capabilities and ledger state, which the owner needs
-// before it opens a disk stream. It also persists whatever must be durable before the first write,
-// so that no guest write has to wait for that.
+// PrepareDiskHandshake returns the replica's identity, capabilities and ledger state, which the
+// owner needs before it opens a disk stream. It also persists whatever must be durable before the
+// first write, so that no guest write has to wait for that.
 func (r *Replica) PrepareDiskHandshake() (mirror.ReplicaInfo, error) {
 	if r.receiver == nil {
 		return mirror.ReplicaInfo{SupportsHold: true}, nil
@@ -161,8 +161,9 @@ func (r *Replica) PrepareDiskHandshake() (mirror.ReplicaInfo, error) {
 	return r.receiver.PrepareForStream()
 }
 
-// MarkDisksConsistent durably records that the disks hold the guest's consistent state as of the given
-// time. It is for disks that were the guest's primary disks and that no owner has written to since.
+// MarkDisksConsistent durably records that the disks hold the guest's consistent state as of the
+// given time. It is for disks that were the guest's primary disks and that no owner has written to
+// since.
 func (r *Replica) MarkDisksConsistent(asOf time.Time) error {
 	if r.receiver == nil {
 		return nil
@@ -173,8 +174,8 @@ func (r *Replica) MarkDisksConsistent(asOf time.Time) error {
 	return r.identity.SetConsistent(asOf)
 }
 
-// DiskConsistency describes the contents of the replica's disks. It returns the zero value for a guest
-// without disks.
+// DiskConsistency describes the contents of the replica's disks. It returns the zero value for a
+// guest without disks.
 func (r *Replica) DiskConsistency() mirror.ReplicaConsistency {
 	if r.receiver == nil {
 		return mirror.ReplicaConsistency{}

@@ -2,8 +2,8 @@ package checkpoint
 
 import "vmctl/snapshot/undo"
 
-// DivergedBlockRetention preserves the diverged content of a former owner's disks when they are reused as the
-// replica.
+// DivergedBlockRetention preserves the diverged content of a former owner's disks when they are
+// reused as the replica.
 type DivergedBlockRetention struct {
 	Log     func(disk string) string   // path of the log of the disk's diverged blocks; empty if it has none
 	Limit   func(diskSize int64) int64 // size at which a log is abandoned; 0 for no limit

@@ -97,7 +97,8 @@ func (p *Protector) CaptureSnapshot(ctx context.Context, opts CaptureOptions, wi
 	return result, err
 }
 
-// CaptureWithoutProtector captures a guest for a snapshot when no Protector is taking checkpoints of it.
+// CaptureWithoutProtector captures a guest for a snapshot when no Protector is taking checkpoints
+// of it.
 func CaptureWithoutProtector(ctx context.Context, config CaptureConfig) (result GuestCapture, err error) {
 	p := &Protector{log: config.Log.With("guest", config.UUID), captureLock: make(chan struct{}, 1), config: ProtectorConfig{
 		UUID: config.UUID, Machine: config.Machine, CounterPath: config.CounterPath, Pauses: config.Pauses, Log: config.Log,

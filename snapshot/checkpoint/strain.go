@@ -47,8 +47,8 @@ func describeDelay(throttle float64, r rates) string {
 	return fmt.Sprintf("the next checkpoint is delayed because the guest's pre-copy does not converge: %v", r)
 }
 
-// SlowCheckpointReason explains why checkpoints are less frequent than configured or slow the guest down. It
-// returns "" if neither is the case.
+// SlowCheckpointReason explains why checkpoints are less frequent than configured or slow the guest
+// down. It returns "" if neither is the case.
 func (p *Protector) SlowCheckpointReason() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

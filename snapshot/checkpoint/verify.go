@@ -8,7 +8,7 @@ import (
 )
 
 // VerifyDisks compares the guest's disks with the replica, which must be in sync; see
-// mirror.Replicator.Verify. It does nothing for a guest without disks.
+// mirror.Replicator.VerifyDisks. It does nothing for a guest without disks.
 func (p *Protector) VerifyDisks(ctx context.Context, progress func(mirror.VerifyResult)) (mirror.VerifyResult, error) {
 	if p.replicator == nil {
 		return mirror.VerifyResult{}, nil

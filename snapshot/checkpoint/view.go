@@ -54,8 +54,9 @@ func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result Replic
 	return result, nil
 }
 
-// IncrementalBaseCandidates returns the snapshots that may serve as the base of an incremental snapshot, best
-// candidate first. The blocks changed since a candidate may still turn out to be unknown.
+// IncrementalBaseCandidates returns the snapshots that may serve as the base of an incremental
+// snapshot, best candidate first. The blocks changed since a candidate may still turn out to be
+// unknown.
 func (s *ReplicaView) IncrementalBaseCandidates() (names []string) {
 	if last, known := s.LastStoredSnapshot(); known {
 		names = append(names, last)
@@ -66,8 +67,8 @@ func (s *ReplicaView) IncrementalBaseCandidates() (names []string) {
 	return names
 }
 
-// LastStoredSnapshot returns the name of the most recently stored snapshot, provided that the writes since
-// that snapshot are known for all disks.
+// LastStoredSnapshot returns the name of the most recently stored snapshot, provided that the
+// writes since that snapshot are known for all disks.
 func (s *ReplicaView) LastStoredSnapshot() (name string, known bool) {
 	for _, disk := range s.source.disks {
 		last := disk.LastSavedView()

@@ -42,8 +42,8 @@ func (f *File) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// TornWriteLength returns how many bytes of p a simulated torn write (one cut short by a crash) stores:
-// half of them, rounded down to a sector if p consists of whole sectors.
+// TornWriteLength returns how many bytes of p a simulated torn write (one cut short by a crash)
+// stores: half of them, rounded down to a sector if p consists of whole sectors.
 func TornWriteLength(p []byte) int {
 	half := len(p) / 2
 	if len(p)%512 == 0 {
@@ -85,8 +85,8 @@ func (f *File) PunchHole(off, length int64) error {
 	return f.WithDescriptor(func(fd int) error { return unix.Fallocate(fd, punch, off, length) })
 }
 
-// WithDescriptor runs a system call on the file's descriptor, which cannot be closed and reused during the
-// call. It retries on EINTR.
+// WithDescriptor runs a system call on the file's descriptor, which cannot be closed and reused
+// during the call. It retries on EINTR.
 func (f *File) WithDescriptor(call func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {

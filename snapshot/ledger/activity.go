@@ -22,7 +22,8 @@ type Disk struct {
 // resync must compare after a crash. As in DRBD, an extent must be marked hot before it is written.
 // A write filter in QEMU enforces this order, and lets writes to hot extents pass directly.
 //
-// MarkHot and RecordMirroredWrite are safe for concurrent use. A single goroutine must call the other methods.
+// MarkHot and RecordMirroredWrite are safe for concurrent use. A single goroutine must call the
+// other methods.
 type ActivityLog struct {
 	ledger *Ledger
 	id     string
@@ -86,8 +87,8 @@ func (l *Ledger) NewActivityLog(disks []Disk, maxHotBytes int64) (*ActivityLog, 
 	return a, nil
 }
 
-// HotExtentsChanged returns a channel that is signaled when extents are marked hot (recently written) or the log
-// fails.
+// HotExtentsChanged returns a channel that is signaled when extents are marked hot (recently
+// written) or the log fails.
 func (a *ActivityLog) HotExtentsChanged() <-chan struct{} { return a.wake }
 
 func (a *ActivityLog) signal() {
@@ -97,9 +98,9 @@ func (a *ActivityLog) signal() {
 	}
 }
 
-// MarkHot durably marks the extents of a byte range hot, meaning that a resync must compare them after
-// a crash. If it returns nil, the guest's write to the range may proceed: the log either covers the
-// write or has been removed.
+// MarkHot durably marks the extents of a byte range hot, meaning that a resync must compare them
+// after a crash. If it returns nil, the guest's write to the range may proceed: the log either
+// covers the write or has been removed.
 func (a *ActivityLog) MarkHot(diskIndex int, off, length int64) error {
 	first, last := off/ExtentSize, (off+max(length, 1)-1)/ExtentSize
 	now := time.Now()
@@ -188,8 +189,8 @@ func (a *ActivityLog) invalidate(cause error) error {
 // errBypassed means that QEMU wrote to an extent that the activity log had not marked hot.
 var errBypassed = errors.New("a write has bypassed the activity log")
 
-// RecordMirroredWrite updates the last-write time of the extents of a write that QEMU has mirrored. If an extent
-// is not marked hot, QEMU's write filter is broken, and the log is invalidated.
+// RecordMirroredWrite updates the last-write time of the extents of a write that QEMU has mirrored.
+// If an extent is not marked hot, QEMU's write filter is broken, and the log is invalidated.
 func (a *ActivityLog) RecordMirroredWrite(diskIndex int, off, length int64) error {
 	now, bypassed := time.Now(), false
 	a.mu.Lock()
@@ -227,8 +228,8 @@ func (a *ActivityLog) HotBytes(idleSince time.Time) (all, idle int64) {
 	return int64(len(a.hot)) * ExtentSize, idle
 }
 
-// TakeNewlyHotExtents returns, for each disk, the extents that are durably marked hot but whose writes
-// QEMU's write filter still intercepts. The caller may let those writes pass. Each extent is
+// TakeNewlyHotExtents returns, for each disk, the extents that are durably marked hot but whose
+// writes QEMU's write filter still intercepts. The caller may let those writes pass. Each extent is
 // returned once per filter.
 func (a *ActivityLog) TakeNewlyHotExtents() []ChunkSet {
 	a.mu.Lock()
@@ -292,6 +293,6 @@ func (a *ActivityLog) EndCooling() error {
 	return nil
 }
 
-// Close closes the log file but does not remove it, because EndGuestRun may need to read it. No MarkHot
-// call may be running.
+// Close closes the log file but does not remove it, because EndGuestRun may need to read it. No
+// MarkHot call may be running.
 func (a *ActivityLog) Close() error { return a.file.Close() }

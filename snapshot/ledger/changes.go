@@ -35,9 +35,9 @@ func (l *Ledger) find(id string) int {
 	return slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return s.id == id })
 }
 
-// TrackSnapshot starts recording which blocks change after a snapshot. Call it before the snapshot's point
-// in time, or pass the earlier writes to CommitSnapshot. It must be followed by CommitSnapshot or
-// UntrackSnapshot.
+// TrackSnapshot starts recording which blocks change after a snapshot. Call it before the
+// snapshot's point in time, or pass the earlier writes to CommitSnapshot. It must be followed by
+// CommitSnapshot or UntrackSnapshot.
 func (l *Ledger) TrackSnapshot(id string, disks []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,8 +111,8 @@ func (l *Ledger) snapshotIDs() (ids []string) {
 	return ids
 }
 
-// ChangedSinceSnapshot returns where a disk may differ from a snapshot. For a running guest the caller adds
-// QEMU's dirty bitmap.
+// ChangedSinceSnapshot returns where a disk may differ from a snapshot. For a running guest the
+// caller adds QEMU's dirty bitmap.
 func (l *Ledger) ChangedSinceSnapshot(snapshotID, disk string) (changed ChunkSet, known bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -39,9 +39,9 @@ type ReplicaComparison struct {
 	Reason string
 }
 
-// CompareWithReplica compares the owner's ledger with a replica's report to find what a resync must compare. The
-// report is nil if the peer has no ledger. Set noLostWrites if the replica is known to have lost no
-// write.
+// CompareWithReplica compares the owner's ledger with a replica's report to find what a resync must
+// compare. The report is nil if the peer has no ledger. Set noLostWrites if the replica is known to
+// have lost no write.
 func (l *Ledger) CompareWithReplica(report *ReplicaReport, noLostWrites bool) (m ReplicaComparison, err error) {
 	err = l.update(func() bool {
 		m = l.match(report, noLostWrites)
@@ -96,8 +96,8 @@ func (l *Ledger) match(r *ReplicaReport, noLostWrites bool) (m ReplicaComparison
 	return m
 }
 
-// AdmitStream must be called on the replica before a replication stream writes, with the generation that
-// the owner sent. If the replica does not have that generation, no ledger records the stream's
+// AdmitStream must be called on the replica before a replication stream writes, with the generation
+// that the owner sent. If the replica does not have that generation, no ledger records the stream's
 // writes, so the replica drops its own generation.
 func (l *Ledger) AdmitStream(ownerGeneration string) error {
 	return l.update(func() bool {
@@ -129,8 +129,8 @@ func (l *Ledger) setOutOfSync(outOfSync ChunksByDisk) {
 // Save stores the ledger.
 func (l *Ledger) Save() error { return l.save() }
 
-// GenerationProposal is the owner's request that the replica flush its images and store a new generation ID.
-// A later resync compares only what may have changed since that generation.
+// GenerationProposal is the owner's request that the replica flush its images and store a new
+// generation ID. A later resync compares only what may have changed since that generation.
 type GenerationProposal struct {
 	Generation string `msgpack:"generation"`
 	// Lost lists the chunks in which the replica may have lost acknowledged writes. It is set only
@@ -140,16 +140,17 @@ type GenerationProposal struct {
 	Snapshots []ChangedBlocks `msgpack:"snapshots,omitempty"`
 }
 
-// PrepareGeneration picks the ID of the next generation and stores it in the owner's ledger next to the
-// current ID. The two ledgers then still match if the owner fails right after the replica has
+// PrepareGeneration picks the ID of the next generation and stores it in the owner's ledger next to
+// the current ID. The two ledgers then still match if the owner fails right after the replica has
 // stored the new ID.
 func (l *Ledger) PrepareGeneration() (generation string, err error) {
 	generation = rand.Text()
 	return generation, l.update(func() bool { l.Proposed = generation; return true })
 }
 
-// ProposeGeneration returns the message that asks the replica to store a prepared generation, or nil if the
-// generation was dropped meanwhile. The caller must queue the message before any further write.
+// ProposeGeneration returns the message that asks the replica to store a prepared generation, or
+// nil if the generation was dropped meanwhile. The caller must queue the message before any further
+// write.
 //
 // outOfSync is the owner's current out-of-sync map. The flag says whether the replica reported that
 // it may have lost writes. The message includes the changed blocks of the listed snapshots.
@@ -186,9 +187,9 @@ func (l *Ledger) ImportProposal(p *GenerationProposal) error {
 	return l.importChanges(p.Snapshots)
 }
 
-// AcceptGeneration stores a generation that the owner proposed in the replica's ledger. The caller must have
-// flushed the replica's images. The replica's out-of-sync and unconfirmed maps are cleared, because
-// the owner's ledger has everything that the replica reported.
+// AcceptGeneration stores a generation that the owner proposed in the replica's ledger. The caller
+// must have flushed the replica's images. The replica's out-of-sync and unconfirmed maps are
+// cleared, because the owner's ledger has everything that the replica reported.
 func (l *Ledger) AcceptGeneration(generation string) (accepted bool, err error) {
 	err = l.update(func() bool {
 		if accepted = l.State == receiving && l.Replica && !l.promoted; !accepted {
@@ -204,8 +205,8 @@ func (l *Ledger) AcceptGeneration(generation string) (accepted bool, err error) 
 	return accepted, err
 }
 
-// ConfirmGeneration makes a proposed generation the owner's current one. Call it after both hosts have
-// flushed their images.
+// ConfirmGeneration makes a proposed generation the owner's current one. Call it after both hosts
+// have flushed their images.
 func (l *Ledger) ConfirmGeneration(generation string) error {
 	return l.update(func() bool {
 		if l.Proposed != generation || l.next == nil {
@@ -217,8 +218,8 @@ func (l *Ledger) ConfirmGeneration(generation string) error {
 	})
 }
 
-// IsGenerationConfirmed reports whether the ledger has a generation and both hosts have flushed every chunk
-// written since. A new generation is then unnecessary.
+// IsGenerationConfirmed reports whether the ledger has a generation and both hosts have flushed
+// every chunk written since. A new generation is then unnecessary.
 func (l *Ledger) IsGenerationConfirmed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

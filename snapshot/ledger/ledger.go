@@ -192,9 +192,9 @@ func (l *Ledger) fold() {
 	clear(l.written)
 }
 
-// SetDiskSizes sets the disks and their sizes, and returns the chunks in which they may differ from the
-// other host's disks. A new or shrunken disk differs everywhere, and a grown disk differs in its
-// new part.
+// SetDiskSizes sets the disks and their sizes, and returns the chunks in which they may differ from
+// the other host's disks. A new or shrunken disk differs everywhere, and a grown disk differs in
+// its new part.
 func (l *Ledger) SetDiskSizes(sizes map[string]int64) ChunksByDisk {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -223,8 +223,8 @@ func (l *Ledger) entry(disk string) *entry {
 	return l.disks[disk]
 }
 
-// BeginGuestRun durably records that QEMU is about to write. Call CheckImageSeals before QEMU opens the
-// images.
+// BeginGuestRun durably records that QEMU is about to write. Call CheckImageSeals before QEMU opens
+// the images.
 func (l *Ledger) BeginGuestRun() error {
 	if err := l.EndGuestRun(false); err != nil { // a failed start may have left the ledger in the running state
 		return err
@@ -235,8 +235,8 @@ func (l *Ledger) BeginGuestRun() error {
 	})
 }
 
-// AdoptGuestRun must be called when the agent takes over a running QEMU that a previous agent started. It
-// invalidates the ledger unless the ledger recorded the start of that QEMU.
+// AdoptGuestRun must be called when the agent takes over a running QEMU that a previous agent
+// started. It invalidates the ledger unless the ledger recorded the start of that QEMU.
 func (l *Ledger) AdoptGuestRun() error {
 	return l.update(func() bool {
 		if l.State == running && l.Boot == l.opts.Boot {
@@ -248,8 +248,8 @@ func (l *Ledger) AdoptGuestRun() error {
 	})
 }
 
-// SetAllWritesRecorded declares whether every write of the running guest was recorded and no further write can
-// succeed. BeginGuestRun clears the flag.
+// SetAllWritesRecorded declares whether every write of the running guest was recorded and no
+// further write can succeed. BeginGuestRun clears the flag.
 func (l *Ledger) SetAllWritesRecorded(recorded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -309,9 +309,9 @@ func (l *Ledger) recover(hot ChunksByDisk) {
 	l.Unverified = true
 }
 
-// BeginReplicaWrites durably records that the images are a replica that replication streams may write to.
-// It reports whether an image was replaced, or was modified while nothing was allowed to write to
-// it.
+// BeginReplicaWrites durably records that the images are a replica that replication streams may
+// write to. It reports whether an image was replaced, or was modified while nothing was allowed to
+// write to it.
 func (l *Ledger) BeginReplicaWrites() (tampered bool, err error) {
 	if err := l.EndGuestRun(false); err != nil {
 		return false, err
@@ -337,8 +337,8 @@ func (l *Ledger) EndReplicaWrites() error {
 	})
 }
 
-// PromoteReplica must be called before a replica's images are rolled back or used to run the guest. It
-// does no I/O, because Options.HasRun covers a crash before the ledger is next stored.
+// PromoteReplica must be called before a replica's images are rolled back or used to run the guest.
+// It does no I/O, because Options.HasRun covers a crash before the ledger is next stored.
 func (l *Ledger) PromoteReplica() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -347,8 +347,8 @@ func (l *Ledger) PromoteReplica() {
 	}
 }
 
-// SealPromotedImages stores the ledger of a promoted replica whose guest stays stopped. It records the
-// images' change times, so that later changes are detected.
+// SealPromotedImages stores the ledger of a promoted replica whose guest stays stopped. It records
+// the images' change times, so that later changes are detected.
 func (l *Ledger) SealPromotedImages() error {
 	return l.update(func() bool {
 		if l.State != receiving || !l.promoted {

@@ -91,8 +91,9 @@ func (l *Ledger) checkSinceBoot() {
 	}
 }
 
-// ResealImage records the current identity and change time of a disk's file, after vmctl has relocated
-// or grown the file without changing its content. Call CheckImageSeals before that operation.
+// ResealImage records the current identity and change time of a disk's file, after vmctl has
+// relocated or grown the file without changing its content. Call CheckImageSeals before that
+// operation.
 func (l *Ledger) ResealImage(disk string) error {
 	return l.update(func() bool {
 		e := l.disks[disk]

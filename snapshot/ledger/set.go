@@ -194,8 +194,8 @@ func (m ChunksByDisk) union(disk string, other ChunkSet) {
 	m[disk] = s
 }
 
-// EncodedChunksByDisk is the stored and transmitted form of the chunk sets of several disks, keyed by disk
-// name.
+// EncodedChunksByDisk is the stored and transmitted form of the chunk sets of several disks, keyed
+// by disk name.
 type EncodedChunksByDisk map[string][]byte
 
 // maxEncoded limits the size of one encoded map of chunk sets, so that all such maps in one message

@@ -67,8 +67,8 @@ func (b *Buffer) Reset() {
 	b.warm, b.used = max(b.warm, b.used), 0
 }
 
-// FreeUnused frees the memory that recent checkpoints have not used, and all unused memory above limit
-// bytes. Retaining some memory avoids page faults during the next pause.
+// FreeUnused frees the memory that recent checkpoints have not used, and all unused memory above
+// limit bytes. Retaining some memory avoids page faults during the next pause.
 func (b *Buffer) FreeUnused(limit int64) {
 	const step = 1 << 20
 	b.warm = min(b.warm-b.warm/8, int(limit))

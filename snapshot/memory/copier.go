@@ -15,8 +15,8 @@ import (
 //
 // While the guest runs, callers alternately collect the dirty pages and fill the buffer. Pages
 // copied then may be torn, but such pages are dirty again. Finally the caller pauses the guest,
-// calls CollectDirtyWhilePaused and fills the buffer until no page is pending. The destination plus the
-// buffer then equal the guest's RAM at that point in time.
+// calls CollectDirtyWhilePaused and fills the buffer until no page is pending. The destination plus
+// the buffer then equal the guest's RAM at that point in time.
 type Copier struct {
 	image   *Image
 	log     *DirtyLog
@@ -68,7 +68,8 @@ func (c *Copier) Image() *Image { return c.image }
 // Buffer returns the buffer of changed pages. The caller resets it after delivering them.
 func (c *Copier) Buffer() *Buffer { return c.buffer }
 
-// HasDirtyTracker reports whether dirty pages are found by a tracker rather than by hashing all memory.
+// HasDirtyTracker reports whether dirty pages are found by a tracker rather than by hashing all
+// memory.
 func (c *Copier) HasDirtyTracker() bool { return c.log.TrackingStatus().Name != Hashing }
 
 // CollectDirty collects the pages that the running guest has written, and returns the number of pages
@@ -78,8 +79,8 @@ func (c *Copier) CollectDirty() (pendingPages uint64) {
 	return c.PendingPages()
 }
 
-// CollectDirtyWhilePaused collects the dirty pages of a paused guest. It does not reset the tracker, which
-// keeps the pause short.
+// CollectDirtyWhilePaused collects the dirty pages of a paused guest. It does not reset the
+// tracker, which keeps the pause short.
 func (c *Copier) CollectDirtyWhilePaused() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
 
 // PendingPages returns the maximum number of pages that still have to be read.
@@ -90,8 +91,8 @@ func (c *Copier) PendingPages() uint64 {
 	return c.pending.Len()
 }
 
-// MarkForRecopy marks the destination's content of the given pages as unknown, so that they are copied
-// again.
+// MarkForRecopy marks the destination's content of the given pages as unknown, so that they are
+// copied again.
 func (c *Copier) MarkForRecopy(pages *PageSet) {
 	for block, word := range pages.blocks() {
 		c.invalidate(block, word)
@@ -112,9 +113,9 @@ func (c *Copier) ResetToEmptyDestination() {
 	c.all = true
 }
 
-// ImportDestinationHashes imports the hashes of the pages that the destination already has. The Copier must
-// have been reset to an all-zero destination first. ImportDestinationHashes reports whether the hashes reach
-// the end of the image.
+// ImportDestinationHashes imports the hashes of the pages that the destination already has. The
+// Copier must have been reset to an all-zero destination first. ImportDestinationHashes reports
+// whether the hashes reach the end of the image.
 func (c *Copier) ImportDestinationHashes(list PageHashList) (reachedEnd bool, err error) {
 	return list.Next == c.image.blocks(), list.each(c.image.blocks(), func(block uint64, sums *[blockPages]uint64) {
 		if sums != nil {
@@ -123,9 +124,9 @@ func (c *Copier) ImportDestinationHashes(list PageHashList) (reachedEnd bool, er
 	})
 }
 
-// VerifyDestinationHashes compares the destination's page hashes with the expected hashes, and schedules differing
-// pages to be copied again. The destination must have received everything except the current
-// buffer. The bool reports whether the hashes reach the end of the image.
+// VerifyDestinationHashes compares the destination's page hashes with the expected hashes, and
+// schedules differing pages to be copied again. The destination must have received everything
+// except the current buffer. The bool reports whether the hashes reach the end of the image.
 func (c *Copier) VerifyDestinationHashes(list PageHashList) (comparedPages, differingPages uint64, reachedEnd bool, err error) {
 	err = list.each(c.image.blocks(), func(block uint64, theirs *[blockPages]uint64) {
 		if theirs == nil && c.hashes[block] == nil {
@@ -148,9 +149,9 @@ func (c *Copier) VerifyDestinationHashes(list PageHashList) (comparedPages, diff
 // pagesPerThread is the minimum number of pending pages that justifies another thread.
 const pagesPerThread = 1024
 
-// FillBuffer reads the pending pages with up to the given number of threads, and puts the changed pages
-// into the buffer. It stops early once the buffer has reached the given size in bytes. After an
-// early stop or an error, the pages that were not copied are still pending.
+// FillBuffer reads the pending pages with up to the given number of threads, and puts the changed
+// pages into the buffer. It stops early once the buffer has reached the given size in bytes. After
+// an early stop or an error, the pages that were not copied are still pending.
 func (c *Copier) FillBuffer(ctx context.Context, maxBytes int64, threads int) (CopyStats, error) {
 	started := time.Now()
 	if err := c.expandAll(); err != nil {

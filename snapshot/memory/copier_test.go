@@ -77,8 +77,8 @@ func TestCopierReadsOnlyDirtyPages(t *testing.T) {
 	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 2 {
 		t.Errorf("after two writes: %+v", stats)
 	}
-	// CollectDirtyWhilePaused does not reset the tracker, so the same pages are read again but not sent
-	// again.
+	// CollectDirtyWhilePaused does not reset the tracker, so the same pages are read again but not
+	// sent again.
 	c.buffer.Reset()
 	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 0 || c.buffer.pages.Len() != 0 {
 		t.Errorf("after no write: %+v", stats)

@@ -22,7 +22,8 @@ type Decoder struct {
 	buf          []byte
 }
 
-// DecodedRun is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no memory.
+// DecodedRun is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no
+// memory.
 type DecodedRun struct {
 	PageRun
 	Zero bool

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// WritableImage is a writable RAM file, such as the replica's memory image. It is not mapped, so that a full
-// tmpfs causes an error instead of SIGBUS.
+// WritableImage is a writable RAM file, such as the replica's memory image. It is not mapped, so
+// that a full tmpfs causes an error instead of SIGBUS.
 type WritableImage struct {
 	file *os.File
 	huge bool // backed by transparent huge pages

@@ -17,9 +17,9 @@ import (
 // include.
 var ErrNotCopied = errors.New("this part of the memory was not copied")
 
-// SnapshotBaseline holds the page hashes of a stored snapshot's memory, so that the next snapshot can be
-// incremental. While the guest's dirty-page tracker keeps running, it also accumulates the pages
-// dirtied since the snapshot. Its hashes are immutable, so it may be shared.
+// SnapshotBaseline holds the page hashes of a stored snapshot's memory, so that the next snapshot
+// can be incremental. While the guest's dirty-page tracker keeps running, it also accumulates the
+// pages dirtied since the snapshot. Its hashes are immutable, so it may be shared.
 type SnapshotBaseline struct {
 	ID     string // ID of the snapshot
 	size   int64
@@ -35,8 +35,8 @@ func (b *SnapshotBaseline) Close() {
 	}
 }
 
-// ChangedPages returns the pages of the 64 KiB units in which image differs from the baseline. The image
-// must not be written during the call.
+// ChangedPages returns the pages of the 64 KiB units in which image differs from the baseline. The
+// image must not be written during the call.
 func (b *SnapshotBaseline) ChangedPages(ctx context.Context, image *Image) (*PageSet, error) {
 	if b.size != image.Size() {
 		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrSize)
@@ -148,12 +148,12 @@ func (s *Spool) create(dir string) (*os.File, error) {
 	return file, nil
 }
 
-// BaseSnapshotID returns the ID of the earlier snapshot on which an incremental spool builds, or "" if the
-// spool receives all memory.
+// BaseSnapshotID returns the ID of the earlier snapshot on which an incremental spool builds, or ""
+// if the spool receives all memory.
 func (s *Spool) BaseSnapshotID() string { return s.baseID }
 
-// PreCopyPass writes all pending pages to the file. It uses one thread, to leave the CPUs to the running
-// guest.
+// PreCopyPass writes all pending pages to the file. It uses one thread, to leave the CPUs to the
+// running guest.
 func (s *Spool) PreCopyPass(ctx context.Context) (CopyStats, error) {
 	stats, err := s.CopyPendingPages(ctx, spoolBatch, 1)
 	if err == nil {
@@ -162,7 +162,8 @@ func (s *Spool) PreCopyPass(ctx context.Context) (CopyStats, error) {
 	return stats, err
 }
 
-// CopyPendingPages reads all pending pages. It writes to the file only when the buffer reaches limit bytes.
+// CopyPendingPages reads all pending pages. It writes to the file only when the buffer reaches
+// limit bytes.
 func (s *Spool) CopyPendingPages(ctx context.Context, bufferLimit int64, threads int) (sum CopyStats, err error) {
 	for {
 		stats, err := s.FillBuffer(ctx, bufferLimit, threads)
@@ -273,8 +274,8 @@ func (c *CapturedRAM) ReadAt(p []byte, off int64) (int, error) {
 	return c.file.ReadAt(p, off)
 }
 
-// CopiedRuns returns the copied pages and true if the content is incremental, and nil and false if it is
-// complete.
+// CopiedRuns returns the copied pages and true if the content is incremental, and nil and false if
+// it is complete.
 func (c *CapturedRAM) CopiedRuns() (runs []PageRun, incremental bool) {
 	if c.copied == nil {
 		return nil, false
@@ -286,8 +287,8 @@ func (c *CapturedRAM) CopiedRuns() (runs []PageRun, incremental bool) {
 // finding it.
 const maxDataBlocks = 256
 
-// NextDataRange returns the first byte range at or after from that may contain non-zero bytes. It returns
-// io.EOF if there is none.
+// NextDataRange returns the first byte range at or after from that may contain non-zero bytes. It
+// returns io.EOF if there is none.
 func (c *CapturedRAM) NextDataRange(from int64) (start, end int64, err error) {
 	block, blocks := uint64(from)/blockSize, uint64(len(c.hashes))
 	for ; block < blocks && c.hashes.isZero(block); block++ {

@@ -51,8 +51,8 @@ func (i *ReplicaIdentity) SetConsistent(asOf time.Time) error {
 	})
 }
 
-// SetConsistentContentHeld durably records that an undo log preserves the consistent content from the given time,
-// and that the disks themselves are about to become inconsistent.
+// SetConsistentContentHeld durably records that an undo log preserves the consistent content from
+// the given time, and that the disks themselves are about to become inconsistent.
 func (i *ReplicaIdentity) SetConsistentContentHeld(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
 		rec.Whole, rec.Held = false, asOf.UnixNano()

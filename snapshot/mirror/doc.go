@@ -79,10 +79,10 @@
 // # Holding the last consistent content
 //
 // Resync data does not arrive in the guest's write order, so the replica is inconsistent until the
-// resync is complete. The owner sends ResyncBegin before the first chunk, and a replica that is consistent
-// at that point preserves its content in an undo log (undo.Disk.HoldContent). The owner sends ResyncEnd
-// at the end, and the replica replies once all data is durable and the hold is released. The
-// identity file records both states and switches between them in one write.
+// resync is complete. The owner sends ResyncBegin before the first chunk, and a replica that is
+// consistent at that point preserves its content in an undo log (undo.Disk.HoldContent). The owner
+// sends ResyncEnd at the end, and the replica replies once all data is durable and the hold is
+// released. The identity file records both states and switches between them in one write.
 //
 //   - ResyncBegin with Keep is sent only while the replica is durably outdated, and InSync is called only
 //     after the reply to ResyncEnd. A replica that is eligible for failover therefore has no hold,

@@ -203,8 +203,8 @@ func (r *Receiver) observeDisks() {
 	}
 }
 
-// PrepareForStream prepares the replica for a replication stream. It returns the description of the replica
-// that the owner passes to Replicator.AttachStream.
+// PrepareForStream prepares the replica for a replication stream. It returns the description of the
+// replica that the owner passes to Replicator.AttachStream.
 func (r *Receiver) PrepareForStream() (ReplicaInfo, error) {
 	if _, err := r.opts.Identity.BeginWrites(); err != nil {
 		return ReplicaInfo{}, err

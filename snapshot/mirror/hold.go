@@ -26,9 +26,9 @@ func (r *Receiver) isHolding() bool {
 	return r.holding
 }
 
-// RecoverHeldContent must be called at startup, before Serve. After a crash, the identity file and the disks'
-// undo logs may disagree on whether the content from before a resync is preserved. It keeps that
-// content only if the file records it and every disk has a usable log.
+// RecoverHeldContent must be called at startup, before Serve. After a crash, the identity file and
+// the disks' undo logs may disagree on whether the content from before a resync is preserved. It
+// keeps that content only if the file records it and every disk has a usable log.
 func (r *Receiver) RecoverHeldContent() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
@@ -232,9 +232,9 @@ func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool,
 	return true, r.releaseHolds()
 }
 
-// RestoreHeldContent rolls the disks back to the consistent content that was preserved when a resync started,
-// and returns the time of that content. If no usable content is preserved, it leaves the disks
-// unchanged and returns the zero Time. Call it after Stop.
+// RestoreHeldContent rolls the disks back to the consistent content that was preserved when a
+// resync started, and returns the time of that content. If no usable content is preserved, it
+// leaves the disks unchanged and returns the zero Time. Call it after Stop.
 //
 // An interrupted call must be repeated. That is safe, because the preserved content is discarded
 // only after the rollback is durable.
@@ -268,8 +268,8 @@ func (r *Receiver) RestoreHeldContent() (asOf time.Time, err error) {
 	return asOf, r.dropHold()
 }
 
-// DropHeldContent discards the content that was preserved when a resync started, if any. Call it before
-// the disks are put to another use.
+// DropHeldContent discards the content that was preserved when a resync started, if any. Call it
+// before the disks are put to another use.
 func (r *Receiver) DropHeldContent() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()

@@ -52,8 +52,9 @@ type identityRecord struct {
 	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
 }
 
-// OpenReplicaIdentity opens the identity file of a replica at path. The file must not be open elsewhere.
-// The other arguments are the host's current boot ID and the paths of the replica's disk images.
+// OpenReplicaIdentity opens the identity file of a replica at path. The file must not be open
+// elsewhere. The other arguments are the host's current boot ID and the paths of the replica's disk
+// images.
 func OpenReplicaIdentity(files durable.Files, path, bootID string, imagePaths []string) (*ReplicaIdentity, error) {
 	i := &ReplicaIdentity{path: path, files: files}
 	var inodes []uint64
@@ -130,9 +131,9 @@ func (i *ReplicaIdentity) writeOrRemove() error {
 	return nil
 }
 
-// RenewWithoutSync replaces the identity when the disks stop being a replica. Unlike Renew, it does not wait
-// for a sync. That is safe: only a reboot of this host could bring the old identity back, and the
-// former owners that know the old identity are fenced.
+// RenewWithoutSync replaces the identity when the disks stop being a replica. Unlike Renew, it does
+// not wait for a sync. That is safe: only a reboot of this host could bring the old identity back,
+// and the former owners that know the old identity are fenced.
 func (i *ReplicaIdentity) RenewWithoutSync() error {
 	if i == nil {
 		return nil

@@ -89,8 +89,9 @@ func (r *Replicator) diskNames() (names []string) {
 	return names
 }
 
-// BeforeMirrorJobsChange must be called before QEMU's mirror jobs are stopped or started, while the peer is
-// disconnected. Until AfterMirrorJobsStart, only QEMU's dirty bitmaps track the guest's writes.
+// BeforeMirrorJobsChange must be called before QEMU's mirror jobs are stopped or started, while the
+// peer is disconnected. Until AfterMirrorJobsStart, only QEMU's dirty bitmaps track the guest's
+// writes.
 func (r *Replicator) BeforeMirrorJobsChange() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -102,8 +103,8 @@ func (r *Replicator) BeforeMirrorJobsChange() error {
 	return r.bitmap.file.suspend()
 }
 
-// AfterMirrorJobsStart must be called once QEMU's new mirror jobs are running, with QEMU's dirty bitmaps as
-// read after the jobs started. A disk without a bitmap gets a full resync.
+// AfterMirrorJobsStart must be called once QEMU's new mirror jobs are running, with QEMU's dirty
+// bitmaps as read after the jobs started. A disk without a bitmap gets a full resync.
 func (r *Replicator) AfterMirrorJobsStart(dirtyBitmaps ledger.ChunksByDisk) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -117,8 +118,8 @@ func (r *Replicator) AfterMirrorJobsStart(dirtyBitmaps ledger.ChunksByDisk) erro
 	return r.bitmap.file.resume(&r.bitmap, r.replica)
 }
 
-// AdoptMirrorJobs is called instead of AfterMirrorJobsStart when the mirror jobs of a previous agent are intact
-// and that agent's resync bitmap was loaded.
+// AdoptMirrorJobs is called instead of AfterMirrorJobsStart when the mirror jobs of a previous
+// agent are intact and that agent's resync bitmap was loaded.
 func (r *Replicator) AdoptMirrorJobs(dirtyBitmaps ledger.ChunksByDisk) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -36,9 +36,9 @@ func (p *pendingAck) complete(acked bool) func(bool) {
 	return p.onDone
 }
 
-// link is one replication stream to the peer, for the duration of an AttachStream call. The fields below
-// the blank line are guarded by Replicator.mu. Frames are queued under that lock, which defines the
-// stream order.
+// link is one replication stream to the peer, for the duration of an AttachStream call. The fields
+// below the blank line are guarded by Replicator.mu. Frames are queued under that lock, which
+// defines the stream order.
 type link struct {
 	r          *Replicator
 	stream     Stream

@@ -123,8 +123,8 @@ type HoleReply struct {
 	Holes []int64
 }
 
-// GenerationAccepted is the replica's reply to the proposal of a new ledger generation. The replica has
-// flushed all earlier writes and stored the generation.
+// GenerationAccepted is the replica's reply to the proposal of a new ledger generation. The replica
+// has flushed all earlier writes and stored the generation.
 type GenerationAccepted struct {
 	Generation string
 }
@@ -134,9 +134,10 @@ type Ack struct {
 	ID uint64
 }
 
-// ResyncBegin starts a resync, during which the replica is inconsistent. If Keep is set and the replica's
-// current content is consistent, the replica preserves that content in an undo log. If Keep is not
-// set, the current content is not trustworthy, but content that is already preserved remains valid.
+// ResyncBegin starts a resync, during which the replica is inconsistent. If Keep is set and the
+// replica's current content is consistent, the replica preserves that content in an undo log. If
+// Keep is not set, the current content is not trustworthy, but content that is already preserved
+// remains valid.
 type ResyncBegin struct {
 	Keep bool
 }

@@ -47,7 +47,8 @@ type ReceiverOptions struct {
 	OwnerLastSeen func() time.Time
 	// OnResynced, if set, is called once, when the first resync completes. It is for a former
 	// owner's disks, whose overwritten blocks must be durable in a log before each write (see
-	// undo.RetentionLogOptions). Until the call, writes are applied in batches that share a sync of that log.
+	// undo.RetentionLogOptions). Until the call, writes are applied in batches that share a sync of
+	// that log.
 	OnResynced func() error
 	// OnEvent, if set, receives events for the operator, with their event kind.
 	OnEvent func(kind, text string)

@@ -29,8 +29,8 @@ var (
 	errOptions = errors.New("bad replicator options")
 )
 
-// LiveDiskReader reads the live disk, normally through an nbd.Client on QEMU's export. It must support
-// concurrent reads.
+// LiveDiskReader reads the live disk, normally through an nbd.Client on QEMU's export. It must
+// support concurrent reads.
 type LiveDiskReader interface {
 	io.ReaderAt
 	io.Closer
@@ -106,8 +106,8 @@ type State struct {
 	Since    time.Time // start of the current resync
 }
 
-// ResyncTimeLeft estimates the time left in the resync from its average rate. It returns 0 if there is
-// no estimate.
+// ResyncTimeLeft estimates the time left in the resync from its average rate. It returns 0 if there
+// is no estimate.
 func (s State) ResyncTimeLeft(now time.Time) time.Duration {
 	rate := s.ResyncRate(now)
 	if rate == 0 {
@@ -116,7 +116,8 @@ func (s State) ResyncTimeLeft(now time.Time) time.Duration {
 	return time.Duration(float64(s.Total-s.Compared) / rate * float64(time.Second))
 }
 
-// ResyncRate returns the average resync rate in bytes per second, excluding holes, or 0 if it is unknown.
+// ResyncRate returns the average resync rate in bytes per second, excluding holes, or 0 if it is
+// unknown.
 func (s State) ResyncRate(now time.Time) float64 {
 	if s.Phase != Resync || s.Compared <= s.Skipped || s.Compared >= s.Total || !now.After(s.Since) {
 		return 0
@@ -278,10 +279,10 @@ func (r *Replicator) state() State {
 	return s
 }
 
-// QueueMarker queues a rollback marker with this sequence number after every write acknowledged so far.
-// The peer can later roll all disks back to the marker. Call it while the guest is paused and its
-// I/O is drained. It does not wait for the peer, and returns ErrNotInSync if the replica is not in
-// sync.
+// QueueMarker queues a rollback marker with this sequence number after every write acknowledged so
+// far. The peer can later roll all disks back to the marker. Call it while the guest is paused and
+// its I/O is drained. It does not wait for the peer, and returns ErrNotInSync if the replica is not
+// in sync.
 func (r *Replicator) QueueMarker(_ context.Context, sequence uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -294,9 +295,9 @@ func (r *Replicator) QueueMarker(_ context.Context, sequence uint64) error {
 	return nil
 }
 
-// RequestFullResync starts a full resync over the current or next link, after which Options.InSync is called
-// again. Call it before a QEMU mirror job is recreated, or when a job is not trusted. If guest
-// writes may have bypassed the job, mark the replica outdated first.
+// RequestFullResync starts a full resync over the current or next link, after which Options.InSync
+// is called again. Call it before a QEMU mirror job is recreated, or when a job is not trusted. If
+// guest writes may have bypassed the job, mark the replica outdated first.
 //
 // An error means that the need for a resync was not stored, so a restarted agent could still trust
 // the replica.

@@ -54,8 +54,8 @@ func Dial(ctx context.Context, socketPath, exportName string) (*Client, error) {
 	return dial(ctx, socketPath, exportName, baseAllocation)
 }
 
-// DialBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then reports clean
-// ranges as Zero.
+// DialBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then reports
+// clean ranges as Zero.
 func DialBitmap(ctx context.Context, socketPath, exportName, bitmapName string) (*Client, error) {
 	c, err := dial(ctx, socketPath, exportName, "qemu:dirty-bitmap:"+bitmapName)
 	if err == nil && !c.hasMeta {
@@ -131,9 +131,9 @@ func (c *Client) ReadAt(p []byte, off int64) (int, error) {
 	return read, nil
 }
 
-// BlockStatus returns the block status of [off, off+length). length must be below 4 GiB. The result may
-// cover less than the requested range, but is never empty. BlockStatus fails with ErrNotSupported if
-// the server lacks the metadata context.
+// BlockStatus returns the block status of [off, off+length). length must be below 4 GiB. The result
+// may cover less than the requested range, but is never empty. BlockStatus fails with
+// ErrNotSupported if the server lacks the metadata context.
 func (c *Client) BlockStatus(off, length int64) ([]Extent, error) {
 	if !c.hasMeta {
 		return nil, fmt.Errorf("nbd block status: %w", ErrNotSupported)

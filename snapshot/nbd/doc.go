@@ -1,7 +1,7 @@
 // Package nbd implements the subset of the Network Block Device protocol that QEMU uses: a
 // fixed-newstyle server that exports Devices, and a client that reads exports sparsely through
-// structured replies. The server sends simple replies. If all its Devices implement SparseDevice, it also
-// offers structured replies and block status.
+// structured replies. The server sends simple replies. If all its Devices implement SparseDevice,
+// it also offers structured replies and block status.
 //
 // The package deals only in bytes, offsets and the protocol. It must not know about guests,
 // replicas or links, or why a device is slow.

@@ -9,21 +9,22 @@ import (
 	"syscall"
 )
 
-// SparseDevice is a Device that knows its holes. The server reports them as base:allocation block status,
-// so a client such as qemu-img does not read them.
+// SparseDevice is a Device that knows its holes. The server reports them as base:allocation block
+// status, so a client such as qemu-img does not read them.
 //
 // A client negotiates structured replies before it names an export. A server therefore offers block
 // status only if all its Devices implement this interface.
 type SparseDevice interface {
-	// NextDataRange returns the first range at or after from that may contain non-zero bytes, or io.EOF if
-	// there is none.
+	// NextDataRange returns the first range at or after from that may contain non-zero bytes, or
+	// io.EOF if there is none.
 	NextDataRange(from int64) (start, end int64, err error)
 }
 
 const (
 	// allocationID is the server's ID of the base:allocation context.
 	allocationID = 1
-	// maxDescriptors limits the extents in one block status reply. The client asks again for the rest.
+	// maxDescriptors limits the extents in one block status reply. The client asks again for the
+	// rest.
 	maxDescriptors = 1024
 	// maxReplyHeader is the length of a data chunk's header with its offset.
 	maxReplyHeader = 28

@@ -16,8 +16,8 @@ func BenchmarkCheckpoint(b *testing.B) {
 	}
 }
 
-// benchmarkCheckpoint measures a checkpoint from the first frame to the Ack over an in-memory link.
-// It excludes the memory scan, which happens during the pause.
+// benchmarkCheckpoint measures a checkpoint from the first frame to the ackMessage over an
+// in-memory link. It excludes the memory scan, which happens during the pause.
 func benchmarkCheckpoint(b *testing.B, changed int) {
 	const size = 256 << 20
 	fd, err := unix.MemfdCreate("ram", 0)

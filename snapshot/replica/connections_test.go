@@ -21,7 +21,7 @@ func TestConnections(t *testing.T) {
 	}
 	send(true, "since")
 	send(false, "nothing")
-	out := src.pause() // the Ack proves that the earlier messages were read
+	out := src.pause() // the ackMessage proves that the earlier messages were read
 	out.Connections, out.OutputBuffered = []byte("then "), true
 	if _, err := src.sender.SendCheckpoint(t.Context(), out); err != nil {
 		t.Fatal(err)

@@ -13,9 +13,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// SequenceCounter issues the sequence numbers of a guest's checkpoints on the owner. The numbers increase
-// across crashes and epochs. The counter durably reserves a block of numbers before it issues the
-// first, so a crash skips numbers but never repeats them.
+// SequenceCounter issues the sequence numbers of a guest's checkpoints on the owner. The numbers
+// increase across crashes and epochs. The counter durably reserves a block of numbers before it
+// issues the first, so a crash skips numbers but never repeats them.
 type SequenceCounter struct {
 	dir, path string
 	files     files

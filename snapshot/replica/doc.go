@@ -7,8 +7,8 @@
 // reaches the disks through [Disks] and the network through [Stream].
 //
 // A checkpoint is either a full image of RAM or a delta. The senders of a node share the link
-// through a [BandwidthArbiter], which gives deltas priority over full images. Each sender measures its
-// stream to decide whether to compress pages.
+// through a [BandwidthArbiter], which gives deltas priority over full images. Each sender measures
+// its stream to decide whether to compress pages.
 //
 // # Commit
 //

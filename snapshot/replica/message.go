@@ -33,8 +33,8 @@ type Stream interface {
 	Close() error
 }
 
-// ReadyMessage is the receiver's first message. It describes the replica's state and capabilities. Older
-// releases omit the omitempty fields.
+// ReadyMessage is the receiver's first message. It describes the replica's state and capabilities.
+// Older releases omit the omitempty fields.
 type ReadyMessage struct {
 	Floor    uint64 `msgpack:"floor"`    // lower epochs are refused
 	Epoch    uint64 `msgpack:"epoch"`    // epoch of the committed checkpoint; 0 if there is none
@@ -95,16 +95,17 @@ type beginMessage struct {
 	Draft bool `msgpack:"draft,omitempty"`
 }
 
-// connectionsMessage lists the guest's open network connections. Each checkpoint carries the same list,
-// but this message is sent as soon as the list changes, because a client may be waiting on a
+// connectionsMessage lists the guest's open network connections. Each checkpoint carries the same
+// list, but this message is sent as soon as the list changes, because a client may be waiting on a
 // connection that the guest accepted after its last checkpoint.
 type connectionsMessage struct {
 	Epoch uint64 `msgpack:"epoch"`
 	Open  []byte `msgpack:"open"`
 }
 
-// listHashesMessage requests page hashes of the committed checkpoint's RAM. Afterwards no checkpoint up to
-// Sequence can be committed, so the answer stays valid until the sender's next checkpoint.
+// listHashesMessage requests page hashes of the committed checkpoint's RAM. Afterwards no
+// checkpoint up to Sequence can be committed, so the answer stays valid until the sender's next
+// checkpoint.
 type listHashesMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
@@ -112,8 +113,8 @@ type listHashesMessage struct {
 	First    uint64 `msgpack:"first"` // index of the first block
 }
 
-// hashesMessage is the reply to a request for page hashes. Sequence is 0 if the replica has no RAM from
-// the requested epoch.
+// hashesMessage is the reply to a request for page hashes. Sequence is 0 if the replica has no RAM
+// from the requested epoch.
 type hashesMessage struct {
 	Sequence uint64              `msgpack:"sequence"`
 	Root     uint64              `msgpack:"root"`
@@ -151,8 +152,8 @@ type endMessage struct {
 	Packed bool `msgpack:"packed,omitempty"`
 }
 
-// invalidationMessage reports that the guest was stopped deliberately. No checkpoint up to and including
-// (Epoch, Sequence) may ever be resumed.
+// invalidationMessage reports that the guest was stopped deliberately. No checkpoint up to and
+// including (Epoch, Sequence) may ever be resumed.
 type invalidationMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`

@@ -13,9 +13,9 @@ import (
 // committed alone. The next checkpoint on the same stream continues in the same staging file, and
 // its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
-// CheckPeerMemory checks that the peer has enough memory for a full image, before the first page is copied.
-// The flag tells whether the replica is durably outdated, in which case the peer may discard its
-// current image to make space.
+// CheckPeerMemory checks that the peer has enough memory for a full image, before the first page is
+// copied. The flag tells whether the replica is durably outdated, in which case the peer may
+// discard its current image to make space.
 func (s *Sender) CheckPeerMemory(ctx context.Context, replicaOutdated bool) (err error) {
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
@@ -52,14 +52,14 @@ func (s *Sender) CheckPeerMemory(ctx context.Context, replicaOutdated bool) (err
 // IsNextFullImage reports whether the next checkpoint is a full image.
 func (s *Sender) IsNextFullImage() bool { return s.root == 0 }
 
-// CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. Release 74ae0454
-// accepts pre-copy data only for a full image, and only slightly more than one pass of it.
+// CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. Release
+// 74ae0454 accepts pre-copy data only for a full image, and only slightly more than one pass of it.
 func (s *Sender) CanSendPreCopy() bool {
 	return s.stream != nil && (s.peerAcceptsPrecopy || s.peerAcceptsFullPrecopy && s.root == 0 && !s.precopyExceedsRAM())
 }
 
-// FallBackToFullImage abandons a delta in favour of a full image if the peer accepts pre-copy data for
-// full images. It reports whether it did so.
+// FallBackToFullImage abandons a delta in favour of a full image if the peer accepts pre-copy data
+// for full images. It reports whether it did so.
 func (s *Sender) FallBackToFullImage() (fellBack bool) {
 	if !s.peerAcceptsFullPrecopy || s.root == 0 {
 		return false
@@ -74,9 +74,9 @@ func (s *Sender) precopyExceedsRAM() bool {
 	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.Copy.Buffer().UsedBytes() > s.cfg.Copy.Image().Size()
 }
 
-// SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint. The given Sequence must
-// be 0 while the guest runs, and the checkpoint's sequence number during a pause. After an error
-// the stream is closed.
+// SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint. The given Sequence
+// must be 0 while the guest runs, and the checkpoint's sequence number during a pause. After an
+// error the stream is closed.
 func (s *Sender) SendPreCopy(ctx context.Context, checkpoint OutgoingCheckpoint) (err error) {
 	if !s.CanSendPreCopy() {
 		return fmt.Errorf("send pre-copy pages: no stream accepts them: %w", ErrLink)

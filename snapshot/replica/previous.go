@@ -73,9 +73,10 @@ func (r *Replica) removeReverseDelta(old *record) {
 	}
 }
 
-// RevertToPreviousCheckpoint makes the previous checkpoint current, so that the next Promote returns it. Use
-// it when the checkpoint that Promote returned cannot be loaded. The revert cannot be undone. If
-// there is no previous checkpoint, RevertToPreviousCheckpoint returns ErrNoCheckpoint and changes nothing.
+// RevertToPreviousCheckpoint makes the previous checkpoint current, so that the next Promote
+// returns it. Use it when the checkpoint that Promote returned cannot be loaded. The revert cannot
+// be undone. If there is no previous checkpoint, RevertToPreviousCheckpoint returns ErrNoCheckpoint
+// and changes nothing.
 func (r *Replica) RevertToPreviousCheckpoint(ctx context.Context) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("revert %s to the previous checkpoint: %w", r.cfg.Name, err)

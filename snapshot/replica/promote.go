@@ -30,8 +30,8 @@ type Checkpoint struct {
 	ClockLag       time.Duration // time that the guest's clock had lost in earlier pauses
 }
 
-// FenceOlderEpochs durably refuses all epochs below epoch. A commit that has started to write its record
-// completes first. A checkpoint that is still being received is lost.
+// FenceOlderEpochs durably refuses all epochs below epoch. A commit that has started to write its
+// record completes first. A checkpoint that is still being received is lost.
 func (r *Replica) FenceOlderEpochs(ctx context.Context, epoch uint64) error {
 	if err := r.fence(ctx, epoch); err != nil {
 		return fmt.Errorf("fence the replica of %s at epoch %d: %w", r.cfg.Name, epoch, err)
@@ -199,9 +199,9 @@ func (r *Replica) resumeRollback() error {
 	return nil
 }
 
-// InvalidateCheckpoints durably makes every checkpoint up to (epoch, sequence) unusable, because the guest was
-// stopped deliberately and must not be resumed. A newer checkpoint, from a later start of the
-// guest, remains valid.
+// InvalidateCheckpoints durably makes every checkpoint up to (epoch, sequence) unusable, because
+// the guest was stopped deliberately and must not be resumed. A newer checkpoint, from a later
+// start of the guest, remains valid.
 func (r *Replica) InvalidateCheckpoints(ctx context.Context, epoch, sequence uint64, reason string) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("invalidate the checkpoints of %s: %w", r.cfg.Name, err)

@@ -10,9 +10,9 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// ReceiveCheckpoints serves one checkpoint stream until it ends, and then closes it. A stream that ends
-// between checkpoints is not an error. Several streams may be served at once, because a sender can
-// reconnect before its old connection is detected as dead.
+// ReceiveCheckpoints serves one checkpoint stream until it ends, and then closes it. A stream that
+// ends between checkpoints is not an error. Several streams may be served at once, because a sender
+// can reconnect before its old connection is detected as dead.
 func (r *Replica) ReceiveCheckpoints(ctx context.Context, stream Stream) error {
 	r.closing.Lock()
 	if r.ctx.Err() != nil {

@@ -132,8 +132,8 @@ func TestLostAcknowledgement(t *testing.T) {
 	if src.copy.PendingPages() != 0 || src.sender.root == 0 {
 		t.Error("pages that arrived are to be sent again")
 	}
-	// Lose another Ack, and pause the guest again before reconnecting. The pages of that pause must
-	// not be treated as sent.
+	// Lose another ackMessage, and pause the guest again before reconnecting. The pages of that
+	// pause must not be treated as sent.
 	l, _ = src.attach(r)
 	l.lose = KindAck
 	if _, _, err := src.checkpoint(); !errors.Is(err, ErrLink) {

@@ -11,10 +11,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// SendCheckpoint sends a checkpoint whose pages have all been copied, and waits for the acknowledgement.
-// After ErrLink the stream is closed and it is unknown whether the checkpoint was committed. After
-// a refusal the stream remains usable. errNeedFull makes the next checkpoint a full image.
-// errStaleEpoch and ErrPromoted mean that the replica accepts no more checkpoints.
+// SendCheckpoint sends a checkpoint whose pages have all been copied, and waits for the
+// acknowledgement. After ErrLink the stream is closed and it is unknown whether the checkpoint was
+// committed. After a refusal the stream remains usable. errNeedFull makes the next checkpoint a
+// full image. errStaleEpoch and ErrPromoted mean that the replica accepts no more checkpoints.
 func (s *Sender) SendCheckpoint(ctx context.Context, checkpoint OutgoingCheckpoint) (sent SendStats, err error) {
 	if sent, err = s.send(ctx, checkpoint); err != nil {
 		return sent, fmt.Errorf("send checkpoint %d/%d: %w", s.cfg.Epoch, checkpoint.Sequence, err)

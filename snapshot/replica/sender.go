@@ -70,8 +70,8 @@ type Sender struct {
 	progress                   progress
 }
 
-// OutgoingCheckpoint describes a checkpoint to send. Its RAM pages are in the Copier's buffer or have already
-// been sent as pre-copy data.
+// OutgoingCheckpoint describes a checkpoint to send. Its RAM pages are in the Copier's buffer or
+// have already been sent as pre-copy data.
 type OutgoingCheckpoint struct {
 	Sequence    uint64 // from NextSequence
 	DeviceState []byte

@@ -19,10 +19,10 @@ const (
 	bulkPages = 16 << 10
 )
 
-// BandwidthArbiter divides the link to the peer among all senders of a node. Full images yield to deltas,
-// because a late delta increases the work that a protected guest would lose in a failover. Full
-// images still get at least an eighth of the deltas' rate. Deltas do not wait for each other; their
-// connections share the link evenly.
+// BandwidthArbiter divides the link to the peer among all senders of a node. Full images yield to
+// deltas, because a late delta increases the work that a protected guest would lose in a failover.
+// Full images still get at least an eighth of the deltas' rate. Deltas do not wait for each other;
+// their connections share the link evenly.
 //
 // BandwidthArbiter is safe for concurrent use. A nil *BandwidthArbiter imposes no limit.
 type BandwidthArbiter struct {

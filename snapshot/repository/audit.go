@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// AuditFindings is the result of Audit: the evidence that a repository lacks files, for example because
-// copying it was interrupted.
+// AuditFindings is the result of Audit: the evidence that a repository lacks files, for example
+// because copying it was interrupted.
 type AuditFindings struct {
 	// Missing lists the snapshots that the catalog knows but whose record files are gone, although
 	// no removal was recorded.
@@ -38,8 +38,9 @@ func (f AuditFindings) IsClean() bool {
 	return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0
 }
 
-// MissingSnapshots returns the snapshots that the catalog knows but whose record files are gone without a
-// recorded removal, oldest first. It also returns the time of the last audit. It reads no packs.
+// MissingSnapshots returns the snapshots that the catalog knows but whose record files are gone
+// without a recorded removal, oldest first. It also returns the time of the last audit. It reads no
+// packs.
 func (r *Repository) MissingSnapshots(ctx context.Context) (missing []CatalogEntry, lastAudit time.Time, err error) {
 	v, err := r.inventory(ctx)
 	return v.missing, v.audited, err
@@ -96,9 +97,9 @@ func (r *Repository) Audit(ctx context.Context, alwaysReadTrees bool) (AuditFind
 	}
 }
 
-// AcceptFindings records the losses that an audit found as deliberate: the missing and incomplete snapshots
-// are not reported again, and Prune may free the orphaned blocks. It also adds unlisted snapshots
-// and packs to the catalog, so it is useful even if nothing is missing.
+// AcceptFindings records the losses that an audit found as deliberate: the missing and incomplete
+// snapshots are not reported again, and Prune may free the orphaned blocks. It also adds unlisted
+// snapshots and packs to the catalog, so it is useful even if nothing is missing.
 func (r *Repository) AcceptFindings(ctx context.Context, f AuditFindings) error {
 	if f.IsClean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
@@ -110,8 +111,8 @@ func (r *Repository) AcceptFindings(ctx context.Context, f AuditFindings) error 
 	return r.putCatalogFile(ctx, next)
 }
 
-// ForgetMissingSnapshots marks snapshots whose records are missing as lost, so that audits stop reporting them. It
-// accepts no other audit finding.
+// ForgetMissingSnapshots marks snapshots whose records are missing as lost, so that audits stop
+// reporting them. It accepts no other audit finding.
 func (r *Repository) ForgetMissingSnapshots(ctx context.Context, missing ...CatalogEntry) error {
 	return r.putCatalogFile(ctx, catalogFile{Removed: markLost(missing)})
 }

@@ -57,8 +57,8 @@ func (e Extents) Union(other Extents) Extents {
 // Source is content to be stored. ReadAt is called concurrently.
 type Source interface {
 	io.ReaderAt
-	// NextDataRange returns the first run of bytes at or after from that may be non-zero, or io.EOF if there
-	// is none.
+	// NextDataRange returns the first run of bytes at or after from that may be non-zero, or io.EOF
+	// if there is none.
 	NextDataRange(from int64) (Extent, error)
 }
 

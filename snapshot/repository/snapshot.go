@@ -12,7 +12,8 @@ import (
 	"unicode/utf8"
 )
 
-// SnapshotDescription is the metadata that the caller stores with a snapshot and that listings return.
+// SnapshotDescription is the metadata that the caller stores with a snapshot and that listings
+// return.
 type SnapshotDescription struct {
 	Guest  string    `json:"guest"`
 	Name   string    `json:"name,omitempty"`

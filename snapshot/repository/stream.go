@@ -81,7 +81,8 @@ func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// NextDataRange returns the first run at or after from that is not a hole, or io.EOF if there is none.
+// NextDataRange returns the first run at or after from that is not a hole, or io.EOF if there is
+// none.
 func (s *Stream) NextDataRange(from int64) (Extent, error) {
 	if from >= s.tree.size {
 		return Extent{}, io.EOF
@@ -94,9 +95,9 @@ func (s *Stream) NextDataRange(from int64) (Extent, error) {
 	return Extent{max(from, start*block), min(end*block, s.tree.size)}, nil
 }
 
-// DiffExtents returns the extents in which s may differ from another stream of the same repository. It
-// compares the hash trees and reads no data. If the sizes differ, everything beyond the end of the
-// shorter stream counts as changed.
+// DiffExtents returns the extents in which s may differ from another stream of the same repository.
+// It compares the hash trees and reads no data. If the sizes differ, everything beyond the end of
+// the shorter stream counts as changed.
 func (s *Stream) DiffExtents(other *Stream) (changed Extents, err error) {
 	a, b := s.tree, other.tree
 	block, shorter := int64(a.block), min(a.size, b.size)

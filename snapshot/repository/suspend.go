@@ -1,8 +1,8 @@
 package repository
 
-// AbortKeepingPacks ends the writer like Abort, but retains the uploaded packs, as a crash would, so that the
-// next writer of the same blocks reuses them. It is meant for long transfers that are retried.
-// Prune removes packs that no snapshot has come to reference.
+// AbortKeepingPacks ends the writer like Abort, but retains the uploaded packs, as a crash would,
+// so that the next writer of the same blocks reuses them. It is meant for long transfers that are
+// retried. Prune removes packs that no snapshot has come to reference.
 func (w *Writer) AbortKeepingPacks() error {
 	w.mu.Lock()
 	if !w.ended {

@@ -7,8 +7,8 @@ import "io"
 type SyncTarget interface {
 	io.ReaderAt
 	WriteTarget
-	// HasData reports whether [from, end) may contain non-zero bytes. It does not return where the data
-	// ends, because tmpfs would have to examine every page to find out.
+	// HasData reports whether [from, end) may contain non-zero bytes. It does not return where the
+	// data ends, because tmpfs would have to examine every page to find out.
 	HasData(from, end int64) (bool, error)
 }
 

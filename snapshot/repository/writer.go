@@ -38,8 +38,8 @@ func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *Writer {
 	return &Writer{r: r, ctx: ctx, parent: parent, packer: packer, lock: notice{Kind: noticeWriteLock, id: packer.writer.String()}}
 }
 
-// BeginSnapshot starts a snapshot. parent, which may be nil, supplies the unchanged ranges of the streams.
-// Cancelling ctx cancels the whole writer.
+// BeginSnapshot starts a snapshot. parent, which may be nil, supplies the unchanged ranges of the
+// streams. Cancelling ctx cancels the whole writer.
 func (r *Repository) BeginSnapshot(ctx context.Context, parent *Snapshot) (*Writer, error) {
 	w := r.newWriter(ctx, parent)
 	if err := r.putNotice(ctx, &w.lock); err != nil {

@@ -49,9 +49,9 @@ func (d *Disk) LastSavedView() string {
 // ByteRange is the byte range [Start, End).
 type ByteRange struct{ Start, End int64 }
 
-// ChangedSinceSavedView returns the ranges in which the disk may differ from the named View, which was saved as a
-// snapshot. The ranges are in ascending order. known is false if the changes since that View are
-// not tracked.
+// ChangedSinceSavedView returns the ranges in which the disk may differ from the named View, which
+// was saved as a snapshot. The ranges are in ascending order. known is false if the changes since
+// that View are not tracked.
 func (d *Disk) ChangedSinceSavedView(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -61,8 +61,9 @@ func (d *Disk) ChangedSinceSavedView(viewName string) (spans []ByteRange, known 
 	return d.spans(d.changes.sinceSaved), true
 }
 
-// ChangedSinceLatestView returns the ranges written since the point in time of the most recently opened View.
-// known is false if that View has another name, or if the changes since then are not tracked.
+// ChangedSinceLatestView returns the ranges written since the point in time of the most recently
+// opened View. known is false if that View has another name, or if the changes since then are not
+// tracked.
 func (d *Disk) ChangedSinceLatestView(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

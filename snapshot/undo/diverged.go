@@ -18,8 +18,8 @@ import (
 // the log together reconstruct the old disk, as long as every write is logged. The log has the same
 // format as the hold log in hold.go.
 
-// RetentionLogOptions configures a retention log, which saves the blocks that replication overwrites in a
-// former owner's disk.
+// RetentionLogOptions configures a retention log, which saves the blocks that replication
+// overwrites in a former owner's disk.
 type RetentionLogOptions struct {
 	Path string // a log created by CreateRetentionLog
 	// Limit is the size in bytes at which logging is abandoned. If it is 0, the log is unlimited,
@@ -186,8 +186,8 @@ func (v *RetentionLogReader) OldDiskSize() int64 { return v.disk.size }
 // Close closes the log.
 func (v *RetentionLogReader) Close() error { return v.log.file.Close() }
 
-// RestoreOldBlocks writes the retained blocks to image. If image is a copy of the replica, the copy must be
-// complete before the call, so that the log has every block that changed during the copy.
+// RestoreOldBlocks writes the retained blocks to image. If image is a copy of the replica, the copy
+// must be complete before the call, so that the log has every block that changed during the copy.
 func (v *RetentionLogReader) RestoreOldBlocks(image *os.File) error {
 	info, err := v.log.file.Stat()
 	if err != nil {

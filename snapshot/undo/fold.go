@@ -15,9 +15,9 @@ import (
 // segment that is being appended to, for recovery after a crash.
 const foldName = "fold"
 
-// MergeMarkers removes the markers between keep and before, except the newest marker. It merges their undo
-// records into the segment of marker keep, so that a rollback to keep remains possible. However
-// many markers are removed, their records take no more space than the size of the disk.
+// MergeMarkers removes the markers between keep and before, except the newest marker. It merges
+// their undo records into the segment of marker keep, so that a rollback to keep remains possible.
+// However many markers are removed, their records take no more space than the size of the disk.
 //
 // The merge does not block writes. If it is interrupted or fails, for example on a full disk, the
 // log stays valid and the call may be repeated. It does nothing if marker keep does not exist.

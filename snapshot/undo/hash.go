@@ -8,10 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ContentHash is a content hash: SHA-256 truncated to 128 bits. Two different chunks with the same hash
-// would silently stay out of sync, and guests control their disk content, so the hash must resist
-// deliberate collisions. With CPU SHA extensions it runs at 2 GB/s, faster than the disks and
-// links, and all-zero chunks are not hashed at all.
+// ContentHash is a content hash: SHA-256 truncated to 128 bits. Two different chunks with the same
+// hash would silently stay out of sync, and guests control their disk content, so the hash must
+// resist deliberate collisions. With CPU SHA extensions it runs at 2 GB/s, faster than the disks
+// and links, and all-zero chunks are not hashed at all.
 type ContentHash [16]byte
 
 // ChunkSize is the size of the chunks for which the all-zero hash is precomputed.

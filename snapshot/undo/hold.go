@@ -67,16 +67,16 @@ func createHold(files durable.Files, path string, diskSize int64) (*segment, err
 	return s, nil
 }
 
-// HasHeldContent reports whether an earlier content of the disk is preserved in a hold log, even a damaged
-// one.
+// HasHeldContent reports whether an earlier content of the disk is preserved in a hold log, even a
+// damaged one.
 func (d *Disk) HasHeldContent() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
 }
 
-// CheckHeldContent returns ErrMarker if no earlier content is preserved in a hold log, and ErrDamaged if
-// that log is known to be damaged. It does no I/O.
+// CheckHeldContent returns ErrMarker if no earlier content is preserved in a hold log, and
+// ErrDamaged if that log is known to be damaged. It does no I/O.
 func (d *Disk) CheckHeldContent() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -86,7 +86,8 @@ func (d *Disk) CheckHeldContent() error {
 	return d.held.damage
 }
 
-// HeldContentBytes returns the size of the log that preserves the held content, or 0 if there is none.
+// HeldContentBytes returns the size of the log that preserves the held content, or 0 if there is
+// none.
 func (d *Disk) HeldContentBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -97,8 +98,8 @@ func (d *Disk) HeldContentBytes() int64 {
 }
 
 // LogBeforeWrite saves the blocks that a write to the range will overwrite in the hold log and the
-// retention log, without syncing them. One SyncHeldContent call can then cover many ranges, and the writes
-// themselves need not wait for a sync. If the disk has neither log, both methods do nothing.
+// retention log, without syncing them. One SyncHeldContent call can then cover many ranges, and the
+// writes themselves need not wait for a sync. If the disk has neither log, both methods do nothing.
 func (d *Disk) LogBeforeWrite(off, length int64) error {
 	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
@@ -172,9 +173,9 @@ func (d *Disk) VerifyHeldContent() error {
 	return err
 }
 
-// RestoreHeldContent durably rolls the image back to the content that the hold log preserves. The log remains,
-// so the call can be repeated, even after a power loss, provided that nothing is written in
-// between. After ErrDamaged, or ErrMarker if there is no hold log, nothing has changed.
+// RestoreHeldContent durably rolls the image back to the content that the hold log preserves. The
+// log remains, so the call can be repeated, even after a power loss, provided that nothing is
+// written in between. After ErrDamaged, or ErrMarker if there is no hold log, nothing has changed.
 func (d *Disk) RestoreHeldContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
@@ -200,8 +201,8 @@ func (d *Disk) RestoreHeldContent() error {
 	return nil
 }
 
-// ReleaseHeldContent deletes the hold log, and with it the preserved content. The deletion is not synced:
-// after a crash, the log may reappear at the next Open with stale content. The caller must
+// ReleaseHeldContent deletes the hold log, and with it the preserved content. The deletion is not
+// synced: after a crash, the log may reappear at the next Open with stale content. The caller must
 // therefore record the release durably itself.
 func (d *Disk) ReleaseHeldContent() error {
 	d.syncMu.Lock()

@@ -112,8 +112,8 @@ func (d *Disk) LogBytes() int64 {
 	return used
 }
 
-// DropMarkersBefore removes the markers that are older than the given one. If no marker remains, nothing is
-// logged until the next marker is set.
+// DropMarkersBefore removes the markers that are older than the given one. If no marker remains,
+// nothing is logged until the next marker is set.
 func (d *Disk) DropMarkersBefore(marker uint64) error {
 	d.syncMu.Lock() // do not close a segment that is being synced
 	defer d.syncMu.Unlock()

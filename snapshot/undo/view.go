@@ -243,8 +243,8 @@ func (v *View) overlaysFor(p []byte, off int64) (pieces []overlay, err error) {
 	return pieces, nil
 }
 
-// NextDataRange returns the first range at or after from that may contain nonzero data, or io.EOF if there
-// is none.
+// NextDataRange returns the first range at or after from that may contain nonzero data, or io.EOF
+// if there is none.
 func (v *View) NextDataRange(from int64) (start, end int64, err error) {
 	if from >= v.size {
 		return 0, 0, io.EOF

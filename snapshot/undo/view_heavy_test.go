@@ -13,8 +13,8 @@ import (
 	"testing"
 )
 
-// readView reads a whole view, and checks that reading only the ranges reported by NextDataRange gives the
-// same content.
+// readView reads a whole view, and checks that reading only the ranges reported by NextDataRange
+// gives the same content.
 func readView(t *testing.T, v *View) []byte {
 	t.Helper()
 	all, some := make([]byte, v.Size()), make([]byte, v.Size())

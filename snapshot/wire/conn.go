@@ -251,8 +251,8 @@ func (c *Conn) Close() error {
 // RemoteAddr returns the peer's address.
 func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
-// UnframedConn returns the underlying byte stream, including any bytes read ahead, for a protocol that
-// continues without frames (HTTP between agents). Only Close may be called afterwards.
+// UnframedConn returns the underlying byte stream, including any bytes read ahead, for a protocol
+// that continues without frames (HTTP between agents). Only Close may be called afterwards.
 func (c *Conn) UnframedConn() net.Conn {
 	_ = c.raw.SetDeadline(time.Time{})
 	return &unframed{Conn: c.raw, in: c.in}

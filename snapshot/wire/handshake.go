@@ -45,8 +45,8 @@ type Welcome struct {
 	Node    string `msgpack:"node"`
 }
 
-// RefusedError is the response to a rejected Hello. Code is an API error code, so that a remote refusal
-// is reported like a local one.
+// RefusedError is the response to a rejected Hello. Code is an API error code, so that a remote
+// refusal is reported like a local one.
 type RefusedError struct {
 	Code    string `msgpack:"code"`
 	Message string `msgpack:"message"`
@@ -89,9 +89,9 @@ func ClientHandshake(c *Conn, hello Hello) (Welcome, error) {
 	return Welcome{}, fmt.Errorf("handshake: unexpected frame of kind %d: %w", kind, ErrMalformed)
 }
 
-// ServerHandshake performs the server side of the handshake. It validates the magic and the version itself,
-// and calls the check function to validate everything else. An error from that function is sent to
-// the peer as a refusal and is also returned.
+// ServerHandshake performs the server side of the handshake. It validates the magic and the version
+// itself, and calls the check function to validate everything else. An error from that function is
+// sent to the peer as a refusal and is also returned.
 func ServerHandshake(c *Conn, localNode string, check func(Hello) error) (Hello, error) {
 	kind, body, err := c.Receive()
 	if err != nil {

@@ -14,8 +14,8 @@ const maxDepth = 32
 // stack: an array or map with more elements than there are bytes left, or nesting beyond maxDepth.
 func checkShape(body []byte) error { return CheckElementCounts(body, math.MaxUint64) }
 
-// CheckElementCounts scans one msgpack value without decoding it. It rejects an array or map with more
-// elements than the given limit or than there are bytes left, and nesting beyond maxDepth. An
+// CheckElementCounts scans one msgpack value without decoding it. It rejects an array or map with
+// more elements than the given limit or than there are bytes left, and nesting beyond maxDepth. An
 // element of one byte can decode to a large struct, so the size of a frame alone does not limit the
 // decoder's memory.
 func CheckElementCounts(msgpackBody []byte, maxElements uint64) error {

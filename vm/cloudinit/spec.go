@@ -51,8 +51,8 @@ func (c *CloudInit) Normalized() *CloudInit {
 	return c
 }
 
-// WithRevisionBumpedIfChanged returns a copy of c with the revision of previous, plus one if any setting
-// differs. The new revision makes cloud-init apply the change.
+// WithRevisionBumpedIfChanged returns a copy of c with the revision of previous, plus one if any
+// setting differs. The new revision makes cloud-init apply the change.
 func (c *CloudInit) WithRevisionBumpedIfChanged(previous *CloudInit) *CloudInit {
 	if c == nil || previous == nil {
 		return c
@@ -64,9 +64,9 @@ func (c *CloudInit) WithRevisionBumpedIfChanged(previous *CloudInit) *CloudInit 
 	return c
 }
 
-// ForClonedGuest returns the configuration for a guest that is cloned from this one: without addresses,
-// gateway, DNS servers and revision. cloud-init sees a new instance, and the addresses stay with
-// the original guest.
+// ForClonedGuest returns the configuration for a guest that is cloned from this one: without
+// addresses, gateway, DNS servers and revision. cloud-init sees a new instance, and the addresses
+// stay with the original guest.
 func (c *CloudInit) ForClonedGuest() *CloudInit {
 	if c = c.Clone(); c != nil {
 		c.IP, c.Gateway, c.DNS, c.Revision = nil, "", nil, 0

@@ -200,8 +200,8 @@ func (s *SourceBundle) findDescription() error {
 // isAppleDouble reports whether name is one of the "._" files that macOS puts next to other files.
 func isAppleDouble(name string) bool { return strings.HasPrefix(path.Base(name), "._") }
 
-// ReadVMDescription returns the filename and text of the guest's description, such as an OVF or VMX file.
-// The filename is empty if the bundle is just a disk.
+// ReadVMDescription returns the filename and text of the guest's description, such as an OVF or VMX
+// file. The filename is empty if the bundle is just a disk.
 func (s *SourceBundle) ReadVMDescription() (name string, text []byte, err error) {
 	if s.description == "" {
 		return "", nil, nil

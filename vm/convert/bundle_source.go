@@ -83,7 +83,8 @@ func (m member) file() (disk.File, error) {
 	return file, err
 }
 
-// bundleFinder is a disk.ReferenceFinder that confines the references in an image to the files of a SourceBundle.
+// bundleFinder is a disk.ReferenceFinder that confines the references in an image to the files of a
+// SourceBundle.
 type bundleFinder struct{ *SourceBundle }
 
 // FindBacking looks for a backing file next to the overlay first, and then like any file in a

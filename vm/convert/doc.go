@@ -3,16 +3,16 @@
 //
 // # VM descriptions
 //
-// ParseVMDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a SourceGuest.
-// The parsers open no files and know nothing about this host. Invariants:
+// ParseVMDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a
+// SourceGuest. The parsers open no files and know nothing about this host. Invariants:
 //   - Features that cannot be imported are listed in SourceGuest.Omitted for the user.
 //   - Parsing uses memory linear in the size of the description, which is limited.
 //
 // # Source files
 //
-// A SourceBundle locates the description, disks and manifest of a guest in a directory, in a tar or zip
-// archive (compressed or not), or as a single disk. Disks are read in place; only compressed data
-// is unpacked, into a directory chosen by the caller. Invariants:
+// A SourceBundle locates the description, disks and manifest of a guest in a directory, in a tar or
+// zip archive (compressed or not), or as a single disk. Disks are read in place; only compressed
+// data is unpacked, into a directory chosen by the caller. Invariants:
 //   - No filename or symlink in a description or image leads outside the directory or archive,
 //     except into a directory that the user has named.
 //   - The data read into memory is limited, whatever an archive claims.
@@ -32,8 +32,8 @@
 //
 // # Tuning
 //
-// GuestTuningScript returns a script that runs inside an imported Linux guest and adapts it to its new
-// virtual hardware. The script is idempotent and keeps a copy of each file that it changes.
+// GuestTuningScript returns a script that runs inside an imported Linux guest and adapts it to its
+// new virtual hardware. The script is idempotent and keeps a copy of each file that it changes.
 //
 // # Export
 //

@@ -137,10 +137,10 @@ func ParseSelectedGuest(filename string, data []byte, nameOrID string) (g Source
 	return g, nil
 }
 
-// CanUseVirtioDisk reports whether the guest can be expected to have the driver to find the given disk on
-// a virtio bus. format is the disk's image format. A Linux guest that comes from QEMU normally has
-// the driver. The initramfs of a guest from another hypervisor may hold only the drivers for the
-// old machine.
+// CanUseVirtioDisk reports whether the guest can be expected to have the driver to find the given
+// disk on a virtio bus. format is the disk's image format. A Linux guest that comes from QEMU
+// normally has the driver. The initramfs of a guest from another hypervisor may hold only the
+// drivers for the old machine.
 func (g SourceGuest) CanUseVirtioDisk(diskIndex int, format string) bool {
 	bus := ""
 	if diskIndex < len(g.Disks) {
@@ -160,8 +160,8 @@ func (g SourceGuest) IsWindows() bool {
 
 var invalidNameChars = regexp.MustCompile(`[^a-z0-9.-]+`)
 
-// SanitizeGuestName converts a name from another hypervisor into a valid guest name. The result may be
-// empty.
+// SanitizeGuestName converts a name from another hypervisor into a valid guest name. The result may
+// be empty.
 func SanitizeGuestName(name string) string {
 	name = strings.NewReplacer("ä", "ae", "ö", "oe", "ü", "ue", "ß", "ss", "é", "e", "è", "e", "..", ".").Replace(strings.ToLower(name))
 	name = strings.Trim(invalidNameChars.ReplaceAllString(name, "-"), "-.")

@@ -79,14 +79,14 @@ type IncrementalDiskCopy struct {
 	sums []blockSum // checksums of the blocks copied so far; nil before the first pass
 }
 
-// NewIncrementalDiskCopy prepares the incremental copy of disk to target, which must be of the same size and
-// zeroed.
+// NewIncrementalDiskCopy prepares the incremental copy of disk to target, which must be of the same
+// size and zeroed.
 func NewIncrementalDiskCopy(disk PhysicalDisk, target io.WriterAt) *IncrementalDiskCopy {
 	return &IncrementalDiskCopy{disk: disk, to: target}
 }
 
-// CopyChangedBlocks copies the blocks that differ from the local copy, and returns the number of bytes
-// copied. onProgress receives the approximate offset reached and the bytes copied so far.
+// CopyChangedBlocks copies the blocks that differ from the local copy, and returns the number of
+// bytes copied. onProgress receives the approximate offset reached and the bytes copied so far.
 func (c *P2VClient) CopyChangedBlocks(diskCopy *IncrementalDiskCopy, onProgress func(at, bytes int64)) (bytes int64, err error) {
 	if err := c.sendRequest(p2vRequest{Do: opSend, Disk: diskCopy.disk.Path, Sums: len(diskCopy.sums)}, diskCopy.sums); err != nil {
 		return 0, err

@@ -9,8 +9,8 @@ import (
 //go:embed tune.sh
 var tuneScript string
 
-// GuestTuningScript returns the shell script that adapts an imported Linux guest. It must run as root in
-// the guest. With dryRun it changes nothing.
+// GuestTuningScript returns the shell script that adapts an imported Linux guest. It must run as
+// root in the guest. With dryRun it changes nothing.
 func GuestTuningScript(dryRun bool) string {
 	if dryRun {
 		return "dry=1\n" + tuneScript
@@ -26,7 +26,8 @@ type Step struct {
 	Text  string `json:"text"`
 }
 
-// ParseGuestTuningOutput extracts the step results from the output of the script that GuestTuningScript returns.
+// ParseGuestTuningOutput extracts the step results from the output of the script that
+// GuestTuningScript returns.
 func ParseGuestTuningOutput(output string) []Step {
 	steps := []Step{}
 	for line := range strings.Lines(output) {

@@ -100,8 +100,8 @@ func hasValidMD5(head []byte, at int) bool {
 	return bytes.Equal(got[:], want)
 }
 
-// RestoreDisks writes the disks of the backup to zeroed targets. targetFor returns the target for a disk
-// name, or nil to skip that disk. onProgress receives the total bytes written.
+// RestoreDisks writes the disks of the backup to zeroed targets. targetFor returns the target for a
+// disk name, or nil to skip that disk. onProgress receives the total bytes written.
 func (b *VMAReader) RestoreDisks(ctx context.Context, targetFor func(name string) io.WriterAt, onProgress func(bytes int64)) error {
 	type target struct {
 		io.WriterAt

@@ -16,8 +16,8 @@ import (
 // SparseReader is a disk that can report where its data is.
 type SparseReader interface {
 	io.ReaderAt
-	// NextDataRange returns the first range at or after from that may hold nonzero bytes, or io.EOF if there
-	// is none.
+	// NextDataRange returns the first range at or after from that may hold nonzero bytes, or io.EOF
+	// if there is none.
 	NextDataRange(from int64) (start, end int64, err error)
 }
 

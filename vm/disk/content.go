@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 )
 
-// ReadContents returns the guest-visible contents of a small disk, which must not be written meanwhile.
-// scratchDir is a directory private to the caller.
+// ReadContents returns the guest-visible contents of a small disk, which must not be written
+// meanwhile. scratchDir is a directory private to the caller.
 func (t QEMUImg) ReadContents(ctx context.Context, path, format, scratchDir string) ([]byte, error) {
 	if format == "raw" {
 		return os.ReadFile(path)

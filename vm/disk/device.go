@@ -34,8 +34,8 @@ type HostBlockDevice struct {
 	file     *os.File
 }
 
-// OpenHostBlockDevice opens an unused whole disk exclusively. Until Close, the kernel lets nobody else mount
-// it, swap to it or stack another device on it.
+// OpenHostBlockDevice opens an unused whole disk exclusively. Until Close, the kernel lets nobody
+// else mount it, swap to it or stack another device on it.
 func OpenHostBlockDevice(ctx context.Context, path string) (d *HostBlockDevice, err error) {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {

@@ -12,10 +12,10 @@
 //
 // # Untrusted images
 //
-// InspectImage and ResolveSource validate the images that disks are created from. Every image is untrusted, so
-// this package parses its header instead of letting qemu-img open it. Converter then runs qemu-img
-// under a memory limit to import or export the data, and HostBlockDevice writes to a block device of the
-// host. Invariants:
+// InspectImage and ResolveSource validate the images that disks are created from. Every image is
+// untrusted, so this package parses its header instead of letting qemu-img open it. Converter then
+// runs qemu-img under a memory limit to import or export the data, and HostBlockDevice writes to a
+// block device of the host. Invariants:
 //   - An accepted image consists only of existing regular files on this host. Protocols, json:
 //     filenames and devices are rejected.
 //   - A downloaded image refers to no other file.
@@ -24,8 +24,8 @@
 //
 // # Image library
 //
-// ImageLibrary caches downloaded images so that many guests can share one download. It does not validate
-// their contents; InspectImage does. Invariants:
+// ImageLibrary caches downloaded images so that many guests can share one download. It does not
+// validate their contents; InspectImage does. Invariants:
 //   - A listed image is complete: it has the length that the server announced, and matches its
 //     checksum if one is known.
 //   - A download interrupted by a broken connection or a killed agent is resumed, unless the remote

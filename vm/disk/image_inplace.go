@@ -7,9 +7,9 @@ import (
 	"slices"
 )
 
-// InspectExistingDisk measures an existing disk that a guest will use directly, without a copy. It fails
-// only for a downloaded image that refers to other files, or an overlay of such an image. Any other
-// problem is reported when the guest starts.
+// InspectExistingDisk measures an existing disk that a guest will use directly, without a copy. It
+// fails only for a downloaded image that refers to other files, or an overlay of such an image. Any
+// other problem is reported when the guest starts.
 func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string) (Image, error) {
 	image := Image{Path: path, Format: format}
 	if _, err := Stat(path); err != nil {

@@ -12,16 +12,17 @@ var ErrDownloadedReference = errors.New("a downloaded image may not refer to oth
 // maxChainDepth limits the length of a backing chain.
 const maxChainDepth = 64
 
-// ReferenceFinder maps the filenames in an image header to files, and rejects those that may not be read.
+// ReferenceFinder maps the filenames in an image header to files, and rejects those that may not be
+// read.
 type ReferenceFinder interface {
 	FindExtent(of File, name string) (File, error)
 	FindBacking(of File, name string) (File, error)
 }
 
-// ResolveSource finds every file of an image by parsing headers; it runs no external program. Pass format
-// "raw" for a file that must not be probed because its guest may have written anything to it. If a
-// VM description defines the backing chain instead of the image, pass the chain as parents, nearest
-// first.
+// ResolveSource finds every file of an image by parsing headers; it runs no external program. Pass
+// format "raw" for a file that must not be probed because its guest may have written anything to
+// it. If a VM description defines the backing chain instead of the image, pass the chain as
+// parents, nearest first.
 func ResolveSource(file File, format string, parents []File, finder ReferenceFinder) (SourceImage, error) {
 	source, _, err := resolve(file, format, parents, finder, 0)
 	if err == nil && len(source.Extents) == 1 && source.Backing == nil {

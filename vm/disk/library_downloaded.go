@@ -5,9 +5,9 @@ import (
 	"path/filepath"
 )
 
-// IsLibraryDownload reports whether a file was downloaded by an ImageLibrary, whichever path or symlink names
-// it. It looks for the library's metadata files next to the file, which move with the state
-// directory.
+// IsLibraryDownload reports whether a file was downloaded by an ImageLibrary, whichever path or
+// symlink names it. It looks for the library's metadata files next to the file, which move with the
+// state directory.
 func IsLibraryDownload(path string) bool {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {

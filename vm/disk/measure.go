@@ -6,7 +6,8 @@ import (
 	"fmt"
 )
 
-// MeasureCopyBytes estimates how many bytes a sparse copy of an image takes, including its backing files.
+// MeasureCopyBytes estimates how many bytes a sparse copy of an image takes, including its backing
+// files.
 func (t QEMUImg) MeasureCopyBytes(ctx context.Context, path string, info Info) (int64, error) {
 	// Measure a qcow2 copy, because for a raw copy qemu-img reports the full virtual size.
 	output, _, err := t.run(ctx, "measure", "-U", "--output=json", "-f", info.Format, "-O", "qcow2", "file:"+path)

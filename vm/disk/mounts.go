@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// MissingFstabMount returns the mount point that /etc/fstab lists for path, if that file system is not
-// mounted. Otherwise it returns "".
+// MissingFstabMount returns the mount point that /etc/fstab lists for path, if that file system is
+// not mounted. Otherwise it returns "".
 func MissingFstabMount(path string) string {
 	fstab, err := os.ReadFile("/etc/fstab")
 	if err != nil {

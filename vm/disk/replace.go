@@ -37,9 +37,9 @@ func FollowSymlinks(path string) string {
 	return path
 }
 
-// SizeAndMtimeStamp returns a file's size and modification time as a string, which changes when the file
-// is written, or "" if stat fails. Unlike InodeChangeStamp, the string survives renames, new hard links
-// and permission changes.
+// SizeAndMtimeStamp returns a file's size and modification time as a string, which changes when the
+// file is written, or "" if stat fails. Unlike InodeChangeStamp, the string survives renames, new
+// hard links and permission changes.
 func SizeAndMtimeStamp(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -65,8 +65,8 @@ func UnusedPath(path string) string {
 	}
 }
 
-// DurableRenameNoReplace atomically and durably renames a file or directory. It fails with os.ErrExist if the new
-// name is taken.
+// DurableRenameNoReplace atomically and durably renames a file or directory. It fails with
+// os.ErrExist if the new name is taken.
 func DurableRenameNoReplace(from, to string) error {
 	switch err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE); {
 	case errors.Is(err, unix.EEXIST):

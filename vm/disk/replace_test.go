@@ -36,8 +36,8 @@ func TestReplaceCanBeRepeated(t *testing.T) {
 	}
 }
 
-// TestRenameRefusesATakenName checks that DurableRenameNoReplace and its fallback replace neither a file, nor a
-// dangling link, nor an empty directory.
+// TestRenameRefusesATakenName checks that DurableRenameNoReplace and its fallback replace neither a
+// file, nor a dangling link, nor an empty directory.
 func TestRenameRefusesATakenName(t *testing.T) {
 	for name, rename := range map[string]func(from, to string) error{"Rename": DurableRenameNoReplace, "fallback": renameIfAbsent} {
 		t.Run(name, func(t *testing.T) {

@@ -10,8 +10,9 @@ import (
 // ErrReserve means that writing more would take the free space that running guests need.
 var ErrReserve = errors.New("not enough free space")
 
-// CheckFreeSpaceReserve fails if writing the given number of bytes at path would use the free space that is
-// reserved for running guests. The reserve is 2 GiB or 2% of the file system, whichever is smaller.
+// CheckFreeSpaceReserve fails if writing the given number of bytes at path would use the free space
+// that is reserved for running guests. The reserve is 2 GiB or 2% of the file system, whichever is
+// smaller.
 func CheckFreeSpaceReserve(path string, bytesToWrite int64) error {
 	free, total, err := FileSystemSpace(path)
 	if reserve := min(total/50, 2<<30); err == nil && free-bytesToWrite < reserve {
@@ -24,8 +25,8 @@ func CheckFreeSpaceReserve(path string, bytesToWrite int64) error {
 // fast disk uses up only a small part of the guests' reserve in between.
 const reservePollInterval = 10 * time.Millisecond
 
-// withFreeSpaceReserve runs write, and cancels it when the free space at path falls below what is reserved
-// for running guests.
+// withFreeSpaceReserve runs write, and cancels it when the free space at path falls below what is
+// reserved for running guests.
 func withFreeSpaceReserve(ctx context.Context, path string, write func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})

@@ -69,8 +69,8 @@ type VMDKExtent struct {
 	Sectors, Start int64  // Start is the first sector in a FLAT file
 }
 
-// SourceImage is an untrusted image together with every file it consists of. qemu-img is given all the
-// files and their formats explicitly, so it probes nothing and follows no filename found in an
+// SourceImage is an untrusted image together with every file it consists of. qemu-img is given all
+// the files and their formats explicitly, so it probes nothing and follows no filename found in an
 // image.
 type SourceImage struct {
 	File

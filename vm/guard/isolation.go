@@ -1,7 +1,7 @@
 package guard
 
-// IsolationPolicy selects whether the guard freezes or kills a guest whose lease expires. Either way, the
-// guest stops executing.
+// IsolationPolicy selects whether the guard freezes or kills a guest whose lease expires. Either
+// way, the guest stops executing.
 type IsolationPolicy string
 
 // Policies for a guest whose lease expires.

@@ -74,9 +74,10 @@ func JailUIDOfProcess(pid int) int {
 	return user
 }
 
-// StartProcess builds the jail, adds its credentials and capabilities to attr, and calls start, which must
-// spawn the process with attr. The caller must stay locked to its OS thread permanently, because
-// the thread keeps the seccomp filter. If the error is ErrJailUnsupported, start was not called.
+// StartProcess builds the jail, adds its credentials and capabilities to attr, and calls start,
+// which must spawn the process with attr. The caller must stay locked to its OS thread permanently,
+// because the thread keeps the seccomp filter. If the error is ErrJailUnsupported, start was not
+// called.
 func (j *Jail) StartProcess(attr *syscall.SysProcAttr, start func() error) (err error) {
 	if err := j.grantAccess(); err != nil {
 		return jailSetupError(err)

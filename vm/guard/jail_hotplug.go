@@ -180,9 +180,9 @@ func runInMountNamespace(mounts, root *os.File, f func() error) (err error) {
 	return f()
 }
 
-// ExposeFileToProcess returns a path without spaces from which process pid can read a small file. The path
-// is valid while file stays open. A jailed process cannot reach file, so content is copied into its
-// jail instead.
+// ExposeFileToProcess returns a path without spaces from which process pid can read a small file.
+// The path is valid while file stays open. A jailed process cannot reach file, so content is copied
+// into its jail instead.
 func ExposeFileToProcess(pid int, file *os.File, fileContent []byte) (name string, err error) {
 	if JailUIDOfProcess(pid) == 0 {
 		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd()), nil

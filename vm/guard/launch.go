@@ -19,15 +19,15 @@ type GuestIdentity struct {
 	UUID string `json:"uuid"`
 }
 
-// ProcessPriorities are process settings that the guard applies to QEMU. A nil field keeps the inherited
-// value.
+// ProcessPriorities are process settings that the guard applies to QEMU. A nil field keeps the
+// inherited value.
 type ProcessPriorities struct {
 	OOMScoreAdj *int `json:"oom_score_adj,omitempty"` // -1000 to 1000
 	Nice        *int `json:"nice,omitempty"`          // -20 to 19
 }
 
-// LaunchConfig is the configuration of a guard. It is stored in a file with mode 0600, because arguments
-// may contain secrets. A restarted agent reads the file to reattach to the guard.
+// LaunchConfig is the configuration of a guard. It is stored in a file with mode 0600, because
+// arguments may contain secrets. A restarted agent reads the file to reattach to the guard.
 type LaunchConfig struct {
 	ID    string        `json:"id"` // unique per start; Start generates one if empty
 	Guest GuestIdentity `json:"guest"`

@@ -13,10 +13,10 @@ import (
 	"time"
 )
 
-// ActivityLogSentinel configures the guard to delete File when the agent disconnects from Socket. File is the
-// activity log, in which the agent records the recently written disk extents, as in DRBD. Without
-// an agent, QEMU's writes proceed unrecorded, so the log must be deleted before a resync can rely
-// on it.
+// ActivityLogSentinel configures the guard to delete File when the agent disconnects from Socket.
+// File is the activity log, in which the agent records the recently written disk extents, as in
+// DRBD. Without an agent, QEMU's writes proceed unrecorded, so the log must be deleted before a
+// resync can rely on it.
 type ActivityLogSentinel struct {
 	Socket string `json:"socket"`
 	File   string `json:"file"`
@@ -91,9 +91,9 @@ func removeDurably(path string) error {
 // the agent disconnects.
 var ErrNoSentinel = errors.New("the guest was started by an earlier version of vmctl")
 
-// ConnectActivityLogSentinel connects to the socket on which a guard watches for the agent's exit. The caller
-// may create the activity log only while the connection is open. The guard deletes the log after
-// the connection closes.
+// ConnectActivityLogSentinel connects to the socket on which a guard watches for the agent's exit.
+// The caller may create the activity log only while the connection is open. The guard deletes the
+// log after the connection closes.
 func ConnectActivityLogSentinel(ctx context.Context, socket string) (io.Closer, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -27,8 +27,8 @@ func (s *SetsidLauncher) Launch(_ context.Context, exe, configPath string, launc
 	return s.StartDetached(launch.LogPath, exe, "guard", configPath)
 }
 
-// StartDetached starts exe in a new session and appends its output to logPath. gone is closed when the
-// process has exited.
+// StartDetached starts exe in a new session and appends its output to logPath. gone is closed when
+// the process has exited.
 func (s *SetsidLauncher) StartDetached(logPath, exe string, args ...string) (gone <-chan struct{}, err error) {
 	log, err := os.OpenFile(logPath, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
@@ -57,6 +57,6 @@ func (s *SetsidLauncher) StartDetached(logPath, exe string, args ...string) (gon
 	return exited, nil
 }
 
-// WaitForChildren blocks until all guards started by s, and therefore their guests, have exited. An agent that
-// leaves its guests running must not call it.
+// WaitForChildren blocks until all guards started by s, and therefore their guests, have exited. An
+// agent that leaves its guests running must not call it.
 func (s *SetsidLauncher) WaitForChildren() { s.children.Wait() }

@@ -77,10 +77,10 @@ func (d *AccelDetector) LatestResult() AccelResult {
 	return d.result
 }
 
-// WaitForResult returns the latest result. If the result is inconclusive, the call first waits up to timeout
-// for ProbeUntilConclusive, which must be running, to resolve it. The call does not wait once a
-// probe with the longest timeout has been inconclusive. If the last probe failed for a transient
-// reason, the call first probes KVM again.
+// WaitForResult returns the latest result. If the result is inconclusive, the call first waits up
+// to timeout for ProbeUntilConclusive, which must be running, to resolve it. The call does not wait
+// once a probe with the longest timeout has been inconclusive. If the last probe failed for a
+// transient reason, the call first probes KVM again.
 func (d *AccelDetector) WaitForResult(ctx context.Context, timeout time.Duration) AccelResult {
 	if d.LatestResult().Passing {
 		if err := d.probeAndCache(ctx, quickProbeTimeout); err != nil && ctx.Err() == nil {
@@ -101,9 +101,9 @@ func (d *AccelDetector) WaitForResult(ctx context.Context, timeout time.Duration
 	return d.LatestResult()
 }
 
-// ProbeUntilConclusive probes KVM until the result is neither inconclusive nor a transient failure, or ctx ends. The
-// probe timeout grows while the result is inconclusive. The backoff between probes grows to ten
-// minutes, and is skipped while a caller is waiting for the result.
+// ProbeUntilConclusive probes KVM until the result is neither inconclusive nor a transient failure,
+// or ctx ends. The probe timeout grows while the result is inconclusive. The backoff between probes
+// grows to ten minutes, and is skipped while a caller is waiting for the result.
 func (d *AccelDetector) ProbeUntilConclusive(ctx context.Context) {
 	const maxBackoff = 10 * time.Minute
 	timeout, backoff := quickProbeTimeout, quickProbeTimeout

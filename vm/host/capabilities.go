@@ -42,8 +42,8 @@ func (c QEMUCapabilities) CPUSupportFor(accel string) CPUSupport {
 	return c.TCG
 }
 
-// IsMachineTypeAtLeast reports whether a machine type has at least the version minQEMUVersion or, if it
-// is a RHEL machine type, minRHELVersion.
+// IsMachineTypeAtLeast reports whether a machine type has at least the version minQEMUVersion or,
+// if it is a RHEL machine type, minRHELVersion.
 func IsMachineTypeAtLeast(machineType, minQEMUVersion, minRHELVersion string) bool {
 	if strings.HasPrefix(machineType, "pc-q35-rhel") {
 		return newerFirst(machineType, "pc-q35-rhel"+minRHELVersion) <= 0
@@ -78,9 +78,9 @@ const (
 	qemuProbeRetryInterval = 5 * time.Second  // after a failed probe
 )
 
-// ProbeIfChanged returns the capabilities of the currently installed QEMU, and probes the binary if it has
-// changed. On error the result may be partial, and a later call probes again, because an upgrade
-// may be in progress.
+// ProbeIfChanged returns the capabilities of the currently installed QEMU, and probes the binary if
+// it has changed. On error the result may be partial, and a later call probes again, because an
+// upgrade may be in progress.
 func (p *QEMUProber) ProbeIfChanged() (QEMUCapabilities, error) {
 	if p == nil {
 		return QEMUCapabilities{}, nil
@@ -120,8 +120,8 @@ func (p *QEMUProber) Cached() QEMUCapabilities {
 	return p.cached
 }
 
-// RefreshPeriodically refreshes the cached capabilities periodically until ctx ends, so that they reflect QEMU
-// upgrades.
+// RefreshPeriodically refreshes the cached capabilities periodically until ctx ends, so that they
+// reflect QEMU upgrades.
 func (p *QEMUProber) RefreshPeriodically(ctx context.Context) {
 	const interval = 10 * time.Second
 	timer := time.NewTimer(0)

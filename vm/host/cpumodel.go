@@ -63,8 +63,8 @@ type CPUSupport struct {
 // IsReported reports whether the host has reported its features.
 func (s CPUSupport) IsReported() bool { return s.Vendor != "" }
 
-// HighestPSABILevel returns the name of the highest x86-64 level that the host fully supports, such as
-// "x86-64-v3".
+// HighestPSABILevel returns the name of the highest x86-64 level that the host fully supports, such
+// as "x86-64-v3".
 func (s CPUSupport) HighestPSABILevel() string {
 	return cpuLevels[highestLevel(len(cpuLevels)-1, s.has)].name
 }
@@ -95,8 +95,8 @@ func (t ClusterCPUs) allSupport(feature string) bool {
 	return t.AllReported() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
 }
 
-// ExpandModel turns "", AutoCPU or a level name such as x86-64-v3 into a QEMU CPU model, and keeps any
-// flags that follow the name. It returns any other model unchanged.
+// ExpandModel turns "", AutoCPU or a level name such as x86-64-v3 into a QEMU CPU model, and keeps
+// any flags that follow the name. It returns any other model unchanged.
 func (t ClusterCPUs) ExpandModel(model string) string {
 	name, flags, _ := strings.Cut(model, ",")
 	name, withAES := strings.CutSuffix(strings.ToLower(name), "-aes") // Proxmox's spelling
@@ -177,8 +177,8 @@ func parseCPUFlags(model string) (features, others []string, ok bool) {
 	return features, others, parts[0] == baseCPUModel
 }
 
-// MissingFeatures returns the features of the model's x86-64 level that the host lacks. It returns nil if
-// the host's features are unknown, or if the model was not produced by ExpandModel.
+// MissingFeatures returns the features of the model's x86-64 level that the host lacks. It returns
+// nil if the host's features are unknown, or if the model was not produced by ExpandModel.
 func (s CPUSupport) MissingFeatures(model string) (missing []string) {
 	features, _, ok := parseCPUFlags(model)
 	if !ok || !s.IsReported() {
@@ -224,10 +224,10 @@ const (
 	hyperVTimers = ",hv-vpindex,hv-runtime,hv-synic,hv-stimer,hv-ipi"
 )
 
-// AddHyperVFlags adds the Hyper-V enlightenments to a model, unless the user has set any. The synthetic
-// timers need Hyper-V's synthetic interrupt controller (SynIC), whose pages older vmctl releases
-// cannot restore. Those releases report no CPU features either, so the timers are added only if all
-// hosts have reported theirs.
+// AddHyperVFlags adds the Hyper-V enlightenments to a model, unless the user has set any. The
+// synthetic timers need Hyper-V's synthetic interrupt controller (SynIC), whose pages older vmctl
+// releases cannot restore. Those releases report no CPU features either, so the timers are added
+// only if all hosts have reported theirs.
 func (t ClusterCPUs) AddHyperVFlags(model string) string {
 	switch {
 	case HasHyperVFlags(model):

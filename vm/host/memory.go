@@ -12,8 +12,8 @@ import (
 // KernelFiles reads the kernel's /proc and /sys files below Root. The zero value reads this host.
 type KernelFiles struct{ Root string }
 
-// AvailableMemoryBytes returns how many bytes can still be allocated, taking cgroup limits into account.
-// The result is never negative.
+// AvailableMemoryBytes returns how many bytes can still be allocated, taking cgroup limits into
+// account. The result is never negative.
 func (s KernelFiles) AvailableMemoryBytes() (int64, error) {
 	data, err := os.ReadFile(s.path("/proc/meminfo"))
 	if err != nil {

@@ -64,8 +64,8 @@ type RAMCopy struct {
 // ReservedBytes returns the number of bytes that the budget keeps free.
 func (b *RAMCopyBudget) ReservedBytes() int64 { return b.reserve }
 
-// UpdateAndPickVictim records the available memory. If memory is short, it returns the copy that the caller must
-// evict: the largest, because that frees the most.
+// UpdateAndPickVictim records the available memory. If memory is short, it returns the copy that
+// the caller must evict: the largest, because that frees the most.
 func (b *RAMCopyBudget) UpdateAndPickVictim(now time.Time, availableBytes int64, copies []RAMCopy) (victim RAMCopy, evict bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

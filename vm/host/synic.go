@@ -26,22 +26,22 @@ const (
 // synicBlock matches QEMU's names for the RAM blocks of a SynIC.
 var synicBlock = regexp.MustCompile(`^synic-[0-9]+-(msg|event)-page$`)
 
-// IsSynICRAMBlock reports whether a QEMU RAM block belongs to Hyper-V's synthetic interrupt controller
-// (SynIC).
+// IsSynICRAMBlock reports whether a QEMU RAM block belongs to Hyper-V's synthetic interrupt
+// controller (SynIC).
 func IsSynICRAMBlock(name string) bool { return synicBlock.MatchString(name) }
 
-// SynICPageReader reads the message and event pages of Hyper-V's synthetic interrupt controller. QEMU keeps
-// them in separate RAM blocks, which are in neither the guest's RAM file nor the device state.
-// Without them a resumed Windows guest would lose a pending timer message. The zero value is ready
-// to use.
+// SynICPageReader reads the message and event pages of Hyper-V's synthetic interrupt controller.
+// QEMU keeps them in separate RAM blocks, which are in neither the guest's RAM file nor the device
+// state. Without them a resumed Windows guest would lose a pending timer message. The zero value is
+// ready to use.
 type SynICPageReader struct {
 	process *os.File
 	mapped  []int64          // guest physical addresses of the pages at the last ReadPages
 	blocks  map[string]int64 // host virtual addresses in QEMU, by RAM block name
 }
 
-// ReadPages returns the contents of the SynIC pages that the guest has mapped, by the name of their RAM
-// block. The guest must not have run since deviceState was saved.
+// ReadPages returns the contents of the SynIC pages that the guest has mapped, by the name of their
+// RAM block. The guest must not have run since deviceState was saved.
 func (s *SynICPageReader) ReadPages(ctx context.Context, monitor qmp.Executor, qemuPID int, deviceState []byte) (map[string][]byte, error) {
 	if mapped := synicAddresses(deviceState); !slices.Equal(mapped, s.mapped) {
 		if err := s.locate(ctx, monitor, qemuPID, mapped); err != nil {

@@ -75,8 +75,8 @@ func NewConnTracker(config ConnTrackerConfig) *ConnTracker {
 	return w
 }
 
-// EncodedConnections returns the encoded open connections, for the host that may resume the guest. The result
-// changes only when a connection opens or closes. A nil tracker returns nil.
+// EncodedConnections returns the encoded open connections, for the host that may resume the guest.
+// The result changes only when a connection opens or closes. A nil tracker returns nil.
 func (w *ConnTracker) EncodedConnections() (encoded []byte) {
 	if w == nil {
 		return nil

@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FirewallUnblockAdvice returns instructions for unblocking a bridge that BridgesBlockedByFirewall reports.
+// FirewallUnblockAdvice returns instructions for unblocking a bridge that BridgesBlockedByFirewall
+// reports.
 func FirewallUnblockAdvice(bridge string) string {
 	return fmt.Sprintf("allow the traffic at every boot, for example with `iptables -I FORWARD -i %s -o %[1]s -j ACCEPT`", bridge)
 }
@@ -22,8 +23,8 @@ func FirewallUnblockAdvice(bridge string) string {
 // bridgeNFCallPath is the sysctl that makes bridged traffic pass through the host's firewall.
 const bridgeNFCallPath = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 
-// BridgesBlockedByFirewall returns the bridges across which the host's firewall drops every new connection.
-// Only private networks and bridges with a port other than a tap are considered.
+// BridgesBlockedByFirewall returns the bridges across which the host's firewall drops every new
+// connection. Only private networks and bridges with a port other than a tap are considered.
 //
 // A bridge is blocked if br_netfilter is active, the forward policy is drop, and no rule might
 // accept a new connection. Docker and ufw leave hosts in this state. Rules are inspected, not

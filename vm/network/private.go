@@ -36,16 +36,16 @@ func PrivateNetworkOf(bridge string) string {
 	return strings.TrimPrefix(bridge, privatePrefix)
 }
 
-// SanitizePrivateNetworkName derives a private network name from a string of lower-case letters, digits,
-// dots and hyphens.
+// SanitizePrivateNetworkName derives a private network name from a string of lower-case letters,
+// digits, dots and hyphens.
 func SanitizePrivateNetworkName(name string) string {
 	return cmp.Or(strings.ReplaceAll(name[:min(len(name), 11)], ".", "-"), "apart")
 }
 
 func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePrefix) }
 
-// CheckPrivateNetwork validates the network and bridge options of a NIC. networkName is empty if the NIC
-// is not on a private network.
+// CheckPrivateNetwork validates the network and bridge options of a NIC. networkName is empty if
+// the NIC is not on a private network.
 func CheckPrivateNetwork(networkName, bridge string) error {
 	switch {
 	case networkName == "" && isPrivate(bridge):
@@ -80,9 +80,9 @@ func disableIPv6(port string) {
 	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+port+"/disable_ipv6", []byte("1"), 0) // the kernel may lack IPv6
 }
 
-// OpenPrivateNetworkTap adds a tap to a private network's bridge, through which the caller exchanges frames
-// with the other host. The tap exists until the file is closed. Each Read or Write transfers one
-// frame.
+// OpenPrivateNetworkTap adds a tap to a private network's bridge, through which the caller
+// exchanges frames with the other host. The tap exists until the file is closed. Each Read or Write
+// transfers one frame.
 func OpenPrivateNetworkTap(networkName string) (*os.File, error) {
 	bridge, err := ensurePrivateBridge(PrivateBridgeName(networkName))
 	if err != nil {

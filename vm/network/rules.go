@@ -26,8 +26,8 @@ const InjectedMark = 0x766d63
 
 const maxFilterAddresses = 16
 
-// NICRules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself, so
-// they survive a firewall reload and need no bridge settings.
+// NICRules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself,
+// so they survive a firewall reload and need no bridge settings.
 type NICRules struct {
 	MAC    string   // the NIC's address
 	Filter string   // FilterMAC drops frames with any other source MAC
@@ -151,12 +151,12 @@ func attachProgramAt(link netlink.Link, hook uint32, priority uint16, code asm.I
 	})
 }
 
-// CanLoadNICFilter reports whether this host can load the eBPF programs that enforce a NIC's anti-spoofing
-// and VLAN rules.
+// CanLoadNICFilter reports whether this host can load the eBPF programs that enforce a NIC's
+// anti-spoofing and VLAN rules.
 func CanLoadNICFilter() bool { return CheckNICFilterSupport() == nil }
 
-// CheckNICFilterSupport returns the reason why this host cannot load a filter's eBPF program, or nil if it
-// can.
+// CheckNICFilterSupport returns the reason why this host cannot load a filter's eBPF program, or
+// nil if it can.
 func CheckNICFilterSupport() error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: constantProgram(tcPass)})
 	if err != nil {

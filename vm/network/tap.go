@@ -182,10 +182,10 @@ const (
 // tapQueueLen is the number of packets queued for the tap's reader. It is the kernel's default.
 const tapQueueLen = 1000
 
-// SetTapLinkState sets the state of a tap created by AttachTap. In LinkDown and LinkReady, frames for the
-// guest are dropped, so none pile up before QEMU reads them. LinkReady is for a guest that may soon
-// arrive on this host. A bridge with STP, the default of netplan and NetworkManager, blocks a port
-// for 30 seconds after it comes up, and LinkReady lets that time pass in advance.
+// SetTapLinkState sets the state of a tap created by AttachTap. In LinkDown and LinkReady, frames
+// for the guest are dropped, so none pile up before QEMU reads them. LinkReady is for a guest that
+// may soon arrive on this host. A bridge with STP, the default of netplan and NetworkManager,
+// blocks a port for 30 seconds after it comes up, and LinkReady lets that time pass in advance.
 func SetTapLinkState(tap string, state TapLinkState) error {
 	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("set link of tap %s: not a name given by vmctl", tap)

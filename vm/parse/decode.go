@@ -27,8 +27,8 @@ type Problems []string
 
 func (p Problems) Error() string { return strings.Join(p, "\n  ") }
 
-// ErrorHints holds the user-facing wording for error messages about the Go types that a file is decoded
-// into.
+// ErrorHints holds the user-facing wording for error messages about the Go types that a file is
+// decoded into.
 type ErrorHints struct {
 	StructNames map[string]string // by struct name: what owns the fields, such as "a disk"
 	Expected    map[string]string // by qualified type name: the kind of value expected
@@ -41,8 +41,8 @@ var builtinExpected = map[string]string{
 	"map[string]string": "a mapping (name: value)",
 }
 
-// DecodeYAML decodes a single YAML or JSON document into a struct. Fields that the document omits keep
-// their values. The input is untrusted; limits.go defines its limits.
+// DecodeYAML decodes a single YAML or JSON document into a struct. Fields that the document omits
+// keep their values. The input is untrusted; limits.go defines its limits.
 func DecodeYAML(data []byte, into any, hints ErrorHints) error {
 	decodeMu.Lock()
 	defer decodeMu.Unlock()

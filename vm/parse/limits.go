@@ -25,7 +25,8 @@ const (
 	maxProblemLength = 400 // bytes
 )
 
-// UnmarshalUntrustedYAML is yaml.Unmarshal for untrusted input: it applies the same limits as DecodeYAML.
+// UnmarshalUntrustedYAML is yaml.Unmarshal for untrusted input: it applies the same limits as
+// DecodeYAML.
 func UnmarshalUntrustedYAML(data []byte, into any) error {
 	if err := CheckDocumentSize(data); err != nil {
 		return err

@@ -49,8 +49,8 @@ func Start(conn io.ReadWriteCloser, deviceState []byte, ramBlock string, ramSize
 // errProtocol means that QEMU sent an unexpected message. The Source is unusable afterwards.
 var errProtocol = errors.New("unexpected post-copy message from QEMU")
 
-// resumeStream continues a stream that another process started. It pings QEMU, whose reply proves that
-// all earlier pages have been placed, and then calls isPresent for each page.
+// resumeStream continues a stream that another process started. It pings QEMU, whose reply proves
+// that all earlier pages have been placed, and then calls isPresent for each page.
 func resumeStream(conn io.ReadWriteCloser, ramBlock string, ramSize int64, isPresent func(page int64) (bool, error)) (*Source, error) {
 	s := newSource(conn, ramBlock, ramSize)
 	const pingValue = 0x766d6374

@@ -13,8 +13,8 @@ var ErrNotMapped = errors.New("the memory is not mapped at the expected guest ad
 
 var gpa2hvaPattern = regexp.MustCompile(`^Host virtual address for 0x[0-9a-f]+ \((.+)\) is 0x([0-9a-f]+)`)
 
-// HostAddressInRegion translates a guest physical address to a virtual address in QEMU's process. It fails
-// with ErrNotMapped unless the address lies in the named memory region.
+// HostAddressInRegion translates a guest physical address to a virtual address in QEMU's process.
+// It fails with ErrNotMapped unless the address lies in the named memory region.
 func HostAddressInRegion(ctx context.Context, c Executor, guestAddress int64, region string) (int64, error) {
 	found, hostAddress, err := TranslateAddress(ctx, c, guestAddress)
 	if err == nil && found != region {

@@ -6,8 +6,8 @@ import (
 	"fmt"
 )
 
-// OutputRedirector redirects the frames that a NIC sends to another process, which sends back those that
-// may leave the host. It is the QEMU side of output buffering.
+// OutputRedirector redirects the frames that a NIC sends to another process, which sends back those
+// that may leave the host. It is the QEMU side of output buffering.
 type OutputRedirector struct {
 	Name   string // prefix of the QEMU object and chardev IDs
 	Netdev string // ID of the NIC's backend
@@ -49,8 +49,8 @@ func (f OutputRedirector) redirectorIDs() (divert, inject string) {
 	return f.Name + "-give", f.Name + "-take"
 }
 
-// AddFilters starts filtering. While nothing is connected to the filter's sockets, the NIC's frames are
-// dropped. Call it again after reconnecting.
+// AddFilters starts filtering. While nothing is connected to the filter's sockets, the NIC's frames
+// are dropped. Call it again after reconnecting.
 func (f OutputRedirector) AddFilters(ctx context.Context, c Executor) error {
 	existing, err := qomList(ctx, c, "/objects")
 	if err != nil {

@@ -22,9 +22,9 @@ func EnablePostcopy(ctx context.Context, c Executor) error {
 	}{[]capability{{"postcopy-ram", true}}}, nil)
 }
 
-// StartIncomingMigration starts an incoming migration from qemuEnd, one end of a socket pair. QEMU also
-// keeps sourceEnd open under the name sourceFDName, so that the connection survives if the calling
-// process dies.
+// StartIncomingMigration starts an incoming migration from qemuEnd, one end of a socket pair. QEMU
+// also keeps sourceEnd open under the name sourceFDName, so that the connection survives if the
+// calling process dies.
 func StartIncomingMigration(ctx context.Context, c FileExecutor, qemuEnd, sourceEnd *os.File, sourceFDName string) error {
 	type named struct {
 		Name string `json:"fdname"`

@@ -26,9 +26,9 @@ func save(ctx context.Context, c Executor, set int64) error {
 	}{fdsetPath(set), false}, nil)
 }
 
-// DeviceStateFile repeatedly saves a guest's device state through one memfd that QEMU keeps open. Each
-// save takes one command and leaks no descriptor. A DeviceStateFile is valid for the life of the
-// connection and is not safe for concurrent use.
+// DeviceStateFile repeatedly saves a guest's device state through one memfd that QEMU keeps open.
+// Each save takes one command and leaks no descriptor. A DeviceStateFile is valid for the life of
+// the connection and is not safe for concurrent use.
 type DeviceStateFile struct {
 	c     FileExecutor
 	set   int64

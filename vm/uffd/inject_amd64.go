@@ -15,11 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// InjectIntoProcess uses ptrace to create a userfaultfd inside process pid, moves the descriptor into the
-// calling process and returns it. For Sync mode, the target must have /dev/userfaultfd open. The
-// target's main thread stops for about a millisecond, and its code is not modified. If the caller
-// dies during the injection, the target is killed, because its registers would be corrupt. The
-// function never reaps the target.
+// InjectIntoProcess uses ptrace to create a userfaultfd inside process pid, moves the descriptor
+// into the calling process and returns it. For Sync mode, the target must have /dev/userfaultfd
+// open. The target's main thread stops for about a millisecond, and its code is not modified. If
+// the caller dies during the injection, the target is killed, because its registers would be
+// corrupt. The function never reaps the target.
 func InjectIntoProcess(pid, pidfd int, mode WriteFaultMode) (fd int, err error) {
 	defer func() {
 		if err != nil {

@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// WriteFaultMode selects who resolves write faults: the kernel (Async) or a thread of the agent (Sync).
+// WriteFaultMode selects who resolves write faults: the kernel (Async) or a thread of the agent
+// (Sync).
 type WriteFaultMode string
 
 // The modes, in order of preference.

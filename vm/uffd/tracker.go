@@ -58,8 +58,8 @@ const (
 	mergeRetryInterval = 10 * time.Second
 )
 
-// DirtyPageTracker reports the pages of a RAM file that a process has dirtied. Pages are numbered from the
-// start of the file. It is not safe for concurrent use.
+// DirtyPageTracker reports the pages of a RAM file that a process has dirtied. Pages are numbered
+// from the start of the file. It is not safe for concurrent use.
 type DirtyPageTracker struct {
 	target  TrackingTarget
 	fd      int
@@ -78,8 +78,8 @@ type DirtyPageTracker struct {
 	nextMerge time.Time
 }
 
-// TrackDirtyPages starts tracking the target's mapping of its RAM file. The first Collect reports all memory
-// that has data.
+// TrackDirtyPages starts tracking the target's mapping of its RAM file. The first Collect reports
+// all memory that has data.
 func TrackDirtyPages(target TrackingTarget) (_ *DirtyPageTracker, err error) {
 	t := &DirtyPageTracker{target: target, fd: int(target.Descriptor.Fd()), pidfd: -1, now: time.Now, started: time.Now()}
 	defer func() {

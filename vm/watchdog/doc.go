@@ -20,8 +20,8 @@
 //
 // A guard freezes its guest within a millisecond of the deadline, and early is less than T, so a
 // host that is only partitioned from the network is never reset. A lease must exceed early by the
-// time that a renewal takes; see [ShortestLease]. With a shorter lease the reset comes too late, by
-// DaemonState.LateSeconds.
+// time that a renewal takes; see [ShortestSafeLease]. With a shorter lease the reset comes too
+// late, by DaemonState.LateSeconds.
 //
 // A QEMU thread that stays in uninterruptible sleep for longer than about D after the deadline also
 // resets the host, because it may still be doing I/O.

@@ -29,7 +29,7 @@ type timing struct {
 
 // computeTiming derives the timing from the device's timeout, the time that a failover allows for
 // stopping a guest, and the lease duration (0 if unknown). Feeding must not stop before a healthy
-// node has had time to renew its lease. With a lease shorter than ShortestLease, the reset
+// node has had time to renew its lease. With a lease shorter than ShortestSafeLease, the reset
 // therefore comes after a failover may have begun.
 func computeTiming(timeout, stop, lease time.Duration) timing {
 	wanted := timeout + margin - stop

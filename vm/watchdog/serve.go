@@ -20,8 +20,8 @@ const attachTimeout = 500 * time.Millisecond
 // errRunning means that another daemon serves the socket.
 var errRunning = errors.New("a watchdog daemon is already running")
 
-// RunDaemon runs the watchdog daemon until the device is no longer needed. After ctx is canceled, Main
-// returns as soon as no guest needs the device.
+// RunDaemon runs the watchdog daemon until the device is no longer needed. After ctx is canceled,
+// RunDaemon returns as soon as no guest needs the device.
 func RunDaemon(ctx context.Context, config DaemonConfig) error {
 	listener, err := listen(config.Socket)
 	if err != nil {

@@ -30,8 +30,8 @@ type Host struct {
 	Binds  []string // bind mounts from the test machine, in systemd-nspawn's FROM:TO syntax
 }
 
-// OverlayUpperDir returns the writable upper layer of the host's overlay file system. Add files to it only
-// before Boot.
+// OverlayUpperDir returns the writable upper layer of the host's overlay file system. Add files to
+// it only before Boot.
 func (h *Host) OverlayUpperDir() string { return filepath.Join(h.StateDir(), "upper") }
 
 // Boot connects the host to the lab's switch and starts its systemd.

@@ -13,8 +13,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// BuildQEMUHostRootFS returns the root file system of a minimal virtualization host with systemd and QEMU.
-// It also has needrestart, which Ubuntu runs after every upgrade.
+// BuildQEMUHostRootFS returns the root file system of a minimal virtualization host with systemd
+// and QEMU. It also has needrestart, which Ubuntu runs after every upgrade.
 func BuildQEMUHostRootFS(ctx context.Context, cacheDir, debianSuite string) (dir string, err error) {
 	return BuildRootFS(ctx, cacheDir, debianSuite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
 }
@@ -22,8 +22,8 @@ func BuildQEMUHostRootFS(ctx context.Context, cacheDir, debianSuite string) (dir
 // bootTimeout is long enough for a busy test machine.
 const bootTimeout = 2 * time.Minute
 
-// BootAndInstallVmctl boots the host, installs the given vmctl package, and starts the agent as a systemd
-// service. The agent's socket is at the same path as on any other lab host.
+// BootAndInstallVmctl boots the host, installs the given vmctl package, and starts the agent as a
+// systemd service. The agent's socket is at the same path as on any other lab host.
 func (h *Host) BootAndInstallVmctl(ctx context.Context, debPath string) error {
 	runtime := filepath.Dir(h.APISocket())
 	h.Binds = append(h.Binds, runtime+":/run/vmctl")

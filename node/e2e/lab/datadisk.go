@@ -41,8 +41,8 @@ var writerCode = []byte{
 	0xeb, 0xca, // jmp tick
 }
 
-// WriteRandomBootDisk creates a raw image full of random data. A guest that boots from the image writes
-// to random offsets below guestWriteRange, or halts if guestWriteRange is 0.
+// WriteRandomBootDisk creates a raw image full of random data. A guest that boots from the image
+// writes to random offsets below guestWriteRange, or halts if guestWriteRange is 0.
 func WriteRandomBootDisk(path string, size, guestWriteRange int64) (err error) {
 	sector := make([]byte, 512)
 	copy(sector, bootCode)
@@ -102,8 +102,8 @@ func (l *Lab) SampleBytesRead(ctx context.Context) (BytesReadByPID, error) {
 	return reads, nil
 }
 
-// TotalSince returns the bytes read after the earlier sample by the processes that are still running and
-// by their children.
+// TotalSince returns the bytes read after the earlier sample by the processes that are still
+// running and by their children.
 func (r BytesReadByPID) TotalSince(before BytesReadByPID) (sum int64) {
 	for _, now := range r {
 		sum += now.bytes

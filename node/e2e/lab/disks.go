@@ -20,7 +20,8 @@ func (h *Host) diskDir(uuid string) string {
 	return filepath.Join(h.StateDir(), "guests", uuid, "disks")
 }
 
-// VerifyStoppedGuestDisks checks the disks of a guest that is not running on this host. See checkDisks.
+// VerifyStoppedGuestDisks checks the disks of a guest that is not running on this host. See
+// checkDisks.
 func (h *Host) VerifyStoppedGuestDisks(ctx context.Context, guestUUID string) (summary string, err error) {
 	return h.verify(ctx, func(dir string) error { return h.copyDisks(ctx, guestUUID, dir) })
 }

@@ -97,7 +97,8 @@ exec QEMU "$@"
 // traceDir returns the directory that holds the traces of the host's QEMUs and the wrapper script.
 func (h *Host) traceDir() string { return h.dir + ".qemu" }
 
-// DefaultQEMUPath returns the path of the QEMU wrapper that the host runs unless Install overrides it.
+// DefaultQEMUPath returns the path of the QEMU wrapper that the host runs unless InstallScript
+// overrides it.
 func (h *Host) DefaultQEMUPath() string {
 	return filepath.Join(h.traceDir(), "bin", "qemu-system-x86_64")
 }

@@ -31,8 +31,8 @@ func (h *Host) dropFrom(ctx context.Context, from *Host) error {
 	return h.runInNamespace(ctx, "nft", "add table inet lab; add chain inet lab in { type filter hook input priority 0; }; add rule inet lab in ip saddr "+from.Addr+" drop")
 }
 
-// DropPacketsFrom drops all packets that arrive from another host, in that direction only, until Lab.Heal
-// is called.
+// DropPacketsFrom drops all packets that arrive from another host, in that direction only, until
+// Lab.HealFaults is called.
 func (h *Host) DropPacketsFrom(ctx context.Context, from *Host) error { return h.dropFrom(ctx, from) }
 
 // LimitBandwidth limits the host's link to the given bits per second in each direction.
@@ -184,8 +184,8 @@ func (l *Lab) Hosts() []*Host { return l.hosts() }
 // RAMDir returns the directory that holds the RAM files of the host's guests.
 func (h *Host) RAMDir() string { return h.ram }
 
-// HasAgentExited reports whether the host's agent has exited. On the witness host, it reports on the witness
-// process.
+// HasAgentExited reports whether the host's agent has exited. On the witness host, it reports on
+// the witness process.
 func (h *Host) HasAgentExited() bool {
 	select {
 	case <-h.exited:

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// GuestStatusUDPAddr returns the UDP address to which a test guest sends a status record after each step of
-// its workload.
+// GuestStatusUDPAddr returns the UDP address to which a test guest sends a status record after each
+// step of its workload.
 func GuestStatusUDPAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
 
 // MeasureGuestResumeTime calls interruptGuest, which must interrupt and resume the guest on h. It

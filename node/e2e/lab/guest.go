@@ -63,8 +63,8 @@ func (h *Host) CreateBenchGuest(ctx context.Context, files GuestFiles, createFla
 
 const benchMemory = "128M"
 
-// CreateBenchGuestWithoutNIC creates and starts an additional guest that runs the benchmark workload. It has
-// no network, because the test guest's address is taken.
+// CreateBenchGuestWithoutNIC creates and starts an additional guest that runs the benchmark
+// workload. It has no network, because the test guest's address is taken.
 func (h *Host) CreateBenchGuestWithoutNIC(ctx context.Context, name string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
 	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchStepsPerSecond), createFlags...)
 }
@@ -85,8 +85,8 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles
 	return v, json.Unmarshal([]byte(out), &v)
 }
 
-// CreateGuestWithIP creates and starts an additional guest with its own address on the switch and extra
-// kernel arguments.
+// CreateGuestWithIP creates and starts an additional guest with its own address on the switch and
+// extra kernel arguments.
 func CreateGuestWithIP(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
 	cmdline := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelArgs, address, subnetSuffix, StepsPerSecond, kernelArgs)
 	return h.create(ctx, name, benchMemory, files, cmdline, append(createFlags, "--nic", "bridge=br0")...)
@@ -110,8 +110,8 @@ func (h *Host) CheckGuestBooted(guestUUID string) error {
 // ShowGuest returns the test guest as the host's agent sees it.
 func (h *Host) ShowGuest(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
 
-// WaitForGuestState polls the host's agent for the test guest's state until condition returns nil, and
-// returns the last state that the agent reported.
+// WaitForGuestState polls the host's agent for the test guest's state until condition returns nil,
+// and returns the last state that the agent reported.
 func (h *Host) WaitForGuestState(ctx context.Context, timeout time.Duration, condition func(api.VM) error) (v api.VM, err error) {
 	err = Eventually(ctx, timeout, func() error {
 		var err error
@@ -123,8 +123,8 @@ func (h *Host) WaitForGuestState(ctx context.Context, timeout time.Duration, con
 	return v, err
 }
 
-// ReplicaSynced is a WaitForGuestState condition: the guest runs, its replica is in sync and, if its protection
-// level uses checkpoints, the peer has one.
+// ReplicaSynced is a WaitForGuestState condition: the guest runs, its replica is in sync and, if
+// its protection level uses checkpoints, the peer has one.
 func ReplicaSynced(v api.VM) error {
 	switch {
 	case v.State != "running":
@@ -145,8 +145,9 @@ func StandbyQEMUReady(v api.VM) error {
 	return nil
 }
 
-// ReplicaSyncedSince returns a condition like Synced that also requires the latest checkpoint, if there is
-// one, to be newer than t. The replica then holds the guest's state as of t rather than as of boot.
+// ReplicaSyncedSince returns a condition like ReplicaSynced that also requires the latest
+// checkpoint, if there is one, to be newer than t. The replica then holds the guest's state as of t
+// rather than as of boot.
 func ReplicaSyncedSince(t time.Time) func(api.VM) error {
 	return func(v api.VM) error {
 		if err := ReplicaSynced(v); err != nil || v.Checkpoint == nil || v.Checkpoint.Time.After(t) {
@@ -176,8 +177,8 @@ func (h *Host) SerialLogTail(guestUUID string) string {
 	return TailFile(path, 20)
 }
 
-// BuildVmctlAndGuest builds what every lab needs from the sources in repoRoot. It writes vmctl to outDir, and
-// the test guest to the repository's cache.
+// BuildVmctlAndGuest builds what every lab needs from the sources in repoRoot. It writes vmctl to
+// outDir, and the test guest to the repository's cache.
 func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files GuestFiles, err error) {
 	if binary, err = BuildVmctl(ctx, repoRoot, outDir); err != nil {
 		return "", files, err

@@ -126,8 +126,8 @@ func (h *Host) StartCommandAsAgent(agent *exec.Cmd) error {
 // binDir returns the directory of the host's own programs, which comes first in its PATH.
 func (h *Host) binDir() string { return h.dir + "-bin" }
 
-// InstallScript installs a bash script on the host under a program's name. As in a package upgrade, the
-// file is replaced atomically and running processes keep the old one.
+// InstallScript installs a bash script on the host under a program's name. As in a package upgrade,
+// the file is replaced atomically and running processes keep the old one.
 func (h *Host) InstallScript(programName, script string) error {
 	path := filepath.Join(h.binDir(), programName)
 	if err := os.MkdirAll(h.binDir(), 0o755); err != nil {
@@ -286,7 +286,8 @@ func (h *Host) RunVmctl(ctx context.Context, args ...string) (stdout string, err
 	return string(out), nil
 }
 
-// RunVmctlInNetNamespace runs vmctl in the host's network namespace, for example to start a second agent.
+// RunVmctlInNetNamespace runs vmctl in the host's network namespace, for example to start a second
+// agent.
 func (h *Host) RunVmctlInNetNamespace(ctx context.Context, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()

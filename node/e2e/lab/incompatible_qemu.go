@@ -15,8 +15,8 @@ fi
 exec QEMU "$@"
 `
 
-// InstallIncompatibleQEMUToggle installs a QEMU wrapper that SetIncompatibleQEMU can make unable to load
-// the other host's device state.
+// InstallIncompatibleQEMUToggle installs a QEMU wrapper that SetIncompatibleQEMU can make unable to
+// load the other host's device state.
 func (h *Host) InstallIncompatibleQEMUToggle() error {
 	return h.InstallScript(filepath.Base(h.DefaultQEMUPath()), strings.Replace(switchableQEMUScript, "QEMU", h.DefaultQEMUPath(), 1))
 }

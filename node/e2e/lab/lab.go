@@ -173,13 +173,13 @@ func (l *Lab) AddWitness(ctx context.Context) error {
 	return err
 }
 
-// Partition drops all packets between two hosts, in both directions, until Heal is called.
+// Partition drops all packets between two hosts, in both directions, until HealFaults is called.
 func (l *Lab) Partition(ctx context.Context, x, y *Host) error {
 	return errors.Join(x.dropFrom(ctx, y), y.dropFrom(ctx, x))
 }
 
-// HealFaults removes all partitions and bandwidth limits, frees the space taken by FillStateDir and FillRAMDir,
-// and brings all links up.
+// HealFaults removes all partitions and bandwidth limits, frees the space taken by FillStateDir and
+// FillRAMDir, and brings all links up.
 func (l *Lab) HealFaults(ctx context.Context) error {
 	var failed error
 	for _, h := range l.hosts() {

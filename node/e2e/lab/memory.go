@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// ResidentAndCachedBytes returns the anonymous and shared resident memory of a process plus the page cache
-// used by the given file, in bytes. It does not rely on cgroup accounting.
+// ResidentAndCachedBytes returns the anonymous and shared resident memory of a process plus the
+// page cache used by the given file, in bytes. It does not rely on cgroup accounting.
 func ResidentAndCachedBytes(pid int, cachedFile string) (used int64, err error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

@@ -160,8 +160,8 @@ func (r *GuestRecorder) sample(ctx context.Context) {
 // that counts as normal progress rather than as a restore of a later state.
 const maxCounterJump = 20
 
-// ExpectSnapshotRestore permits one jump of the guest to an earlier or later state, as caused by a restore.
-// The jump begins a new run period.
+// ExpectSnapshotRestore permits one jump of the guest to an earlier or later state, as caused by a
+// restore. The jump begins a new run period.
 func (r *GuestRecorder) ExpectSnapshotRestore() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -209,8 +209,8 @@ func (r *GuestRecorder) StepCounterAt(at time.Time) uint64 {
 	return 0
 }
 
-// RunPeriods returns the periods in which the guest has run on one host without a reboot or a restore,
-// oldest first.
+// RunPeriods returns the periods in which the guest has run on one host without a reboot or a
+// restore, oldest first.
 func (r *GuestRecorder) RunPeriods() []RunPeriod {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -235,8 +235,8 @@ func (r *GuestRecorder) Stop() (violations []string) {
 	return r.violations
 }
 
-// WaitForRunPeriod waits until the guest has begun to run on node after the given time, and returns the
-// first such run period.
+// WaitForRunPeriod waits until the guest has begun to run on node after the given time, and returns
+// the first such run period.
 func (r *GuestRecorder) WaitForRunPeriod(ctx context.Context, node string, after time.Time, timeout time.Duration) (RunPeriod, error) {
 	var found RunPeriod
 	err := eventually(ctx, fastPollInterval, timeout, func() error {

@@ -18,8 +18,8 @@ type ShellGuest struct {
 	Name, UUID string
 }
 
-// StartShellGuest creates and starts a guest that runs only a shell, and waits for its prompt. The guest
-// has the NICs that the `vmctl vm create` flags give it, and the first NIC gets address.
+// StartShellGuest creates and starts a guest that runs only a shell, and waits for its prompt. The
+// guest has the NICs that the `vmctl vm create` flags give it, and the first NIC gets address.
 func StartShellGuest(ctx context.Context, h *Host, name, address string, files GuestFiles, createFlags ...string) (*ShellGuest, error) {
 	cmdline := strings.Replace(GuestKernelCmdline(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
 	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", cmdline, "--start"}

@@ -27,8 +27,8 @@ func (h *Host) MountHugePageTmpfs(size int64) error {
 	return h.MountRAMTmpfs(size)
 }
 
-// MountHugePageTmpfsOnNodes gives both hosts a tmpfs with huge pages, sized for guests with guestRAM bytes
-// of RAM in total.
+// MountHugePageTmpfsOnNodes gives both hosts a tmpfs with huge pages, sized for guests with
+// guestRAM bytes of RAM in total.
 func (l *Lab) MountHugePageTmpfsOnNodes(guestRAM int64) error {
 	return errors.Join(l.A.MountHugePageTmpfs(2*guestRAM+1<<30), l.B.MountHugePageTmpfs(2*guestRAM+1<<30))
 }
@@ -64,8 +64,8 @@ func (h *Host) clearRAM() error {
 	return h.mountSmall(h.ram, h.ramSize)
 }
 
-// FillStateDir uses up all free space in the tmpfs that MountStateTmpfs mounted, until RemoveFillerFiles is
-// called.
+// FillStateDir uses up all free space in the tmpfs that MountStateTmpfs mounted, until
+// RemoveFillerFiles is called.
 func (h *Host) FillStateDir() error { return h.fill(h.StateDir()) }
 
 // FillRAMDir uses up all free space in the host's RAM directory until RemoveFillerFiles is called.

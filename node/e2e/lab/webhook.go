@@ -25,8 +25,8 @@ type WebhookReceiver struct {
 
 const webhookPort = 9001
 
-// StartWebhookReceiver starts a Webhook and configures both nodes to notify it from the next start of their
-// agents.
+// StartWebhookReceiver starts a WebhookReceiver and configures both nodes to notify it from the
+// next start of their agents.
 func (l *Lab) StartWebhookReceiver() (*WebhookReceiver, error) {
 	e := &WebhookReceiver{done: make(chan struct{})}
 	e.server = &http.Server{Handler: http.HandlerFunc(e.handle), ReadHeaderTimeout: 10 * time.Second}
@@ -46,8 +46,8 @@ func (l *Lab) StartWebhookReceiver() (*WebhookReceiver, error) {
 	return e, nil
 }
 
-// ConfigureWebhook replaces the config of both nodes with one that only notifies the Webhook. It
-// takes effect at the next start of their agents.
+// ConfigureWebhook replaces the config of both nodes with one that only notifies the
+// WebhookReceiver. It takes effect at the next start of their agents.
 func (l *Lab) ConfigureWebhook() error {
 	text := fmt.Sprintf("notify: [{webhook: 'http://%s:%d/'}]\n", SwitchAddr, webhookPort)
 	return errors.Join(l.A.WriteAgentConfig(text), l.B.WriteAgentConfig(text))
@@ -71,8 +71,8 @@ func (e *WebhookReceiver) handle(w http.ResponseWriter, r *http.Request) {
 	e.received = append(e.received, d.Node+" "+d.Kind+" "+d.State)
 }
 
-// CountNotifications returns how often a host has sent a notification of this kind and state. The state of an
-// alarm is "on" or "off".
+// CountNotifications returns how often a host has sent a notification of this kind and state. The
+// state of an alarm is "on" or "off".
 func (e *WebhookReceiver) CountNotifications(h *Host, eventKind, alarmState string) (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -55,7 +55,8 @@ func (d *Fixture) ActiveAlarmKinds() (list []string) {
 	return list
 }
 
-// WantAlarmsAndNotifications checks the active alarms, and the notifications sent since the previous call.
+// WantAlarmsAndNotifications checks the active alarms, and the notifications sent since the
+// previous call.
 func (d *Fixture) WantAlarmsAndNotifications(t *testing.T, stepName string, activeAlarms, notifications []string) {
 	t.Helper()
 	if got := d.ActiveAlarmKinds(); !slices.Equal(got, activeAlarms) {

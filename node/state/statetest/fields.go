@@ -12,8 +12,8 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// StateFields mirrors private fields of state.State, so that a test can begin in any state without the
-// lease core, the database writes and the QEMU process that lead there.
+// StateFields mirrors private fields of state.State, so that a test can begin in any state without
+// the lease core, the database writes and the QEMU process that lead there.
 type StateFields struct {
 	Record      records.Guest
 	Local       records.LocalState
@@ -66,8 +66,8 @@ func SetState(g StateHolder, change func(*StateFields)) {
 	g.WakeWaiters()
 }
 
-// SetStateWithoutWaking changes the guest's state in memory without waking waiters. It calls change under the
-// guest's lock.
+// SetStateWithoutWaking changes the guest's state in memory without waking waiters. It calls change
+// under the guest's lock.
 func SetStateWithoutWaking(g StateHolder, change func(*StateFields)) {
 	_ = g.Await(context.Background(), func(s *state.State) bool {
 		var f StateFields

@@ -12,8 +12,8 @@ func PageAlignedBuffer(size int) []byte {
 	return b[skip:][:size:size]
 }
 
-// HalfCompressibleBuffer returns a buffer that compresses to half its size: each page is half random data
-// and half zeroes.
+// HalfCompressibleBuffer returns a buffer that compresses to half its size: each page is half
+// random data and half zeroes.
 func HalfCompressibleBuffer(size int) []byte {
 	b, random := PageAlignedBuffer(size), rand.NewChaCha8([32]byte{})
 	for at := 0; at+PageSize <= size; at += PageSize {

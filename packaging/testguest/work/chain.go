@@ -7,8 +7,8 @@ import (
 	"encoding/hex"
 )
 
-// BootToken identifies one boot of a guest. It is generated at startup and never restored from disk, so
-// a guest that presents the same token was resumed rather than rebooted.
+// BootToken identifies one boot of a guest. It is generated at startup and never restored from
+// disk, so a guest that presents the same token was resumed rather than rebooted.
 type BootToken [16]byte
 
 // NewBootToken returns a random token.
@@ -28,8 +28,8 @@ func (c ChainHash) String() string { return hex.EncodeToString(c[:]) }
 // MemorySample is a 32-byte excerpt of the guest's memory.
 type MemorySample [32]byte
 
-// InitialChainHash returns the value with which the hash chain starts after a boot. last is the chain's
-// value in the last record on disk, or zero if the disks are empty.
+// InitialChainHash returns the value with which the hash chain starts after a boot. last is the
+// chain's value in the last record on disk, or zero if the disks are empty.
 func InitialChainHash(last ChainHash, token BootToken) ChainHash {
 	h := sha256.New()
 	h.Write([]byte("start"))

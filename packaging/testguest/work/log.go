@@ -12,8 +12,8 @@ type DirectIOFile interface {
 	io.WriterAt
 }
 
-// RecordLog appends records to a File. Before each append it verifies that the file still matches the
-// state in the guest's memory.
+// RecordLog appends records to a DirectIOFile. Before each append it verifies that the file still
+// matches the state in the guest's memory.
 type RecordLog struct {
 	name     string
 	file     DirectIOFile
@@ -23,8 +23,8 @@ type RecordLog struct {
 	buffer   []byte    // page-aligned buffer for direct I/O of up to three sectors
 }
 
-// OpenRecordLog reads and validates the log in file. The caller supplies one page-aligned page, which the
-// log uses as the buffer for all later I/O.
+// OpenRecordLog reads and validates the log in file. The caller supplies one page-aligned page,
+// which the log uses as the buffer for all later I/O.
 func OpenRecordLog(name string, file DirectIOFile, slots int, alignedPage []byte) (*RecordLog, LogSummary, error) {
 	content := PageAlignedBuffer(slots * RecordSize)
 	if _, err := file.ReadAt(content, 0); err != nil {
@@ -46,7 +46,7 @@ func OpenRecordLog(name string, file DirectIOFile, slots int, alignedPage []byte
 // LastRecord returns the newest record.
 func (l *RecordLog) LastRecord() LogRecord { return l.last }
 
-// Append verifies the file with Check and then writes r, followed by a zero sector.
+// Append verifies the file with VerifyTail and then writes r, followed by a zero sector.
 func (l *RecordLog) Append(r LogRecord) error {
 	if err := l.VerifyTail(); err != nil {
 		return err

@@ -8,19 +8,19 @@ import (
 // PageSize is the size of a page of guest memory.
 const PageSize = 4096
 
-// SelfCheckingMemory is a buffer whose pages are rewritten round-robin. A page's expected content is derived
-// from the boot token, the page number and the total number of pages written, so a page from
-// another point in time is detected.
+// SelfCheckingMemory is a buffer whose pages are rewritten round-robin. A page's expected content
+// is derived from the boot token, the page number and the total number of pages written, so a page
+// from another point in time is detected.
 type SelfCheckingMemory struct {
 	token   BootToken
 	bytes   []byte
 	pages   uint64
 	written uint64 // pages rewritten since the start
-	next    uint64 // the page that Sweep checks next
+	next    uint64 // the page that VerifyPages checks next
 }
 
-// NewSelfCheckingMemory fills the given buffer with its initial content. The buffer must consist of one or more
-// whole pages.
+// NewSelfCheckingMemory fills the given buffer with its initial content. The buffer must consist of
+// one or more whole pages.
 func NewSelfCheckingMemory(token BootToken, buffer []byte) *SelfCheckingMemory {
 	m := &SelfCheckingMemory{token: token, bytes: buffer, pages: uint64(len(buffer) / PageSize)}
 	for page := range m.pages {
@@ -53,8 +53,8 @@ func (m *SelfCheckingMemory) VerifyPages(n int) error {
 	return nil
 }
 
-// SampleForChain returns the excerpt of memory that the next step adds to the hash chain. previous, the
-// chain's current value, selects the excerpt.
+// SampleForChain returns the excerpt of memory that the next step adds to the hash chain. previous,
+// the chain's current value, selects the excerpt.
 func (m *SelfCheckingMemory) SampleForChain(previous ChainHash) MemorySample {
 	page, offset := samplePosition(previous, m.pages)
 	return MemorySample(m.page(page)[offset:])

@@ -50,8 +50,8 @@ func (r LogRecord) AppendEncoded(b []byte) []byte {
 	return le.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
-// parseRecord decodes a sector and verifies its magic number and checksum. Use Record.Check to
-// validate the content.
+// parseRecord decodes a sector and verifies its magic number and checksum. Use
+// Record.CheckConsistent to validate the content.
 func parseRecord(sector []byte) (LogRecord, error) {
 	var r LogRecord
 	if len(sector) != RecordSize {
@@ -77,8 +77,8 @@ func parseRecord(sector []byte) (LogRecord, error) {
 	return r, nil
 }
 
-// CheckConsistent returns an error unless the record is self-consistent: its memory sample must match the
-// expected memory content, and its hash chain value must follow from that sample.
+// CheckConsistent returns an error unless the record is self-consistent: its memory sample must
+// match the expected memory content, and its hash chain value must follow from that sample.
 func (r LogRecord) CheckConsistent() error {
 	switch {
 	case r.Sequence == 0 || r.Boot == 0 || r.Every == 0 || r.Pages == 0 || r.Counter == 0 || r.Counter%uint64(r.Every) != 0:

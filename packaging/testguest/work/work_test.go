@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// disk is an in-memory File.
+// disk is an in-memory DirectIOFile.
 type disk struct{ content []byte }
 
 func (d *disk) ReadAt(b []byte, at int64) (int, error) {

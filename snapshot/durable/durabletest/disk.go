@@ -19,10 +19,11 @@ import (
 // ErrCrashed is returned for every change from the simulated crash on.
 var ErrCrashed = errors.New("the process has died")
 
-// CrashSimulator simulates the storage under a directory. It sees every change before it is made, and tracks
-// which changes a sync has made durable. A power loss may keep any subset of the others. The
-// entries of one directory change in order, as in a journal. There is no order between directories,
-// between entries and content, or within content: any 512-byte sector may or may not survive.
+// CrashSimulator simulates the storage under a directory. It sees every change before it is made,
+// and tracks which changes a sync has made durable. A power loss may keep any subset of the others.
+// The entries of one directory change in order, as in a journal. There is no order between
+// directories, between entries and content, or within content: any 512-byte sector may or may not
+// survive.
 //
 // The simulation can crash at a given change. That change and all later ones are then rejected,
 // except that a torn write stores half of its data.

@@ -11,8 +11,8 @@ const (
 	cluster = 16 * block
 )
 
-// BuildBackup returns a backup with the given guest configuration and disks. diskNames holds the name of
-// each disk, such as drive-scsi0.
+// BuildBackup returns a backup with the given guest configuration and disks. diskNames holds the
+// name of each disk, such as drive-scsi0.
 func BuildBackup(config string, diskNames []string, disks [][]byte) []byte {
 	head, blob := make([]byte, 12288), []byte{0} // blob offset 0 means "none"
 	put := func(data []byte) uint32 {

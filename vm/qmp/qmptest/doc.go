@@ -5,9 +5,9 @@
 // sequentially, replaces a passed file that no command has taken, and accepts no other command
 // before qmp_capabilities.
 //
-// [Server] is the scriptable monitor, with Handle, SetReply, Emit, SendRaw, Freeze and Kill. [FakeMachine]
-// adds handlers that simulate run states, fdsets and device state. [RealQEMU] is a real QEMU with one
-// disk.
+// [Server] is the scriptable monitor, with Handle, SetReply, Emit, SendRaw, Freeze and Kill.
+// [FakeMachine] adds handlers that simulate run states, fdsets and device state. [RealQEMU] is a
+// real QEMU with one disk.
 //
 // The package depends on nothing in vmctl except package qmp.
 package qmptest

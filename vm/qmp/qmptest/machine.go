@@ -44,8 +44,8 @@ func FakeDeviceState(size int) []byte {
 	return state
 }
 
-// StartFakeMachine returns a listening FakeMachine in the given run state: "prelaunch", or "inmigrate" to
-// wait for a device state.
+// StartFakeMachine returns a listening FakeMachine in the given run state: "prelaunch", or
+// "inmigrate" to wait for a device state.
 func StartFakeMachine(t testing.TB, runState string) *FakeMachine {
 	t.Helper()
 	m := &FakeMachine{

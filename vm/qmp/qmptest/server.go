@@ -51,7 +51,8 @@ func StartServer(t testing.TB) *Server {
 	return s
 }
 
-// NewUnstartedServer returns a server that is not listening yet, so that the test can configure it before Listen.
+// NewUnstartedServer returns a server that is not listening yet, so that the test can configure it
+// before Listen.
 func NewUnstartedServer(t testing.TB) *Server {
 	t.Helper()
 	// The path of t.TempDir may be too long for a socket.

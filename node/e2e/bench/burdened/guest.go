@@ -22,8 +22,8 @@ import (
 // waitTimeout limits every wait for the guest.
 const waitTimeout = 5 * time.Minute
 
-// BuildVmctlAndGuest builds vmctl and the load-generating guest from the sources at root. Files specific to
-// this run are written to dir.
+// BuildVmctlAndGuest builds vmctl and the load-generating guest from the sources at root. Files
+// specific to this run are written to dir.
 func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files lab.GuestFiles, err error) {
 	if binary, err = lab.BuildVmctl(ctx, repoRoot, filepath.Join(repoRoot, "dist")); err != nil {
 		return "", files, err
@@ -48,7 +48,7 @@ func StartGuest(ctx context.Context, binary string, files lab.GuestFiles, create
 	return StartGuestWithSetup(ctx, binary, files, func(*lab.Lab) error { return nil }, createFlags...)
 }
 
-// StartGuestWithSetup is like Start, but calls prepare before the hosts start.
+// StartGuestWithSetup is like StartGuest, but calls prepare before the hosts start.
 func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestFiles, prepare func(*lab.Lab) error, createFlags ...string) (_ *Guest, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
@@ -115,8 +115,8 @@ func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, 
 	return conn, errors.Join(nsErr, err)
 }
 
-// RunLoad sends a load request to the guest and returns the duration of each operation, as measured by
-// the guest's clock.
+// RunLoad sends a load request to the guest and returns the duration of each operation, as measured
+// by the guest's clock.
 func (g *Guest) RunLoad(ctx context.Context, urlPath string, query url.Values) (latencies []time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()

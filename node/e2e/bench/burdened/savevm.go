@@ -10,8 +10,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// MeasureSaveVM takes a QEMU internal snapshot with savevm and deletes it again. It returns the guest's
-// downtime in milliseconds and the size of the saved VM state in bytes.
+// MeasureSaveVM takes a QEMU internal snapshot with savevm and deletes it again. It returns the
+// guest's downtime in milliseconds and the size of the saved VM state in bytes.
 func (g *Guest) MeasureSaveVM(ctx context.Context) (downtimeMillis float64, stateBytes int64, err error) {
 	downtimeMillis, stateBytes, err = g.MeasureSaveVMAndKeep(ctx)
 	return downtimeMillis, stateBytes, errors.Join(err, g.RunHMP(ctx, "delvm bench"))
@@ -22,8 +22,8 @@ func (g *Guest) MeasureSaveVMAndKeep(ctx context.Context) (downtimeMillis float6
 	return g.MeasureInternalSnapshot(ctx, func() error { return g.RunHMP(ctx, "savevm bench") })
 }
 
-// MeasureInternalSnapshot is like MeasureSaveVMAndKeep, but calls save to trigger the snapshot, for example through
-// libvirt.
+// MeasureInternalSnapshot is like MeasureSaveVMAndKeep, but calls save to trigger the snapshot, for
+// example through libvirt.
 func (g *Guest) MeasureInternalSnapshot(ctx context.Context, save func() error) (downtimeMillis float64, stateBytes int64, err error) {
 	events, cancel := g.Monitor.Events()
 	defer cancel()

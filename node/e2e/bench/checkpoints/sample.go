@@ -2,8 +2,8 @@ package main
 
 import "time"
 
-// checkpointSample is one stored measurement. The field Of identifies the part of the benchmark that produced
-// the sample, and thereby which other fields are set.
+// checkpointSample is one stored measurement. The field Of identifies the part of the benchmark
+// that produced the sample, and thereby which other fields are set.
 type checkpointSample struct {
 	Run  string    `json:"run"`
 	Time time.Time `json:"time"`

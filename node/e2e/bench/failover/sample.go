@@ -10,8 +10,8 @@ const (
 	pacemakerTuned   = "pacemaker tuned"
 )
 
-// failoverSample is the result of one power cut. Times are in seconds since just before the cut killed the
-// host's first process.
+// failoverSample is the result of one power cut. Times are in seconds since just before the cut
+// killed the host's first process.
 type failoverSample struct {
 	Run   string    `json:"run"` // start time of the benchmark invocation
 	Round int       `json:"round"`
@@ -34,7 +34,7 @@ type failoverSample struct {
 	Fenced  float64 `json:"fenced,omitempty"`  // Pacemaker: fencing was confirmed
 }
 
-// secondsSince returns the time from cut to t in seconds, as stored in a Sample.
+// secondsSince returns the time from cut to t in seconds, as stored in a failoverSample.
 func secondsSince(cut, t time.Time) float64 { return seconds(t.Sub(cut)) }
 
 // seconds converts d to seconds, truncated to milliseconds.

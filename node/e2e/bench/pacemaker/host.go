@@ -32,8 +32,8 @@ func (p *Cluster) PowerCut(ctx context.Context, h *lab.Host) error {
 // FenceRequests returns the power-off requests that fence agents made after the given time.
 func (p *Cluster) FenceRequests(after time.Time) []FenceRequest { return p.power.fenceOpsAfter(after) }
 
-// SetCorosyncTiming changes the corosync timing while one host is powered off. The running host reloads the
-// configuration immediately; the other host reads it at boot.
+// SetCorosyncTiming changes the corosync timing while one host is powered off. The running host
+// reloads the configuration immediately; the other host reads it at boot.
 func (p *Cluster) SetCorosyncTiming(ctx context.Context, runningHost *lab.Host, timing CorosyncTiming) error {
 	if err := p.writeConfig(timing); err != nil {
 		return err

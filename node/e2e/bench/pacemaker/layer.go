@@ -63,8 +63,8 @@ type CorosyncTiming string
 // The timings that are measured.
 const (
 	DefaultTiming CorosyncTiming = ""
-	// TunedTiming is a typical setting for a quiet, dedicated network: a 1 s token timeout and 1.2 s to
-	// reach consensus.
+	// TunedTiming is a typical setting for a quiet, dedicated network: a 1 s token timeout and 1.2
+	// s to reach consensus.
 	TunedTiming CorosyncTiming = "\ttoken: 1000\n\tconsensus: 1200\n"
 )
 

@@ -30,8 +30,8 @@ type Cluster struct {
 	power     *powerSwitch
 }
 
-// StartCluster creates the lab network, boots both hosts from the given root file system and starts the
-// guest.
+// StartCluster creates the lab network, boots both hosts from the given root file system and starts
+// the guest.
 func StartCluster(ctx context.Context, rootFS string, guest lab.GuestFiles, timing CorosyncTiming) (_ *Cluster, err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
@@ -120,8 +120,8 @@ func (p *Cluster) waitOnline(ctx context.Context, h *lab.Host) error {
 	})
 }
 
-// GuestOwner returns the host that runs the guest and the other host. It fails unless exactly one host
-// runs the guest.
+// GuestOwner returns the host that runs the guest and the other host. It fails unless exactly one
+// host runs the guest.
 func (p *Cluster) GuestOwner(ctx context.Context) (owner, other *lab.Host, err error) {
 	switch a, b := p.A.ActiveQEMUPID(ctx, GuestUUID), p.B.ActiveQEMUPID(ctx, GuestUUID); {
 	case a != 0 && b == 0:

@@ -22,8 +22,8 @@ func BuildRootFS(ctx context.Context, cacheDir string) (dir string, err error) {
 	return container.BuildRootFS(ctx, cacheDir, container.Debian12, packages...)
 }
 
-// PackageVersions returns the versions of Pacemaker, corosync, the resource agents, libvirt and QEMU in a
-// root file system.
+// PackageVersions returns the versions of Pacemaker, corosync, the resource agents, libvirt and
+// QEMU in a root file system.
 func PackageVersions(ctx context.Context, rootFS string) (string, error) {
 	out, err := exec.CommandContext(ctx, "dpkg-query", "--admindir="+filepath.Join(rootFS, "var/lib/dpkg"), "-W", "-f", "${Package} ${Version}, ",
 		"pacemaker", "corosync", "resource-agents", "libvirt-daemon-system", "qemu-system-x86").Output()

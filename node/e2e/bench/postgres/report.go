@@ -8,8 +8,8 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// postgresSample is the result of one power cut or, if Clients is set, of one throughput run. Times are in
-// seconds.
+// postgresSample is the result of one power cut or, if Clients is set, of one throughput run. Times
+// are in seconds.
 type postgresSample struct {
 	Level   string    `json:"level"`
 	Time    time.Time `json:"time"`

@@ -23,7 +23,8 @@ var (
 
 const release, current = "release", "current"
 
-// resyncSample is the measurement of the resync after one interruption of replication, such as a reboot.
+// resyncSample is the measurement of the resync after one interruption of replication, such as a
+// reboot.
 type resyncSample struct {
 	Version, Event string
 	GiB            int

@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// RunMain calls run with a context that SIGINT and SIGTERM cancel. If run fails, Main prints the error
-// and exits with status 1.
+// RunMain calls run with a context that SIGINT and SIGTERM cancel. If run fails, RunMain prints the
+// error and exits with status 1.
 func RunMain(program string, run func(context.Context) error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

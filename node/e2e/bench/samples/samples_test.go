@@ -65,8 +65,8 @@ func TestSamplesPersist(t *testing.T) {
 	}
 }
 
-// TestMeasure proves that Measure discards or keeps existing samples as requested, and still writes
-// a report after a failure.
+// TestMeasure proves that MeasureAndReport discards or keeps existing samples as requested, and
+// still writes a report after a failure.
 func TestMeasure(t *testing.T) {
 	t.Chdir(t.TempDir())
 	const out = "page"
