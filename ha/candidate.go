@@ -248,7 +248,6 @@ func (c *LeaseCore) onClaimReply(m ClaimReply) {
 
 func (c *LeaseCore) onClaimGranted(g *guest, m ClaimReply) {
 	former := g.rec.Owner
-	c.finishPromote(g, OK, fmt.Sprintf("took over at epoch %d", m.Epoch))
 	length := min(c.timers.lease, c.leaseOrDefault(g.rec.Lease), c.leaseOrDefault(m.Record.Lease))
 	c.becomeOwner(g, m.Epoch, m.From)
 	g.hold.witnessID, g.hold.witnessDeadline, g.hold.leaseLength = m.From, c.leaseDeadline(m.Seq, length), length

@@ -1,6 +1,7 @@
 package ha
 
 import (
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -427,5 +428,45 @@ func TestLateHeartbeatAfterRemoval(t *testing.T) {
 	b.step(nodeB, Received{Message: late})
 	if g := b.core[nodeB].find("web"); g != nil {
 		t.Errorf("it is back: %+v", g.rec)
+	}
+}
+
+// Each Promote request gets exactly one reply, even if a second request arrives while the first
+// waits for the witness.
+func TestRepeatedPromote(t *testing.T) {
+	for name, c := range map[string]struct {
+		witnessReturns bool
+		first          ReplyCode
+	}{
+		"the witness decides the second request": {true, CodeConflict},
+		"the witness is lost":                    {false, OK},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newHarness(t, ModeWitness)
+			b.addProtectedGuest()
+			b.feed(nodeA, ReplicaState{Guest: "web", Epoch: 1}) // an outdated replica prevents an automatic failover
+			b.run(time.Second)
+			b.stop(nodeA)
+			b.run(4 * time.Second)
+			b.actions[nodeB] = nil
+			b.partition(nodeB, witness1)
+			b.feed(nodeB, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true, AcceptOutdated: true})
+			if c.witnessReturns {
+				b.reconnect(nodeB, witness1)
+			} else {
+				b.now += 2 * b.core[nodeB].timers.failureTimeout // no tick notices the loss before the request
+			}
+			b.feed(nodeB, Promote{ID: 6, Guest: "web", ConfirmPeerOff: true, AcceptOutdated: true})
+			b.run(time.Second)
+			got := map[uint64][]ReplyCode{}
+			for _, a := range b.actions[nodeB] {
+				if r, ok := a.(Reply); ok {
+					got[r.ID] = append(got[r.ID], r.Code)
+				}
+			}
+			if want := (map[uint64][]ReplyCode{5: {c.first}, 6: {OK}}); !reflect.DeepEqual(got, want) {
+				t.Errorf("replies %q, want %q", got, want)
+			}
+		})
 	}
 }

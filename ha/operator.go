@@ -35,6 +35,7 @@ func (c *LeaseCore) promote(e Promote) {
 	case (g.rec.Outdated || !g.cand.ready) && !e.AcceptOutdated:
 		refuse(CodeOutdated, "the replica here lacks acknowledged writes or is not complete")
 	case witnessUp && g.rec.Promised == 0:
+		c.finishPromote(g, CodeConflict, "a later promote request has replaced this one")
 		g.cand.force, g.cand.promoteID, g.cand.acceptOutdated = true, e.ID, e.AcceptOutdated
 		g.cand.firstAskSeq, g.cand.promoteDeadline = 0, c.now+2*Time(c.timing.Lease)
 	case witnessUp:

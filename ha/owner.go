@@ -80,6 +80,7 @@ func (c *LeaseCore) inheritOwnership(g *guest, r GuestRecord) {
 
 // becomeOwner makes this node the guest's owner at the given epoch.
 func (c *LeaseCore) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
+	c.finishPromote(g, OK, fmt.Sprintf("took over at epoch %d", epoch))
 	r := &g.rec
 	r.Epoch, r.Rev = epoch, 1
 	r.Owner, r.Standby = c.self, c.peer()
