@@ -19,6 +19,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // NodeDeps holds the dependencies that all guests of a node share.
@@ -140,6 +141,12 @@ func (g *Guest) runAsPeer(ctx context.Context) {
 
 // CleanupDone returns a channel that is closed when the cleanup of a removed guest has finished.
 func (g *Guest) CleanupDone() <-chan struct{} { return g.cleaned }
+
+// InspectDisk returns the image information of one of the guest's disks. It fails if the image refers
+// to a file that the guest's sandbox hides.
+func (g *Guest) InspectDisk(ctx context.Context, d vm.Disk) (disk.Info, error) {
+	return g.host.Runner.InspectDisk(ctx, g.Guest, d)
+}
 
 // RequestFromLeaseCore sends a request about this guest to the lease core and waits for the reply.
 func (g *Guest) RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error {

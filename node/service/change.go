@@ -99,17 +99,38 @@ func (b InternalAPI) applySpec(ctx context.Context, g *guest.Guest, old, spec vm
 	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
 		return err
 	}
-	if spec.Protection.Level != old.Protection.Level {
-		err := b.Core.Request(ctx, func(id uint64) ha.Event {
-			return ha.SetLevel{ID: id, Guest: ha.GuestID(g.ID), Level: ha.ProtectionLevel(spec.Protection.Level)}
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return g.UpdateRecord(func(r *records.Guest) {
+	return storeWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
 		r.Spec = spec
 		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // a protected guest must not be Single, or the peer would delete its new replica
+	})
+}
+
+// storeWithLevel passes a guest's new protection level to the lease core, and then stores a record
+// update that sets the same level. If the store fails, the lease core gets the old level back, so
+// that failovers follow the level that the user sees.
+func storeWithLevel(ctx context.Context, g *guest.Guest, level string, update func(*records.Guest)) error {
+	before := g.Spec().Protection.Level
+	if err := changeLeaseLevel(ctx, g, before, level); err != nil {
+		return err
+	}
+	err := g.UpdateRecord(update)
+	if err != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		defer cancel()
+		if undoErr := changeLeaseLevel(ctx, g, level, before); undoErr != nil {
+			g.Log.Warn("cannot restore the protection level in the guest's lease record", "error", undoErr)
+		}
+	}
+	return err
+}
+
+// changeLeaseLevel passes a changed protection level to the lease core.
+func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) error {
+	if from == to {
+		return nil
+	}
+	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.SetLevel{ID: id, Guest: guest, Level: ha.ProtectionLevel(to)}
 	})
 }
 

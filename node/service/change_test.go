@@ -73,3 +73,19 @@ func TestProtectionNeedsFailoverCapacity(t *testing.T) {
 		}
 	})
 }
+
+// TestChangeKeepsLeaseLevelIfTheStoreFails checks that a failed change of protection does not reach
+// the lease core, which decides on failovers.
+func TestChangeKeepsLeaseLevelIfTheStoreFails(t *testing.T) {
+	job, host, leaseLevel := newMigrationJob(t)
+	mustSucceed(t, host.DB.Close())
+	old := job.guest.Spec()
+	spec := old
+	spec.Protection.Level = vm.ProtectRestart
+	if (InternalAPI{job.Commands}).applySpec(t.Context(), job.guest, old, spec) == nil {
+		t.Fatal("the change succeeded without a store")
+	}
+	if level := leaseLevel(); level != vm.ProtectNone {
+		t.Errorf("the lease core has level %s", level)
+	}
+}

@@ -10,7 +10,6 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 )
 
 // Check returns one error that lists all the problems that would keep the guest from running on the
@@ -115,8 +114,7 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context, free int64) string {
 	}
 	j.diskBytes = 0
 	for _, d := range j.guest.Spec().Disks {
-		file := j.guest.DiskFile(d)
-		info, err := (disk.QEMUImg{Path: j.Commands.Host.QEMUImg}).InfoWithFormat(ctx, file.Path, file.Format)
+		info, err := j.guest.InspectDisk(ctx, d)
 		if err != nil {
 			return err.Error()
 		}

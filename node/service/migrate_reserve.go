@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"vmctl/ha"
 	"vmctl/migrate"
 	"vmctl/node/api"
-	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/vm"
 )
@@ -53,20 +51,7 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 
 // reserveLive gives a running guest the spec that it has during the migration, and stores record.
 func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *records.Migration) error {
-	g := j.guest
-	before := g.Spec().Protection.Level
-	if err := changeLeaseLevel(ctx, g, before, spec.Protection.Level); err != nil {
-		return err
-	}
-	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Single, r.Move = spec, false, record })
-	if err != nil { // undo the lease level here: without a migration record, finalize never would
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
-		defer cancel()
-		if undoErr := changeLeaseLevel(ctx, g, spec.Protection.Level, before); undoErr != nil {
-			g.Log.Warn("cannot restore the protection level in the guest's lease record after the failed migration", "error", undoErr)
-		}
-	}
-	return err
+	return storeWithLevel(ctx, j.guest, spec.Protection.Level, func(r *records.Guest) { r.Spec, r.Single, r.Move = spec, false, record })
 }
 
 // reserveOffline keeps the guest stopped during the migration, and stores record.
@@ -90,16 +75,6 @@ func (j *migrationJob) migrationSpec() vm.Spec {
 		spec = spec.WithDefaults(j.Commands.Host)
 	}
 	return spec
-}
-
-// changeLeaseLevel passes a changed protection level to the lease core.
-func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) error {
-	if from == to {
-		return nil
-	}
-	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.SetLevel{ID: id, Guest: guest, Level: ha.ProtectionLevel(to)}
-	})
 }
 
 // CheckCapacity returns an error if the destination cannot provide the capacity that it reserved
