@@ -8,6 +8,7 @@ import (
 	"iter"
 	"log/slog"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -226,15 +227,39 @@ func (j *Journal) storePending(cursorsAlone bool) {
 		}
 		return nil
 	})
+	var retry []entry
 	if err != nil {
-		j.log.Error("events not stored", "count", len(batch), "error", err)
+		retry = entriesToRetry(batch)
+		j.log.Error("events not stored", "count", len(batch), "dropped", len(batch)-len(retry), "error", err)
 	} else if cursors != nil {
 		j.storedCursors = cursors
 	}
 	j.Mu.Lock()
+	j.Pending = append(retry, j.Pending...)
 	close(j.stored)
 	j.stored = make(chan struct{})
 	j.Mu.Unlock()
+}
+
+// maxRetriedEvents bounds the events that wait in memory while the database cannot be written.
+const maxRetriedEvents = 1000
+
+// entriesToRetry returns the entries of a failed batch that the next write tries again, in order:
+// the newest maxRetriedEvents, and the last change of each alarm. Without that change, the next
+// agent would inherit an alarm that is over, or miss one that is active.
+func entriesToRetry(batch []entry) (retry []entry) {
+	changed := map[string]bool{}
+	for _, e := range slices.Backward(batch) {
+		isAlarm := e.Event.State != Plain
+		if len(retry) < maxRetriedEvents || isAlarm && !changed[e.alarm.key()] {
+			retry = append(retry, e)
+		}
+		if isAlarm {
+			changed[e.alarm.key()] = true
+		}
+	}
+	slices.Reverse(retry)
+	return retry
 }
 
 // Events yields the events that match filter, oldest first.

@@ -2,10 +2,14 @@ package events
 
 import (
 	"log/slog"
+	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store"
 )
 
 // TestRecordThrottled checks that a frequent event is recorded once per interval and guest, and
@@ -50,5 +54,44 @@ func TestGuestsAreNamed(t *testing.T) {
 		if got := replaceUUIDs("", text); got != text {
 			t.Errorf("about no guest: %q", got)
 		}
+	}
+}
+
+// TestFailedWriteIsRetried checks that the newest events and the state of every alarm are stored
+// once the database can be written again.
+func TestFailedWriteIsRetried(t *testing.T) {
+	open := func(name string) *store.DB {
+		db, err := store.Open(filepath.Join(t.TempDir(), name), store.Options{Log: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = db.Close() })
+		return db
+	}
+	j := NewJournal(open("failing"), "a", slog.New(slog.DiscardHandler), func(Event) {})
+	if err := j.db.Close(); err != nil {
+		t.Fatal(err)
+	}
+	alarms := NewAlarms(j)
+	alarms.Set("active", "web", true, "x")
+	alarms.Set("over", "web", true, "x")
+	alarms.Set("over", "web", false, "")
+	for i := range 2 * maxRetriedEvents {
+		j.Record(Info, "noise", "", strconv.Itoa(i))
+	}
+	j.Flush()
+	if len(j.Pending) != maxRetriedEvents+2 {
+		t.Errorf("%d events wait for the database", len(j.Pending))
+	}
+
+	j.db = open("working")
+	j.Flush()
+	stored, err := j.EventsAfter(0)
+	if err != nil || len(stored) < 3 || stored[0].Kind != "active" || stored[1].Kind != "over-over" || stored[2].Message != strconv.Itoa(maxRetriedEvents) {
+		t.Fatalf("the log starts with %+v: %v", stored[:min(3, len(stored))], err)
+	}
+	next := NewAlarms(j)
+	if err := next.Load(); err != nil || len(next.List()) != 1 || next.List()[0].Kind != "active" {
+		t.Errorf("the next agent inherits %+v: %v", next.List(), err)
 	}
 }
