@@ -30,6 +30,7 @@ type View struct {
 
 	mu         sync.RWMutex
 	locations  map[int64]*[regionSpan]location // keyed by region number
+	partial    map[location]int64              // logged bytes of a block that was the partial last block of the disk
 	invalidErr error
 }
 
@@ -49,7 +50,7 @@ const locationFileShift = 48
 // OpenView opens a read-only image of the disk as it was at a marker. name identifies the view to
 // MarkViewSaved. Only one view can be open at a time.
 func (d *Disk) OpenView(marker uint64, name string) (_ *View, err error) {
-	v := &View{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}}
+	v := &View{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}, partial: map[location]int64{}}
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("open a view of %s at marker %d: %w", d.path, marker, err)
@@ -76,7 +77,7 @@ func (d *Disk) OpenView(marker uint64, name string) (_ *View, err error) {
 			}
 		}
 		d.mu.Unlock()
-		for _, r := range all {
+		for _, r := range slices.Backward(all) { // a block has two records if the disk grew within it
 			v.index(i, r.offset, r.length, r.data, r.magic == magicZero)
 		}
 	}
@@ -162,6 +163,9 @@ func (v *View) set(file int, off, length, data int64, zero, replace bool) {
 		}
 		if *at = zeroLocation; !zero {
 			*at = location(file+1)<<locationFileShift | location(data+block*blockSize-off)
+			if logged := off + length - block*blockSize; logged < blockSize {
+				v.partial[*at] = logged
+			}
 		}
 	}
 }
@@ -236,6 +240,11 @@ func (v *View) overlaysFor(p []byte, off int64) (pieces []overlay, err error) {
 		case zeroLocation:
 			clear(part)
 		default:
+			if logged, ok := v.partial[from]; ok { // the rest was added later, when the disk grew
+				n := min(max(logged-at%blockSize, 0), int64(len(part)))
+				clear(part[n:])
+				part = part[:n]
+			}
 			pieces = append(pieces, overlay{part, from, at % blockSize})
 		}
 		at = next

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"vmctl/snapshot/durable"
 	"vmctl/store/seedtest"
 )
 
@@ -56,5 +57,38 @@ func TestRollbackInvalidatesView(t *testing.T) {
 	}
 	if err := v.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+// A view at a marker from before the disk grew has the old content in the former partial last block,
+// and zeroes after it.
+func TestViewOfGrownDisk(t *testing.T) {
+	const small, large = 2*blockSize + 1024, 4 * blockSize
+	for _, writeAfterGrowth := range []bool{false, true} {
+		path := filepath.Join(t.TempDir(), "disk")
+		fill := func(d *Disk, value byte) {
+			_, err := d.WriteAt(bytes.Repeat([]byte{value}, int(d.Size())), 0)
+			must(t, err)
+		}
+		d := mustOpen(t, path, small)
+		fill(d, 1)
+		must(t, d.SetMarker(1))
+		fill(d, 2)
+		must(t, d.Close())
+		must(t, Grow(durable.Files{}, path, small, large))
+		d = mustOpen(t, path, large)
+		if writeAfterGrowth {
+			fill(d, 3)
+		}
+		v, err := d.OpenView(1, "")
+		must(t, err)
+		want := append(bytes.Repeat([]byte{1}, small), make([]byte, large-small)...)
+		for _, off := range []int{0, small - 512, small + 512} {
+			got := make([]byte, large-off)
+			if _, err := v.ReadAt(got, int64(off)); err != nil || !bytes.Equal(got, want[off:]) {
+				t.Errorf("write after growth %t: wrong content from offset %d: %v", writeAfterGrowth, off, err)
+			}
+		}
+		must(t, v.Close())
 	}
 }
