@@ -171,6 +171,9 @@ func readFrame(in io.Reader, limit int, buf *[]byte) ([]byte, error) {
 		*buf = (*buf)[:cap(*buf)]
 		n, err := io.ReadFull(in, (*buf)[got:want])
 		got += n
+		if err == io.EOF { // callers take io.EOF for a connection that was closed between two frames
+			err = io.ErrUnexpectedEOF
+		}
 		if err != nil {
 			return nil, fmt.Errorf("receive frame: %d of %d bytes: %w (%w)", got, size, ErrMalformed, err)
 		}
