@@ -1,13 +1,17 @@
 package backup
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
+	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 )
@@ -38,5 +42,32 @@ func TestPortabilityWarnings(t *testing.T) {
 		if got := portabilityWarnings(spec); len(got) != 1 || !strings.Contains(got[0], want) {
 			t.Errorf("%s: %q", want, got)
 		}
+	}
+}
+
+// TestFailedImportLeavesNoSnapshot checks that the data that an import has copied is removed if the
+// guest cannot be created.
+func TestFailedImportLeavesNoSnapshot(t *testing.T) {
+	source, path := newFixture(t), filepath.Join(t.TempDir(), "web.vmctl")
+	snap := source.snapshot("web", "exported", randomBytes(1, 1<<16))
+	from, err := source.Snapshots.Local.Open(t.Context())
+	source.must(err)
+	file, err := repository.CreateArchive(path, archivePreamble("web", snap.VM))
+	source.must(err)
+	defer file.Close()
+	repo, err := repository.Init(t.Context(), file, repository.Options{Exclusive: true})
+	source.must(err)
+	_, err = from.Copy(t.Context(), snap, snapshot.NewStore(repo), func(int64) {})
+	source.must(err)
+	source.must(file.Finish())
+
+	b := newFixture(t)
+	b.Commands.StateDir = filepath.Join(b.dir, "missing")
+	importer := &ImportExporter{Commands: b.Commands, Snapshots: b.Snapshots}
+	if _, err := importer.ImportGuest(t.Context(), api.ImportOptions{Path: path, Name: "copy"}, func(api.ExportWork) {}); !errors.Is(err, fs.ErrNotExist) {
+		t.Fatalf("the import did not fail while it created the guest: %v", err)
+	}
+	if _, _, err := importer.findLocal(t.Context(), snap.ID); err == nil {
+		t.Error("the imported data remains as a snapshot")
 	}
 }

@@ -63,6 +63,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 			return work, fileError("import", o.Path, err)
 		}
 	}
+	name := work.VM
 	snapshotProgress := func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) }
 	if o.Name != "" {
 		work.SnapshotWork, err = e.Snapshots.CloneSnapshot(ctx, snap.VM, snap.ID, api.CloneOptions{Name: o.Name, Start: o.Start, Force: o.Force}, snapshotProgress)
@@ -70,6 +71,12 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 		work.SnapshotWork, err = e.Snapshots.Recreate(ctx, snap.ID, api.RestoreOptions{NoMemory: o.NoMemory, Force: o.Force}, snapshotProgress)
 	}
 	if err != nil {
+		// A guest that was created but did not start may still need the snapshot's memory.
+		if _, missing := e.Commands.Guests.Lookup(name); missing != nil && copied.Key != "" {
+			if removeErr := e.Snapshots.RemoveLocalCopy(context.WithoutCancel(ctx), copied.Key); removeErr != nil {
+				e.Commands.Log.Warn("the data of a failed import remains as a snapshot", "vm", name, "error", removeErr)
+			}
+		}
 		return work, err
 	}
 	if err := e.removeImportedSnapshot(ctx, snap, copied.Key); err != nil {

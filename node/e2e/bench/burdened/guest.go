@@ -40,6 +40,7 @@ type Guest struct {
 	*lab.Lab
 	Monitor *qmp.Client
 	http    *http.Client
+	uuid    string // empty if vmctl did not create the guest
 }
 
 // StartGuest creates a lab, forms a cluster and boots the guest. The flags are passed to `vmctl vm
@@ -76,9 +77,11 @@ func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestFile
 	if err := l.FormCluster(ctx); err != nil {
 		return nil, err
 	}
-	if _, err := l.A.CreateBenchGuest(ctx, files, createFlags...); err != nil {
+	created, err := l.A.CreateBenchGuest(ctx, files, createFlags...)
+	if err != nil {
 		return nil, err
 	}
+	g.uuid = created.UUID
 	return g, g.Connect(ctx, monitor)
 }
 
@@ -130,7 +133,7 @@ func (g *Guest) RunLoad(ctx context.Context, urlPath string, query url.Values) (
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s in the guest: %s; its console: %s", urlPath, response.Status, g.A.SerialLogTail(""))
+		return nil, fmt.Errorf("%s in the guest: %s; its console: %s", urlPath, response.Status, g.A.SerialLogTail(g.uuid))
 	}
 	var result struct {
 		Took []float64 `json:"took"`
