@@ -121,7 +121,7 @@ func TestNotifications(t *testing.T) {
 	b = runAgent(t, b.config)
 	eventually(t, "the webhook to hear of the return", recorder.has("peer-lostoff"))
 	if recorder.has("agent-started")() {
-		t.Error("a webhook for alarms hears of everything")
+		t.Error("an alarms-only webhook received an ordinary event")
 	}
 	eventually(t, "the program to have run", func() bool {
 		data, _ := os.ReadFile(log)
@@ -140,7 +140,7 @@ func TestNotifications(t *testing.T) {
 		t.Errorf("%+v, %v", tests, err)
 	}
 	if !recorder.has("notify-test")() {
-		t.Error("the webhook did not hear of the test")
+		t.Error("the webhook did not receive the test notification")
 	}
 	wantError(t, "a test without targets", errOf(b.NotifyTest(t.Context())), api.Conflict, "notify")
 }
@@ -257,7 +257,7 @@ func TestMaintenanceMode(t *testing.T) {
 	}
 	// The peer was notified before the command returned.
 	if got := a.alarmKinds(t); !slices.Equal(got, []string{"peer-maintenance"}) {
-		t.Errorf("the peer shows %q", got)
+		t.Errorf("the peer's alarms are %q, want peer-maintenance", got)
 	}
 	cluster, err := a.Cluster(ctx)
 	if err != nil || cluster.Members[1].State != api.MemberMaintenance {
@@ -269,13 +269,13 @@ func TestMaintenanceMode(t *testing.T) {
 	b.stop()
 	eventually(t, "the peer to be missed", func() bool { return slices.Contains(a.eventKinds(t), "peer-away") })
 	if got := a.alarmKinds(t); !slices.Equal(got, []string{"peer-maintenance"}) {
-		t.Errorf("while it is away: %q", got)
+		t.Errorf("alarms while the node is down: %q, want peer-maintenance", got)
 	}
 	b = runAgent(t, b.config)
 	waitForPeers(t, a, b)
 	status, err := b.Status(ctx)
 	if err != nil || !status.Node.Maintenance {
-		t.Errorf("after a start of the agent: %+v, %v", status.Node, err)
+		t.Errorf("maintenance mode did not survive an agent restart: %+v, %v", status.Node, err)
 	}
 	report, err = a.Maintenance(ctx, true) // both nodes in maintenance
 	if err != nil || len(report.Moved) != 0 {
@@ -295,7 +295,7 @@ func TestMaintenanceMode(t *testing.T) {
 		eventually(t, "the alarms to end", func() bool { return len(n.alarmKinds(t)) == 0 })
 	}
 	if slices.Contains(a.eventKinds(t), "peer-lost") {
-		t.Error("maintenance was taken for a failure")
+		t.Error("maintenance was reported as a peer failure")
 	}
 }
 
@@ -312,16 +312,16 @@ func TestNodeShutdown(t *testing.T) {
 	eventually(t, "the agent to end", func() bool { _, err := b.Status(ctx); return err != nil })
 	b.stop()
 	if got := a.alarmKinds(t); !slices.Equal(got, []string{"peer-off"}) {
-		t.Errorf("the peer shows %q", got)
+		t.Errorf("the peer's alarms are %q, want peer-off", got)
 	}
 	eventually(t, "the peer to be missed", func() bool { return slices.Contains(a.eventKinds(t), "peer-away") })
 	b = runAgent(t, b.config)
 	eventually(t, "the alarm to end", func() bool { return len(a.alarmKinds(t)) == 0 })
 	if _, err := b.Create(ctx, []byte("{name: web, memory: 64M}")); err != nil {
-		t.Errorf("after the return: %v", err)
+		t.Errorf("create after the node restarted: %v", err)
 	}
 	if slices.Contains(a.eventKinds(t), "peer-lost") {
-		t.Error("a planned shutdown was taken for a failure")
+		t.Error("a planned shutdown was reported as a peer failure")
 	}
 }
 
@@ -353,7 +353,7 @@ func TestHostShutdownIsAnnounced(t *testing.T) {
 		want := map[bool]string{false: "peer-lost", true: "peer-off"}[stopping]
 		eventually(t, "the alarm "+want, func() bool { return slices.Equal(a.alarmKinds(t), []string{want}) })
 		if p.extended > 0 != stopping {
-			t.Errorf("host going down: %v, asked %d times for time", stopping, p.extended)
+			t.Errorf("host shutting down: %v, stop timeout extended %d times", stopping, p.extended)
 		}
 		a.stop()
 	}

@@ -18,7 +18,7 @@ func TestIsSpaceLow(t *testing.T) {
 		{0, 10, false, false}, // the threshold rounds down to zero
 	} {
 		if low := isSpaceLow(c.free, c.total, c.was); low != c.low {
-			t.Errorf("%d of %d, low before %t: low %t", c.free, c.total, c.was, low)
+			t.Errorf("%d of %d bytes free, previously low %t: got low %t", c.free, c.total, c.was, low)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func TestUncertainSwitchoverKillsLocalGuest(t *testing.T) {
 	a.stop()
 	left := qemuPIDs(t, v.UUID, 0)
 	if len(left) != 1 {
-		t.Fatalf("processes %v run on without their agent", left)
+		t.Fatalf("QEMU processes after the agent stopped: %v, want one", left)
 	}
 	// Suspend the guard, the process that supervises QEMU, so that the agent cannot rely on a
 	// timely response from it.
@@ -62,7 +62,7 @@ func TestUncertainSwitchoverKillsLocalGuest(t *testing.T) {
 	}()
 	runAgent(t, a.config)
 	if now := <-served; slices.Contains(now, left[0]) {
-		t.Errorf("the peer may run the guest, and this node still does: processes %v, it was %v", now, left)
+		t.Errorf("the local QEMU still runs although the peer may own the guest: processes %v, previously %v", now, left)
 	}
 	eventually(t, "the peer to run the guest", func() bool {
 		now, err := b.VM(t.Context(), "web")

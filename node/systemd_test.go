@@ -81,7 +81,7 @@ func TestIsStopping(t *testing.T) {
 	h, _ := newTestSystemd(&fakeSystemdConn{state: "stopping"})
 	h.booted = false
 	if h.IsHostShuttingDown(t.Context()) {
-		t.Error("a host without systemd is going down")
+		t.Error("a host without systemd is reported as shutting down")
 	}
 }
 
@@ -93,7 +93,7 @@ func TestExtendTimeout(t *testing.T) {
 	}
 	h.isService = false
 	if h.ExtendStopTimeout(time.Second); len(*notified) != 1 {
-		t.Errorf("said %q where nobody listens", *notified)
+		t.Errorf("sent %q although the agent is not a systemd service", *notified)
 	}
 }
 
@@ -106,14 +106,14 @@ func TestStopService(t *testing.T) {
 	f = &fakeSystemdConn{unit: "session-3.scope"}
 	h, _ = newTestSystemd(f)
 	if managed, err := h.StopOwnService(t.Context()); managed || err != nil || f.stopped != "" {
-		t.Errorf("in a session: %v, %v: %+v", managed, err, f)
+		t.Errorf("in a login session: managed %v, error %v: %+v", managed, err, f)
 	}
 	h, _ = newTestSystemd(nil)
 	if managed, err := h.StopOwnService(t.Context()); !managed || err == nil {
-		t.Errorf("without an answer: %v, %v", managed, err)
+		t.Errorf("with systemd unreachable: managed %v, error %v", managed, err)
 	}
 	h.isService = false
 	if managed, err := h.StopOwnService(t.Context()); managed || err != nil {
-		t.Errorf("by hand: %v, %v", managed, err)
+		t.Errorf("started outside systemd: managed %v, error %v", managed, err)
 	}
 }

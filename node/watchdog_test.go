@@ -159,7 +159,7 @@ func watchdogDaemonPID(t *testing.T, config node.Config) int {
 			}
 		}
 	}
-	t.Fatal("there is no keeper")
+	t.Fatal("the watchdog daemon is not running")
 	return 0
 }
 

@@ -78,7 +78,7 @@ func TestUnchangedDiskIsNotRead(t *testing.T) {
 		}
 		has := make(bufferTarget, len(disk))
 		if err := store.RestoreDisk(t.Context(), made.Key, "disk0", has, func(int) {}); err != nil || !bytes.Equal(has, disk) {
-			t.Errorf("%d: the snapshot has another disk: %v", i, err)
+			t.Errorf("%d: the restored disk differs: %v", i, err)
 		}
 		last = made.ID
 	}
@@ -127,13 +127,13 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 		t.Error(err)
 	}
 	if !store.HasMemory(t.Context(), "guest", "first") || store.HasMemory(t.Context(), "other", "first") {
-		t.Error("it is not known that the first one has memory")
+		t.Error("HasMemory must be true for the first snapshot, and only for its guest")
 	}
 	if err := store.Remove(t.Context(), first.Key); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := put("third", "first", some); !errors.Is(err, memory.ErrNotCopied) {
-		t.Errorf("the rest is gone: %v", err)
+		t.Errorf("partial memory without its base: got %v, want ErrNotCopied", err)
 	}
 	if err := errors.Join(all.Close(), some.Close()); err != nil {
 		t.Error(err)

@@ -45,7 +45,7 @@ func TestReadsFromABucket(t *testing.T) {
 				at := exportRandom.IntN(size - 1<<20)
 				got := make([]byte, 1+exportRandom.IntN(1<<20))
 				if _, err := export.ReadAt(got, int64(at)); err != nil || !bytes.Equal(got, l.content[at:at+len(got)]) {
-					t.Errorf("%d bytes at %d are others, or: %v", len(got), at, err)
+					t.Errorf("reading %d bytes at %d returned wrong data or an error: %v", len(got), at, err)
 				}
 			}
 		})

@@ -107,7 +107,7 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	l.must(err)
 	holes, err := store.DiskHoles(t.Context(), l.key, "disk0")
 	if err != nil || !slices.Contains(holes, emptyRange) {
-		t.Errorf("the holes are %v, without %v: %v", holes, emptyRange, err)
+		t.Errorf("the holes %v do not include %v: %v", holes, emptyRange, err)
 	}
 	for _, hole := range holes {
 		l.must(disk.QEMUImg{}.ZeroRanges(t.Context(), image, [][2]int64{{hole.Start, hole.End - hole.Start}}))
@@ -143,17 +143,17 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	write(20 << 20)
 	qemu.RunQEMUIO(t, "flush")
 	if info, err := (disk.QEMUImg{}).Info(t.Context(), image); err != nil || info.Backing != "" {
-		t.Errorf("the disk is based on %q: %v", info.Backing, err)
+		t.Errorf("the disk still has the backing file %q: %v", info.Backing, err)
 	}
-	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(int64, int64) { t.Error("it is filled twice") }))
+	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(int64, int64) { t.Error("the disk was streamed a second time") }))
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
 	raw := filepath.Join(l.dir, "disk.raw")
 	l.must(disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", ImageShared: true}))
 	got, err := os.ReadFile(raw)
 	if err != nil || !bytes.Equal(got, l.content) {
-		t.Errorf("the disk has another content than the snapshot with what was written since: %v", err)
+		t.Errorf("the disk differs from the snapshot plus later writes: %v", err)
 	}
-	t.Logf("told %d times, cut off: %v", reports, cut)
+	t.Logf("%d progress reports, interrupted: %v", reports, cut)
 }
 
 // TestReadsWaitForBackend checks that a read from an unreachable backend completes when the backend
@@ -179,20 +179,20 @@ func TestReadsWaitForBackend(t *testing.T) {
 			t.Helper()
 			got := make([]byte, 100<<10)
 			if n, err := export.ReadAt(got, 12345); err != nil || n != len(got) || !bytes.Equal(got, l.content[12345:12345+len(got)]) {
-				t.Errorf("%d bytes, the right ones: %v, %v", n, bytes.Equal(got, l.content[12345:12345+len(got)]), err)
+				t.Errorf("read %d bytes, content correct: %v, %v", n, bytes.Equal(got, l.content[12345:12345+len(got)]), err)
 			}
 		}
 		if read(); len(reports) != 0 {
-			t.Errorf("of a short wait is told %q", reports)
+			t.Errorf("a short outage was reported: %q", reports)
 		}
 		began, outage, export.stream = time.Now(), 25*time.Second, nil
 		if read(); fmt.Sprint(reports) != "[10s away 25s <nil>]" {
-			t.Errorf("of a long wait is told %q", reports)
+			t.Errorf("the reports of a long outage are %q", reports)
 		}
 		began, export.stream = time.Now(), nil
 		time.AfterFunc(20*time.Second, end)
 		if _, err := export.ReadAt(make([]byte, 10), 0); !errors.Is(err, nbd.ErrHangup) || len(reports) != 3 {
-			t.Errorf("when the agent ends: %v; told is %q", err, reports)
+			t.Errorf("read during agent shutdown: %v; reports %q", err, reports)
 		}
 	})
 }

@@ -138,7 +138,7 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		b.must(err)
 		request.Bases = slices.DeleteFunc(request.Bases, func(other string) bool { return other == id })
 		if len(request.Bases) != min(n, 1) {
-			t.Errorf("it is known what has changed since %v", request.Bases)
+			t.Errorf("unexpected incremental bases %v", request.Bases)
 		}
 		var read int64
 		made, err := b.store.Put(t.Context(), request, func(now int64) { read = now })
@@ -169,7 +169,7 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		got, err := os.ReadFile(path)
 		b.must(err)
 		if !bytes.Equal(got, want[s.Key]) {
-			t.Errorf("snapshot %s has another content than the disk had", s.Name)
+			t.Errorf("snapshot %s differs from the disk at capture time", s.Name)
 		}
 		if read, err := b.store.Verify(t.Context(), s.Key); err != nil || read == 0 {
 			t.Errorf("verified %d bytes: %v", read, err)

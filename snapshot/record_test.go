@@ -48,7 +48,7 @@ func TestHostileRecords(t *testing.T) {
 	lacks.Spec.Disks, other.Spec.Disks[0].Name = lacks.Spec.Disks[:1], "disk1"
 	for _, bad := range []Record{record("a/b"), record("a", ".."), record("a", "../x"), record("a", "/x"), record("a", "x/y"), record("a", ""), lacks, other} {
 		if errors.Join(bad.check(), bad.CheckDisksMatchSpec()) == nil {
-			t.Errorf("it passed: %+v", bad)
+			t.Errorf("an invalid record was accepted: %+v", bad)
 		}
 	}
 	if good := record("a", "disk0", "data"); errors.Join(good.check(), good.CheckDisksMatchSpec()) != nil {
@@ -75,7 +75,7 @@ func TestUnderstatedDiskSize(t *testing.T) {
 		var end atomic.Int64
 		err := store.RestoreDisk(t.Context(), stored.ID, "disk0", LimitTargetSize(highWaterMark{&end}, declared), func(int) {})
 		if (err == nil) != (declared == 64<<20) || end.Load() > declared {
-			t.Errorf("of a disk that says %d bytes, those until %d were written: %v", declared, end.Load(), err)
+			t.Errorf("a disk declared as %d bytes was written up to offset %d: %v", declared, end.Load(), err)
 		}
 	}
 }
@@ -102,20 +102,20 @@ func TestTree(t *testing.T) {
 	}
 	last := all[3]
 	if got := NearestAncestorID(all, last.Before); got != "c" {
-		t.Errorf("d came from %q", got)
+		t.Errorf("the nearest ancestor of d is %q, want c", got)
 	}
 	left := slices.DeleteFunc(slices.Clone(all), func(s Snapshot) bool { return s.ID == "b" || s.ID == "c" })
 	if got := NearestAncestorID(left, last.Before); got != "a" {
-		t.Errorf("without b and c, d came from %q", got)
+		t.Errorf("without b and c, the nearest ancestor of d is %q, want a", got)
 	}
 	if got := NearestAncestorID(nil, last.Before); got != "" {
-		t.Errorf("alone, d came from %q", got)
+		t.Errorf("without other snapshots, the nearest ancestor of d is %q, want none", got)
 	}
 	long := last
 	for range 2 * maxAncestors {
 		long.Before = long.LineageIDs()
 	}
 	if len(long.Before) != maxAncestors {
-		t.Errorf("it comes from %d", len(long.Before))
+		t.Errorf("the record lists %d ancestors, want maxAncestors", len(long.Before))
 	}
 }

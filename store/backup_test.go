@@ -36,10 +36,10 @@ func TestBackup(t *testing.T) {
 		t.Errorf("left behind: %v", entries)
 	}
 	if err := db.backupTo(db.path); err == nil {
-		t.Error("a backup over the store itself")
+		t.Error("a backup over the store's own file succeeded")
 	}
 	if err := db.backupTo(filepath.Join(dir, "missing", "x")); err == nil {
-		t.Error("a backup into nowhere")
+		t.Error("a backup into a missing directory succeeded")
 	}
 }
 
@@ -84,7 +84,7 @@ func TestBackupWhileWriting(t *testing.T) {
 			rows, err := guests.List(tx, "")
 			for _, r := range rows {
 				if r.Value.CPUs != rows[0].Value.CPUs {
-					t.Errorf("a mixed state: %d and %d", r.Value.CPUs, rows[0].Value.CPUs)
+					t.Errorf("the backup is inconsistent: %d and %d", r.Value.CPUs, rows[0].Value.CPUs)
 				}
 			}
 			return err

@@ -85,7 +85,7 @@ func TestCommitsSurviveKill(t *testing.T) {
 			total = uint64(len(entries))
 			// There may be one extra entry, committed just before the kill but not acknowledged.
 			if total < acked {
-				t.Fatalf("kill %d: %d acknowledged, %d there", i, acked, total)
+				t.Fatalf("kill %d: %d acknowledged, %d stored", i, acked, total)
 			}
 			for n, e := range entries {
 				if e.Seq != uint64(n+1) || e.Value != fmt.Sprint(n+1) {
@@ -94,7 +94,7 @@ func TestCommitsSurviveKill(t *testing.T) {
 			}
 			newest, err := guests.Get(tx, "newest")
 			if err != nil || newest.Value.Name != fmt.Sprint(total) {
-				t.Fatalf("kill %d: a transaction is half there: log at %d, table at %s (%v)", i, total, newest.Value.Name, err)
+				t.Fatalf("kill %d: a transaction is partially applied: log at %d, table at %s (%v)", i, total, newest.Value.Name, err)
 			}
 			return nil
 		})
@@ -105,9 +105,9 @@ func TestCommitsSurviveKill(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	t.Logf("%d kills, %d transactions acknowledged, %d there", kills, acked, total)
+	t.Logf("%d kills, %d transactions acknowledged, %d stored", kills, acked, total)
 	if acked < 2*kills {
-		t.Errorf("only %d transactions: the kills came too early to show anything", acked)
+		t.Errorf("only %d transactions: the kills came too early to prove anything", acked)
 	}
 }
 
@@ -135,13 +135,13 @@ func killWriter(t *testing.T, path string, acks int, after time.Duration) (last 
 			return false // a truncated line is not an acknowledgement
 		}
 		if last, err = strconv.ParseUint(line[:len(line)-1], 10, 64); err != nil {
-			t.Errorf("the child said %q", line)
+			t.Errorf("unexpected output from the child: %q", line)
 		}
 		return true
 	}
 	for range acks {
 		if !readAck() {
-			t.Error("the child ended by itself")
+			t.Error("the child exited before it was killed")
 		}
 	}
 	killer := time.AfterFunc(after, func() { _ = child.Process.Kill() })

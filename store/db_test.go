@@ -33,7 +33,7 @@ func TestOpenMakesAPrivateFile(t *testing.T) {
 		}
 		db := openTest(t, path)
 		if get(t, db, "a").Value.Name != "a" || db.path != path {
-			t.Error("not what was stored")
+			t.Error("the reopened store has the wrong content or path")
 		}
 		if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 {
 			t.Errorf("mode %v (%v)", info.Mode(), err)
@@ -75,7 +75,7 @@ func TestASecondOpenerIsRefused(t *testing.T) {
 	_, err = Open(path, Options{LockTimeout: 60 * time.Millisecond})
 	wantErr(t, err, ErrLocked)
 	if took := time.Since(begin); took < 60*time.Millisecond {
-		t.Errorf("gave up after %v", took)
+		t.Errorf("Open timed out too early, after %v", took)
 	}
 	// A waiting opener gets the file when the holder closes it.
 	opened := make(chan error)

@@ -52,7 +52,7 @@ func TestEveryCallOfACommitFails(t *testing.T) {
 				calls = failCall(t, reason, fail)
 			}
 			if calls < 8 {
-				t.Errorf("a commit of %d calls is too small to show anything", calls)
+				t.Errorf("a commit of %d calls is too small to prove anything", calls)
 			}
 		})
 	}
@@ -77,7 +77,7 @@ func failCall(t *testing.T, reason syscall.Errno, fail int) int {
 	if fail == total-1 {
 		wantErr(t, err, ErrUncertain, path, "restart")
 		if errors.Is(err, ErrFull) {
-			t.Error("ErrFull promises that nothing was stored")
+			t.Error("an uncertain commit returned ErrFull, which guarantees that nothing was stored")
 		}
 		wantErr(t, db.Update(largeChange), ErrUncertain)
 		contents(t, db) // still readable
@@ -90,7 +90,7 @@ func failCall(t *testing.T, reason syscall.Errno, fail int) int {
 			t.Fatalf("call %d of %d fails: %v", fail, total, err)
 		}
 		if now := contents(t, db); !reflect.DeepEqual(now, before) {
-			t.Fatalf("call %d of %d fails, something was stored", fail, total)
+			t.Fatalf("call %d of %d failed, but the store changed", fail, total)
 		}
 	}
 	if err := db.check(); err != nil {
@@ -98,7 +98,7 @@ func failCall(t *testing.T, reason syscall.Errno, fail int) int {
 	}
 	update(t, db, largeChange)
 	if after := contents(t, db); len(after) < 41 {
-		t.Errorf("call %d of %d fails, and then %d records", fail, total, len(after))
+		t.Errorf("call %d of %d failed, and only %d records remain", fail, total, len(after))
 	}
 	return total
 }

@@ -71,7 +71,7 @@ func TestFullDisk(t *testing.T) {
 	for range 3 { // the store stays readable and consistent while the disk is full
 		filler := fill(t, dir)
 		if !reflect.DeepEqual(contents(t, db), before) {
-			t.Fatal("the failed transaction is there, in part or whole")
+			t.Fatal("the failed transaction was partly or fully applied")
 		}
 		if err := db.check(); err != nil {
 			t.Fatal(err)
@@ -95,7 +95,7 @@ func TestFullDisk(t *testing.T) {
 	filler := fill(t, dir)
 	db = openTest(t, path)
 	if !reflect.DeepEqual(contents(t, db), before) {
-		t.Fatal("lost something")
+		t.Fatal("the content changed after reopening")
 	}
 	_ = os.Remove(filler)
 	if err := unix.Mount("store-test", dir, "tmpfs", unix.MS_REMOUNT, "size=4m"); err != nil {
@@ -103,7 +103,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	update(t, db, largeChange)
 	if len(contents(t, db)) <= len(before) {
-		t.Error("the change is not there")
+		t.Error("the change was not stored")
 	}
 }
 

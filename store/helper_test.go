@@ -91,7 +91,7 @@ func wantErr(t *testing.T, err, want error, fragments ...string) {
 	}
 	for _, s := range fragments {
 		if !strings.Contains(err.Error(), s) {
-			t.Errorf("error %q does not say %q", err, s)
+			t.Errorf("error %q does not contain %q", err, s)
 		}
 	}
 }

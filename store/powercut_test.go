@@ -98,7 +98,7 @@ func TestPowerCut(t *testing.T) {
 	}
 	t.Logf("%d calls, %d transactions, %d images", len(r.events), acked, images)
 	if acked < 20 || images < 1000 {
-		t.Error("too few to show anything")
+		t.Error("too few transactions or images to prove anything")
 	}
 }
 
@@ -142,7 +142,7 @@ func (r *recording) check(t *testing.T, path string, m image, acked int, what st
 		found = found || maps.Equal(now, state)
 	}
 	if !found {
-		t.Fatalf("%s: the state is none of those from transaction %d on", what, acked)
+		t.Fatalf("%s: the state matches no transaction from %d on", what, acked)
 	}
 	if err := db.check(); err != nil {
 		t.Fatalf("%s: %v", what, err)

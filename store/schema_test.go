@@ -45,7 +45,7 @@ func TestMigrations(t *testing.T) {
 	put(t, db, "own", guest{})
 	closeTest(t, db)
 	if exists(path + ".v0.bak") {
-		t.Error("a backup of a new file")
+		t.Error("a new file was backed up")
 	}
 
 	// Two further migrations each run once, in order, after a single backup.
@@ -57,7 +57,7 @@ func TestMigrations(t *testing.T) {
 		closeTest(t, db)
 	}
 	if !exists(path+".v1.bak") || exists(path+".v2.bak") || exists(path+".v3.bak") {
-		t.Error("not the one backup of version 1")
+		t.Error("want exactly one backup, of version 1")
 	}
 	back := openTest(t, path+".v1.bak", step("1"))
 	if got := keys(t, back); got != "1 own" {

@@ -45,7 +45,7 @@ func TestWrites(t *testing.T) {
 			err = errors.Join(err, table.Delete(tx, "z"))
 			again, err2 := table.Create(tx, "z", 1)
 			if again <= now || now <= r {
-				t.Errorf("revisions %d, %d, %d do not rise", r, now, again)
+				t.Errorf("revisions %d, %d, %d do not increase", r, now, again)
 			}
 			return errors.Join(err, err2)
 		}, nil, 1, 5},
@@ -116,7 +116,7 @@ func TestFailedUpdateLeavesNothing(t *testing.T) {
 	func() {
 		defer func() {
 			if p := recover(); p != "mine" {
-				t.Errorf("recovered %v, the caller's own panic must pass", p)
+				t.Errorf("recovered %v, want the caller's own panic", p)
 			}
 		}()
 		_ = db.Update(func(tx *Tx) error {

@@ -56,10 +56,10 @@ func tryDamaged(t *testing.T, path string, data []byte) {
 	db, err := Open(path, Options{})
 	if err != nil {
 		if !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrSchema) {
-			t.Fatalf("refused with %v", err)
+			t.Fatalf("got %v, want ErrCorrupt or ErrSchema", err)
 		}
 		if errors.Is(err, ErrCorrupt) && (!strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), "backup")) {
-			t.Fatalf("no help in %v", err)
+			t.Fatalf("the error does not mention the path and a backup: %v", err)
 		}
 		return
 	}

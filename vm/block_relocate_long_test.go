@@ -43,7 +43,7 @@ func TestRelocationInterruptedAnywhere(t *testing.T) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
 		if current, _, err := (BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}).CommitOrAbortRelocation(t.Context(), b.record); err != nil || current != b.record {
-			t.Fatalf("cut after %d commands: in %s, not %s: %v", commands, current, b.record, err)
+			t.Fatalf("interrupted after %d commands: the disk is in %s, want %s: %v", commands, current, b.record, err)
 		}
 		b.write()
 		b.checkDisk(fmt.Sprintf("cut after %d commands", commands))
@@ -59,8 +59,8 @@ func TestRelocationInterruptedAnywhere(t *testing.T) {
 			break
 		}
 	}
-	t.Logf("the disk stayed %d times and moved %d times", stayed[true], stayed[false])
+	t.Logf("the relocation was aborted %d times and committed %d times", stayed[true], stayed[false])
 	if stayed[true] < 10 || stayed[false] < 5 {
-		t.Error("it was not cut where it matters")
+		t.Error("too few interruptions on either side of the commit point")
 	}
 }

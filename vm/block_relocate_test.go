@@ -67,7 +67,7 @@ func (b *diskFixture) checkDisk(what string) {
 	}
 	now, sizes, err := queryDiskNodes(b.t.Context(), b.qemu, 0)
 	if err != nil || len(names) != 3 || sizes[0] != testDiskSize || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Base].Bitmaps) > 0 {
-		b.t.Fatalf("%s: %v: QEMU has %v, the disk of %d bytes in %s, and not in %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
+		b.t.Fatalf("%s: %v: QEMU has nodes %v and a disk of %d bytes in %s, want %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
 	}
 }
 
@@ -110,17 +110,17 @@ func TestRelocate(t *testing.T) {
 		from, to := b.record, filepath.Join(b.dir, fmt.Sprintf("%d, \"x\".%s", n, format))
 		b.createImage(to, format)
 		if reported, err := b.relocate(d, to, format); err != nil || reported != testDiskSize {
-			t.Fatalf("%s: %v; %d bytes were told", to, err, reported)
+			t.Fatalf("%s: %v; progress reported %d bytes", to, err, reported)
 		}
 		b.write()
 		b.checkDisk(to)
 		b.qemu.RunQEMUIO(t, "flush") // without a flush, other programs cannot see the write in a qcow2 image
 		var stat syscall.Stat_t
 		if err := syscall.Stat(to, &stat); err != nil || stat.Blocks*512 > 4<<20 {
-			t.Errorf("%s takes %d bytes: %v", to, stat.Blocks*512, err)
+			t.Errorf("%s occupies %d bytes: %v", to, stat.Blocks*512, err)
 		}
 		if out, err := exec.Command("qemu-img", "compare", "-U", from, to).CombinedOutput(); err == nil {
-			t.Errorf("the old file has what was written after the move: %s", out)
+			t.Errorf("the old file received writes after the relocation: %s", out)
 		}
 		exportCopy := filepath.Join(b.dir, "shown.raw")
 		if out, err := exec.Command("qemu-img", "convert", "-O", "raw", "nbd+unix:///disk?socket="+filepath.Join(b.dir, "nbd"), exportCopy).CombinedOutput(); err != nil {
@@ -129,7 +129,7 @@ func TestRelocate(t *testing.T) {
 		exported, err := os.ReadFile(exportCopy)
 		mirrored, failed := os.ReadFile(peer)
 		if err != nil || failed != nil || !bytes.Equal(exported, mirrored) {
-			t.Errorf("after the move to %s its mirror has another content: %v, %v", to, err, failed)
+			t.Errorf("after the relocation to %s the mirror differs: %v, %v", to, err, failed)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestWriteThrottleConverges(t *testing.T) {
 			copied = left
 		}
 		if left > maxFinalCopy || rounds > 16 || (p != 0) != c.slowed {
-			t.Errorf("%s: %d bytes are left after %d rounds, slowed to %d", what, left, rounds, p)
+			t.Errorf("%s: %d bytes remain after %d rounds, throttled to %d", what, left, rounds, p)
 		}
 	}
 }

@@ -34,12 +34,12 @@ func TestViewInterruptedAnywhere(t *testing.T) {
 		}
 		leftover := PointInTimeViews{{Monitor: b.qemu}}
 		if err := errors.Join(leftover.End(t.Context()), leftover.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
-			t.Fatalf("cut after %d commands: %v", commands, err)
+			t.Fatalf("interrupted after %d commands: %v", commands, err)
 		}
 		b.checkDisk(fmt.Sprintf("cut after %d commands", commands))
 		if err == nil {
 			if commands < 10 {
-				t.Errorf("it took %d commands only", commands)
+				t.Errorf("the view completed after only %d commands", commands)
 			}
 			return
 		}

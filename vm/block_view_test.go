@@ -80,7 +80,7 @@ func TestView(t *testing.T) {
 		b.qemu.RunQEMUIO(t, "flush")
 		bases, err := views.IncrementalBases(t.Context())
 		if err != nil || len(bases) != min(n+1, 2) || bases[0] != fmt.Sprint(n) {
-			t.Fatalf("round %d: it is known what was written since %v: %v", n, bases, err)
+			t.Fatalf("round %d: unexpected incremental bases %v: %v", n, bases, err)
 		}
 		earlier := "" // the previous view
 		if n > 0 {
@@ -94,7 +94,7 @@ func TestView(t *testing.T) {
 			t.Fatal(err)
 		}
 		if seen := b.readView(socket, names); !bytes.Equal(seen, was) {
-			t.Errorf("round %d: the disk is not seen as it was: %s", n, differences(seen, was))
+			t.Errorf("round %d: the view differs from the disk at capture time: %s", n, differences(seen, was))
 		}
 		if bytes.Equal(b.content(b.record), was) {
 			t.Errorf("round %d: the guest has written nothing", n)
@@ -109,7 +109,7 @@ func TestView(t *testing.T) {
 		}
 		for _, name := range b.nodeNames() {
 			if strings.ContainsAny(name[:1], "cosv") {
-				t.Errorf("round %d: %s is left", n, name)
+				t.Errorf("round %d: leftover node %s", n, name)
 			}
 		}
 		b.write()
@@ -150,7 +150,7 @@ func TestViewUnsupported(t *testing.T) {
 		t.Errorf("prepare: %v", err)
 	}
 	if err := views.End(t.Context()); err != nil || len(qemu) != 3 {
-		t.Errorf("end: %v; there are %v", err, qemu)
+		t.Errorf("End: %v; remaining nodes %v", err, qemu)
 	}
 }
 
@@ -221,7 +221,7 @@ func TestViewScratchFull(t *testing.T) {
 	}
 	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", "bs=64k", "if=nbd+unix:///"+names.View+"?socket="+socket, "of="+filepath.Join(b.dir, "seen.raw")).CombinedOutput()
 	if err == nil {
-		t.Errorf("a view that has lost something can be read: %s", out)
+		t.Errorf("a view that lost data is still readable: %s", out)
 	}
 	if err := errors.Join(views.End(t.Context()), views.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
 		t.Fatal(err)

@@ -10,10 +10,10 @@ func TestBroadcasterKeepsTheLastEvent(t *testing.T) {
 		slow += f.Publish(0)
 	}
 	if slow != 0 {
-		t.Errorf("a reader with room is called slow")
+		t.Errorf("a subscriber with free backlog is reported as slow")
 	}
 	if f.Publish(7) != 1 {
-		t.Error("a full reader is not called slow")
+		t.Error("a subscriber with a full backlog is not reported as slow")
 	}
 	f.Close()
 	cancel()
@@ -27,6 +27,6 @@ func TestBroadcasterKeepsTheLastEvent(t *testing.T) {
 	late, cancel := f.Subscribe()
 	defer cancel()
 	if _, more := <-late; more {
-		t.Error("an event after the end")
+		t.Error("received an event after the broadcaster was closed")
 	}
 }

@@ -130,7 +130,7 @@ func TestUnsupportedHardware(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
 	released := Spec{Name: "web", CPU: "pdp11"}.WithDefaults(testHost())
 	if again := released.WithDefaults(h); again.Machine != "pc-q35-7.2" || !*again.PVPanic {
-		t.Errorf("a stored guest has another machine: %s, pvpanic %v", again.Machine, *again.PVPanic)
+		t.Errorf("a stored guest's hardware changed: %s, pvpanic %v", again.Machine, *again.PVPanic)
 	}
 	err := released.Validate(h)
 	for _, want := range []string{`machine "pc-q35-7.2": QEMU on this host does not have it`, "pvpanic: QEMU on this host has no device pvpanic-pci", `cpu "pdp11"`} {
@@ -163,7 +163,7 @@ func TestCapabilitiesFollowAnUpgrade(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := h.Capabilities.ProbeIfChanged(); err == nil || len(got.Machines) > 0 {
-		t.Errorf("a QEMU that does not answer: %+v, %v", got, err)
+		t.Errorf("unresponsive QEMU: %+v, %v", got, err)
 	}
 }
 

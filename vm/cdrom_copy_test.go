@@ -46,6 +46,6 @@ func TestISOCopies(t *testing.T) {
 	}
 	err := RemoveUnusedISOs(dir, drives[1:])
 	if left, _ := os.ReadDir(dir); err != nil || len(left) != 2 || left[0].Name() != drives[1].Copy || left[1].Name() != "kernel" {
-		t.Errorf("left are %v: %v", left, err)
+		t.Errorf("remaining files: %v: %v", left, err)
 	}
 }

@@ -13,7 +13,7 @@ func TestInstalledQEMUIdentity(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "qemu")
 	installed := NewInstalledQEMU(program)
 	if _, err := installed.CompatFingerprint(); err == nil {
-		t.Error("what is not there has an identity")
+		t.Error("a missing QEMU has a fingerprint")
 	}
 	put := func(path, content string) {
 		t.Helper()

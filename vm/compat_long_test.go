@@ -14,7 +14,7 @@ func TestMixedVersions(t *testing.T) {
 	older := newCompatEnv(t)
 	newer := older
 	if newer.Host.QEMU = os.Getenv("VMCTL_NEWER_QEMU"); newer.Host.QEMU == "" {
-		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
+		t.Fatal("VMCTL_NEWER_QEMU is not set")
 	}
 	for name, change := range map[string]func(*Spec){
 		"two CPUs, two cards": func(*Spec) {},

@@ -25,7 +25,7 @@ func newCompatEnv(t *testing.T) CompatCheckEnv {
 		left, err := filepath.Glob(dir + "/*/*")
 		more, _ := filepath.Glob(dir + "/t-*")
 		if left = append(left, more...); err != nil || len(left) > 0 {
-			t.Errorf("trials left %v, %v", left, err)
+			t.Errorf("compatibility checks left %v behind, %v", left, err)
 		}
 		os.RemoveAll(dir)
 	})
@@ -100,7 +100,7 @@ func TestCompatCheckWithDisplay(t *testing.T) {
 	plain := HardwareHash(HardwareOnlySpec(s))
 	s.Display = DisplayVNC
 	if HardwareHash(HardwareOnlySpec(s)) == plain {
-		t.Error("the proof of a guest without a screen counts for one with it")
+		t.Error("adding a display does not change the hardware hash")
 	}
 	state, err := SaveCompatState(t.Context(), p, HardwareOnlySpec(s))
 	if err == nil {
@@ -118,7 +118,7 @@ func TestCompatCheckInconclusive(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := SaveCompatState(cancelled, p, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
-		t.Errorf("a caller that gave up: %v", err)
+		t.Errorf("canceled context: %v", err)
 	}
 	none := p
 	none.Host.QEMU = "/nowhere/qemu"
@@ -126,7 +126,7 @@ func TestCompatCheckInconclusive(t *testing.T) {
 		t.Errorf("no QEMU: %v", err)
 	}
 	if _, err := hashQEMUBinary("/nowhere/qemu"); err == nil {
-		t.Error("no QEMU has an identity")
+		t.Error("hashing a missing QEMU binary succeeded")
 	}
 }
 
@@ -141,7 +141,7 @@ func TestHardwareShape(t *testing.T) {
 	}
 	two.CPUs++
 	if HardwareHash(HardwareOnlySpec(one)) == HardwareHash(HardwareOnlySpec(two)) {
-		t.Error("another number of CPUs shares the proof")
+		t.Error("the CPU count does not change the hardware hash")
 	}
 }
 
@@ -189,15 +189,15 @@ func TestStartChecker(t *testing.T) {
 		}
 	}
 	if len(checker.known) != 1 {
-		t.Errorf("%d machines are known", len(checker.known))
+		t.Errorf("%d machines are cached, want 1", len(checker.known))
 	}
 	s.CPU = "qemu64,z80=on"
 	if err := checker.Check(t.Context(), s); err == nil || !strings.HasPrefix(err.Error(), "QEMU does not start: ") || !strings.Contains(err.Error(), "z80' not found") {
-		t.Errorf("what QEMU does not know: %v", err)
+		t.Errorf("unknown CPU feature: %v", err)
 	}
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := checker.Check(cancelled, s); err != nil {
-		t.Errorf("nothing was found out: %v", err)
+		t.Errorf("an inconclusive check returned an error: %v", err)
 	}
 }

@@ -148,7 +148,7 @@ func TestShutdownPressesAgain(t *testing.T) {
 			}
 		}
 		if presses != 3 {
-			t.Errorf("%d presses in 12 s: %v", presses, s.commands)
+			t.Errorf("%d power button presses in 12 s, want 3: %v", presses, s.commands)
 		}
 		g.Close()
 	})
@@ -165,7 +165,7 @@ func TestShutdownCancelled(t *testing.T) {
 		}
 		select {
 		case <-s.gone:
-			t.Error("the guest was ended all the same")
+			t.Error("the guest was killed although the shutdown was canceled")
 		default:
 		}
 		g.Close()
@@ -201,7 +201,7 @@ func TestShortPausesAreNotReported(t *testing.T) {
 		s.events <- qmp.Event{Name: "RESUME"}
 		synctest.Wait()
 		if len(events) != 1 {
-			t.Fatalf("%d events tell that the guest goes on", len(events))
+			t.Fatalf("got %d resume events, want 1", len(events))
 		}
 		if e := <-events; e.Kind != EventRunState || e.State != StateRunning {
 			t.Errorf("event %+v", e)

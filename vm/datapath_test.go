@@ -31,7 +31,7 @@ func TestWithFastIO(t *testing.T) {
 		}
 		s = s.WithDefaults(Host{}).withFastIO(s, modern, test.peer)
 		if test.want == nil && len(s.UsedFieldsSinceLastRelease()) > 0 {
-			t.Errorf("%s: a peer of 74ae0454 does not know %q", name, s.UsedFieldsSinceLastRelease())
+			t.Errorf("%s: a peer of release 74ae0454 does not support %q", name, s.UsedFieldsSinceLastRelease())
 		}
 		line := strings.Join(Cmdline(s, Layout{}, Host{}, StartOptions{}), " ")
 		for _, option := range []string{queues, vhost} {

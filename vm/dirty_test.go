@@ -38,7 +38,7 @@ func TestTrackDirtyPages(t *testing.T) {
 			descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", g.Guard().PID()))
 			for _, path := range descriptors {
 				if target, _ := os.Readlink(path); strings.Contains(target, "userfaultfd") {
-					t.Errorf("QEMU has kept %s", target)
+					t.Errorf("QEMU still has %s open", target)
 				}
 			}
 			tracker, err := g.TrackDirtyPages(r.Layout.RAMPath())

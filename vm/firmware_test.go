@@ -20,7 +20,7 @@ func TestFindUEFI(t *testing.T) {
 		}
 	}
 	if _, err := findUEFI(dirs, true); err == nil || !strings.Contains(err.Error(), "ovmf") {
-		t.Errorf("without any: %v", err)
+		t.Errorf("without firmware installed: %v", err)
 	}
 	describe(dirs[0], "10", "aarch64", "raw", "")
 	describe(dirs[0], "20", "x86_64", "qcow2", "")
@@ -43,7 +43,7 @@ func TestVariablesRoundTrip(t *testing.T) {
 		joined := appendVariables([]byte("QEVM\x00"), flash)
 		state, variables, err := splitVariables(joined)
 		if err != nil || string(state) != "QEVM\x00" || !bytes.Equal(variables, flash[:want]) || len(joined) > flashPageSize {
-			t.Errorf("a store that says %d: %q and %d bytes in %d, %v", declared, state, len(variables), len(joined), err)
+			t.Errorf("a store with declared size %d: %q and %d bytes in %d, %v", declared, state, len(variables), len(joined), err)
 		}
 	}
 }

@@ -75,10 +75,10 @@ func TestRemovingNICRemovesItsAddress(t *testing.T) {
 	s := EditNICs(hotplugTestSpec(), -1, NIC{Network: "back"})
 	s.CloudInit = &cloudinit.CloudInit{IP: []string{"10.0.0.5/24", "10.1.0.5/24"}, Gateway: "10.0.0.1"}
 	if c := EditNICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
-		t.Errorf("without the first: %+v", c)
+		t.Errorf("after removing the first NIC: %+v", c)
 	}
 	if c := EditNICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
-		t.Errorf("without the second: %+v", c)
+		t.Errorf("after removing the second NIC: %+v", c)
 	}
 }
 

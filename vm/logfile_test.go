@@ -13,7 +13,7 @@ import (
 func TestRotateLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "serial.log")
 	if err := RotateLog(path, 100); err != nil {
-		t.Errorf("a log that is not there: %v", err)
+		t.Errorf("rotating a missing log: %v", err)
 	}
 	writer, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600) // stays open, as in QEMU
 	if err != nil {
@@ -37,7 +37,7 @@ func TestRotateLog(t *testing.T) {
 		}
 		retained := append(older, now...)
 		if !bytes.HasSuffix(all.Bytes(), retained) || len(retained) > 220 || all.Len() > 100 && len(retained) < 100 {
-			t.Fatalf("after line %d %q is kept", n, retained)
+			t.Fatalf("after line %d the logs retain %q", n, retained)
 		}
 	}
 	files, err := os.ReadDir(filepath.Dir(path))

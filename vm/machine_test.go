@@ -119,7 +119,7 @@ func testGuestLifecycle(t *testing.T, p Platform) {
 	}
 	mustState(t, g, StatePaused)
 	if e := mustEvent(t, events, EventRunState); e.State != StatePaused {
-		t.Errorf("event says %s", e.State)
+		t.Errorf("the event has state %s, want paused", e.State)
 	}
 	if err := g.Unpause(t.Context()); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func testGuestLifecycle(t *testing.T, p Platform) {
 		t.Errorf("exit event: %+v", e)
 	}
 	if _, more := <-events; more {
-		t.Error("an event after the last")
+		t.Error("received an event after the exit event")
 	}
 	mustState(t, g, StateStopped)
 	if how, err := g.Shutdown(t.Context(), qemuTestTimeout); err != nil || how != ShutdownAlreadyStopped {
@@ -223,10 +223,10 @@ func TestGuestExitReasons(t *testing.T) {
 			select {
 			case <-g.Done():
 			case <-time.After(qemuTestTimeout):
-				t.Fatal("the guest did not end")
+				t.Fatal("the guest did not exit")
 			}
 			if exit := g.WaitForExit(); exit.Reason != test.want {
-				t.Errorf("ended by %v, want %s", exit, test.want)
+				t.Errorf("exit is %v, want %s", exit, test.want)
 			}
 		})
 	}

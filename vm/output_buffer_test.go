@@ -106,7 +106,7 @@ func TestEarlyReleaseIsDetected(t *testing.T) {
 	h := newFakeRedirector(t)
 	violation := h.runRandomOps(7, func(n uint64) { h.buffer.Release(n + 1) })
 	if t.Log(violation); violation == "" {
-		t.Error("nobody has seen it")
+		t.Error("the early release was not detected")
 	}
 }
 
@@ -192,16 +192,16 @@ func TestPending(t *testing.T) {
 	select {
 	case since := <-h.buffer.Pending():
 		if since.Before(sent) {
-			t.Errorf("it waits since %v, and was sent at %v", since, sent)
+			t.Errorf("output is pending since %v, but was sent at %v", since, sent)
 		}
 	case <-time.After(10 * time.Second):
-		t.Fatal("nobody hears that it waits")
+		t.Fatal("pending output was not signaled")
 	}
 	h.send(numberedFrame(2, 100))
 	h.buffer.Mark(1)
 	select {
 	case <-h.buffer.Pending():
-		t.Error("it waits, and belongs to a checkpoint")
+		t.Error("output that belongs to a checkpoint was signaled as pending")
 	default:
 	}
 }
@@ -218,28 +218,28 @@ func TestOutputBufferFull(t *testing.T) {
 	h.buffer.Mark(1)
 	held, dropped := h.buffer.Stats()
 	if held > int64(capacity)*(size+frameHeaderSize) || dropped < 40*size {
-		t.Errorf("%d bytes are held, %d were dropped", held, dropped)
+		t.Errorf("%d bytes are buffered, %d were dropped", held, dropped)
 	}
 	h.buffer.Release(1)
 	for want := range int(held / (size + frameHeaderSize)) {
 		if n, ok := h.receive(10 * time.Second); !ok || n != want {
-			t.Fatalf("frame %d leaves, want %d", n, want)
+			t.Fatalf("frame %d was released, want %d", n, want)
 		}
 	}
 	h.send(numberedFrame(7, 100))
 	h.buffer.Mark(2)
 	h.buffer.Release(2)
 	if n, ok := h.receive(10 * time.Second); !ok || n != 7 {
-		t.Errorf("after there is room again: %d, %t", n, ok)
+		t.Errorf("after the buffer drained: %d, %t", n, ok)
 	}
 	batches := h.buffer.nics[0].held
 	for _, b := range batches[:cap(batches)] {
 		if b.frames != nil {
-			t.Fatal("memory is kept of frames that have left")
+			t.Fatal("the memory of released frames was not freed")
 		}
 	}
 	if median, p99 := h.buffer.DelayPercentiles(); median == 0 || p99 < median {
-		t.Errorf("held for %v, %v", median, p99)
+		t.Errorf("buffering delay: median %v, p99 %v", median, p99)
 	}
 }
 
@@ -256,12 +256,12 @@ func TestOutputBufferBroken(t *testing.T) {
 			select {
 			case <-h.buffer.Disconnected():
 			case <-time.After(10 * time.Second):
-				t.Error("nobody hears of it")
+				t.Error("the disconnect was not signaled")
 			}
 			h.buffer.Mark(1)
 			h.buffer.Release(1)
 			if n, ok := h.receive(20 * time.Millisecond); ok {
-				t.Errorf("frame %d leaves", n)
+				t.Errorf("frame %d was released", n)
 			}
 		})
 	}
@@ -273,6 +273,6 @@ func TestParseTapTraffic(t *testing.T) {
 		t.Error(sent, received, found)
 	}
 	if _, _, found := parseTapTraffic(table, ""); found {
-		t.Error("a card without a tap is found")
+		t.Error("traffic was found for a NIC without a tap")
 	}
 }

@@ -106,7 +106,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 	served := make(chan error, 1)
 	go func() {
 		requested, err := servePages(first, feed, memory)
-		t.Logf("the guest wanted %d pages, %v", requested, err)
+		t.Logf("the guest requested %d pages, %v", requested, err)
 		served <- err
 	}()
 	if err := m.AwaitPostcopyLoaded(t.Context()); err != nil {
@@ -131,7 +131,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 			presentPages++
 		}
 	}
-	t.Logf("%d pages were there", presentPages)
+	t.Logf("%d pages were sent", presentPages)
 	data := make([]byte, 1<<20)
 	for at := int64(0); at < int64(dest.Spec.Memory); at += int64(len(data)) {
 		if _, err := memory.ReadAt(data, at); err != nil {

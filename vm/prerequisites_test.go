@@ -27,7 +27,7 @@ func TestCheckPrerequisites(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := (Platform{Network: &fakeNetwork{}}).CheckPrerequisites(spec); err != nil {
-		t.Errorf("a host that has all: %v", err)
+		t.Errorf("a host with all prerequisites: %v", err)
 	}
 }
 
@@ -35,15 +35,15 @@ func TestCheckPrerequisites(t *testing.T) {
 func TestKVMPrerequisite(t *testing.T) {
 	platform := Platform{KVM: filepath.Join(t.TempDir(), "kvm")}
 	if err := platform.CheckPrerequisites(Spec{Accel: AccelKVM}); !errors.Is(err, ErrMissingPrerequisite) || !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("no device yet: %v", err)
+		t.Errorf("missing KVM device: %v", err)
 	}
 	if err := platform.CheckPrerequisites(Spec{Accel: AccelTCG}); err != nil {
-		t.Errorf("a guest that needs none: %v", err)
+		t.Errorf("a TCG guest without a KVM device: %v", err)
 	}
 	if err := os.WriteFile(platform.KVM, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := platform.CheckPrerequisites(Spec{Accel: AccelKVM}); err != nil {
-		t.Errorf("it has come: %v", err)
+		t.Errorf("after the KVM device appeared: %v", err)
 	}
 }

@@ -121,7 +121,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 			awaitCount(t, there, reached+5)
 			lines := serialLines(t, there)
 			if first := fmt.Sprintf("%08x", reached+2); !slices.Contains(lines, first) || slices.Contains(lines, "B") {
-				t.Errorf("the guest did not go on from %d: %q", reached, lines)
+				t.Errorf("the guest did not resume from %d: %q", reached, lines)
 			}
 			target.execute("system_reset", nil)
 			awaitTrue(t, func() error {
@@ -176,7 +176,7 @@ func TestQEMUTakesLargestGuest(t *testing.T) {
 	p := launch(t, Cmdline(s, l, h, StartOptions{Paused: true}), l)
 	p.qmp = p.dial(l.GuardQMPSocket())
 	if state := p.state(); state != "prelaunch" {
-		t.Errorf("a paused start is %s", state)
+		t.Errorf("the state after a paused start is %s, want prelaunch", state)
 	}
 	p.execute("cont", nil)
 	awaitCount(t, l, 2)

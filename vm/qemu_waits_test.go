@@ -38,7 +38,7 @@ func (p *qemuProcess) translatedBlocks() uint64 {
 			return count
 		}
 	}
-	p.t.Fatalf("no count of blocks: %s", p.hmp("info jit"))
+	p.t.Fatalf("no translated block count in: %s", p.hmp("info jit"))
 	return 0
 }
 
@@ -108,18 +108,18 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	sum := sha256.Sum256(ram)
 
 	target := launch(t, Cmdline(s, there, h, StartOptions{Incoming: true, Replica: true}), there)
-	t.Logf("to start, the vCPU threads took %v", target.vcpuTime())
+	t.Logf("vCPU time at startup: %v", target.vcpuTime())
 	assertNoExecution(t, target, "inmigrate", func(f executionEvidence) {
 		if f.blocks != 0 || f.ram != sum || strings.Count(f.registers, "EIP=0000fff0") != s.CPUs || strings.Count(f.registers, "CS =f000 ffff0000") != s.CPUs {
-			t.Errorf("it is not at the reset vector: %d blocks translated, %s", f.blocks, f.registers)
+			t.Errorf("the guest is not at the reset vector: %d blocks translated, %s", f.blocks, f.registers)
 		}
 	})
 	before := target.vcpuTime()
 	target.loadState(blob)
-	t.Logf("to load the state, they took %v", target.vcpuTime()-before)
+	t.Logf("vCPU time while loading the state: %v", target.vcpuTime()-before)
 	assertNoExecution(t, target, "paused", func(f executionEvidence) {
 		if f.blocks != 0 || f.ram != sum || f.registers != savedRegisters {
-			t.Errorf("it is not where the guest was left: %d blocks translated, %s, left at %s", f.blocks, f.registers, savedRegisters)
+			t.Errorf("the guest is not in its saved state: %d blocks translated, %s, saved %s", f.blocks, f.registers, savedRegisters)
 		}
 	})
 	// As a control, the same evidence must change once the guest runs.
@@ -127,10 +127,10 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	before = target.vcpuTime()
 	target.execute("cont", nil)
 	awaitCount(t, there, count+1)
-	t.Logf("to go on, they took %v", target.vcpuTime()-before)
+	t.Logf("vCPU time after resuming: %v", target.vcpuTime()-before)
 	target.execute("stop", nil)
 	if now := target.evidence(); now.blocks == 0 || now.registers == loaded.registers || now.ram == loaded.ram || now.serial == loaded.serial {
-		t.Errorf("an execution is not seen: %+v", now)
+		t.Errorf("no evidence of execution after cont: %+v", now)
 	}
 }
 
@@ -140,13 +140,13 @@ func assertNoExecution(t *testing.T, p *qemuProcess, state string, check func(ex
 	first, used := p.evidence(), p.vcpuTime()
 	check(first)
 	if first.state != state {
-		t.Errorf("it is %s, not %s", first.state, state)
+		t.Errorf("the state is %s, want %s", first.state, state)
 	}
 	for range 10 {
 		time.Sleep(idleObservation / 10)
 		if now := p.evidence(); now != first {
-			t.Errorf("something changed while it was %s: %+v, first %+v", state, now, first)
+			t.Errorf("the guest changed in state %s: %+v, initially %+v", state, now, first)
 		}
 	}
-	t.Logf("while it was %s for %v, they took %v", state, idleObservation, p.vcpuTime()-used)
+	t.Logf("vCPU time in state %s over %v: %v", state, idleObservation, p.vcpuTime()-used)
 }

@@ -64,7 +64,7 @@ func TestChangeOfRecovery(t *testing.T) {
 		}
 	}
 	if s.Recovery.After[0] != "db" {
-		t.Error("a change wrote into the spec that it was made of")
+		t.Error("the change modified the original spec")
 	}
 }
 

@@ -214,7 +214,7 @@ func TestResourceUse(t *testing.T) {
 		t.Errorf("tcg %v, kvm %v", tcg, kvm)
 	}
 	if huge := (Spec{Memory: 1<<63 - 1}).ResourceUse(); huge.Memory < 1<<62 {
-		t.Errorf("wrapped around: %d", huge.Memory)
+		t.Errorf("memory use overflowed: %d", huge.Memory)
 	}
 }
 

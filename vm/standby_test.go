@@ -50,7 +50,7 @@ func TestDisconnectedLinkState(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, set := n.links[r.Spec.TapName(0)]; !set || got != want {
-			t.Errorf("ahead %v: the link is %v, set %v; want %v", isPostcopy, got, set, want)
+			t.Errorf("post-copy %v: the link is %v, set %v; want %v", isPostcopy, got, set, want)
 		}
 	}
 }

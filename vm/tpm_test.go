@@ -79,7 +79,7 @@ func TestTPMStoreVerifiesWrites(t *testing.T) {
 	for written, content := range [][]byte{tpmDiskOf(nil, nil), tpmDiskOf(record, nil), tpmDiskOf(record, record)} {
 		err := d.SaveToTPMDisk(t.Context(), silentMonitor{}, 0, func() ([]byte, error) { return content, nil })
 		if incomplete := written < len(tpmRecordOffsets); (err != nil) != incomplete || d.HasUnsavedChanges() != incomplete {
-			t.Errorf("%d copies were written: %v, still to be stored: %v", written, err, d.HasUnsavedChanges())
+			t.Errorf("%d copies were written: %v, unsaved changes: %v", written, err, d.HasUnsavedChanges())
 		}
 	}
 }

@@ -84,7 +84,7 @@ func TestHostUsage(t *testing.T) {
 	delete(files, "/sys/class/hwmon/hwmon0/temp1_input")
 	delete(files, "/sys/class/thermal/thermal_zone0/temp")
 	if h, err = fakeSystemStats(t, files).HostUsage(); err != nil || h.MemoryPressure != nil || h.Celsius != nil {
-		t.Errorf("what is not known is %v, %v: %v", h.MemoryPressure, h.Celsius, err)
+		t.Errorf("unavailable readings are %v, %v, want nil: %v", h.MemoryPressure, h.Celsius, err)
 	}
 }
 

@@ -134,7 +134,7 @@ func TestValidateReportsAll(t *testing.T) {
 func TestValidateChange(t *testing.T) {
 	before := Spec{Name: "a", CPUs: 8, Disks: []Disk{{Image: "/gone.qcow2"}}, Kernel: "/gone"}.WithDefaults(testHost())
 	if before.Validate(testHost()) == nil {
-		t.Fatal("a new guest may be like that")
+		t.Fatal("test precondition failed: the spec is valid for a new guest")
 	}
 	for name, test := range map[string]struct {
 		change func(*Spec)

@@ -192,10 +192,10 @@ func TestScreenSurvives(t *testing.T) {
 	}
 	defer targetMirror.Close()
 	if got := to.copied(t, targetMirror); !bytes.Equal(got, want) {
-		t.Error("the screen's memory is another one")
+		t.Error("the target's video RAM differs")
 	}
 	if got := to.pixels(t); got != pixels {
-		t.Error("the screen shows something else")
+		t.Error("the target's screen differs")
 	}
 	to.reboot(t, targetMirror)
 }
@@ -258,7 +258,7 @@ func TestRefreshKeepsUp(t *testing.T) {
 	}
 	defer again.Close()
 	if got := g.copied(t, again); !bytes.Equal(got, first) {
-		t.Error("the copy is not the screen's memory")
+		t.Error("the copy differs from the video RAM")
 	}
 }
 
@@ -279,7 +279,7 @@ func TestInsertRefuses(t *testing.T) {
 		"no name":         {good, content, ""},
 	} {
 		if _, err := vm.InsertRAMBlock(test.state, test.block, test.content); err == nil {
-			t.Errorf("%s is taken", name)
+			t.Errorf("%s was accepted", name)
 		}
 	}
 }

@@ -28,14 +28,14 @@ func TestKeysWaitForThePause(t *testing.T) {
 		m <- struct{}{}
 		go func() { _, err := keys.Write([]byte("key")); written <- err }()
 		if synctest.Wait(); len(read) > 0 {
-			t.Error("a key has come during the pause")
+			t.Error("a key was delivered during the pause")
 		}
 		<-m
 		if got, err := <-read, <-written; got != "key" || err != nil {
 			t.Errorf("after the pause: %q, %v", got, err)
 		}
 		if _, err := keys.Write([]byte("unread")); !errors.Is(err, os.ErrDeadlineExceeded) || len(m) > 0 {
-			t.Errorf("to a QEMU that does not read: %v", err)
+			t.Errorf("write to a QEMU that does not read: %v", err)
 		}
 	})
 }

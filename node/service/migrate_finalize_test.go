@@ -41,7 +41,7 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Error("the disks wait for the command")
+			t.Error("finalize did not flush the disks while the lock was held")
 			break
 		}
 	}

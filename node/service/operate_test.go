@@ -18,11 +18,11 @@ func (n *testNode) wantStopped(name string) {
 	n.t.Helper()
 	v := n.show(name)
 	if v.State != string(vm.StateStopped) || v.Run {
-		n.t.Errorf("%s is %s and should run: %t", name, v.State, v.Run)
+		n.t.Errorf("%s is %s with Run=%t, want stopped", name, v.State, v.Run)
 	}
 	for _, g := range n.leaseStatus().Guests {
 		if string(g.Guest) == v.UUID && g.Run {
-			n.t.Errorf("the lease record of %s says that it should run", name)
+			n.t.Errorf("the lease record of %s still has Run set", name)
 		}
 	}
 }
@@ -132,11 +132,11 @@ func TestPeerLearnsOfStopFirst(t *testing.T) {
 		n.Core.Submit(ha.PeerLink{Up: true})
 		synctest.Wait()
 		if _, record := n.peer.status(id); !record.Run {
-			t.Fatal("the peer does not know of the start")
+			t.Fatal("the peer's record does not have Run set after the start")
 		}
 		n.qemu.onPowerButton = func() bool {
 			if _, record := n.peer.status(id); record.Run {
-				t.Error("the guest is shut down before the peer knows")
+				t.Error("the guest was shut down before the peer recorded the stop")
 			}
 			return true
 		}
@@ -159,7 +159,7 @@ func TestStopKillsAfterTimeout(t *testing.T) {
 		}
 		v, err := n.Act(t.Context(), "web", api.Stop, api.Option{Bound: 3 * time.Second})
 		if waited := time.Since(firstPress); err != nil || waited != 3*time.Second || len(v.Warnings) != 1 || len(n.logged("guest-stopped-hard")) != 1 {
-			t.Errorf("the guest was given %v; error %v, warnings %q", waited, err, v.Warnings)
+			t.Errorf("stop waited %v for the guest; error %v, warnings %q", waited, err, v.Warnings)
 		}
 		n.wantStopped("web")
 	})

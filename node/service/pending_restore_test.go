@@ -22,6 +22,6 @@ func TestPendingRestoreBlocksDiskChanges(t *testing.T) {
 		s.Local.Restore = &records.PendingRestore{Epoch: s.Epoch, Name: "monday", Memory: true}
 	})
 	if err := checkDisksChangeable(g, "move"); err == nil || !strings.Contains(err.Error(), "monday") {
-		t.Errorf("the move is answered with %v", err)
+		t.Errorf("the disk relocation check returned %v, want an error naming the pending restore", err)
 	}
 }

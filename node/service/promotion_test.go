@@ -29,7 +29,7 @@ func TestReplicaPromotionCost(t *testing.T) {
 		{records.ReplicaFallback{To: api.FallbackNothing}, true, time.Time{}, "Expect damaged files"},
 	} {
 		if got := replicaPromotionCost("till", "a", c.from, c.outdated, c.lastSeen, now); !strings.Contains(got, c.want) {
-			t.Errorf("%+v: %q does not say %q", c.from, got, c.want)
+			t.Errorf("%+v: %q does not contain %q", c.from, got, c.want)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func TestRemoveWhilePeerIsLost(t *testing.T) {
 		report, err := n.RemoveVM(t.Context(), "web", true)
 		mustSucceed(t, err)
 		if !slices.ContainsFunc(report.Deleted, func(f api.RemovalFile) bool { return f.Node == "b" && strings.Contains(f.What, "back") }) {
-			t.Errorf("the report does not say that the replica is deleted later: %+v", report)
+			t.Errorf("the report does not mention the deferred deletion of the replica: %+v", report)
 		}
 		n.wantGuestDirs(0)
 	})

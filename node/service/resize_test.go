@@ -28,7 +28,7 @@ exit 1
 		file, err := os.Stat(g.DiskFile(disk).Path)
 		mustSucceed(n.t, err)
 		if vm.Size(file.Size()) != want || disk.Size != want {
-			n.t.Errorf("the file has %v and the spec says %v, want %v", vm.Size(file.Size()), disk.Size, want)
+			n.t.Errorf("the file size is %v and the spec's size is %v, want %v", vm.Size(file.Size()), disk.Size, want)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func TestSummaryInstantRestore(t *testing.T) {
 	}
 	s.VMs[1].Filling.Protection = ""
 	if protected, text := protectionSummary(s); !protected {
-		t.Errorf("its user wants none: %s", text)
+		t.Errorf("a restoring guest with no protection requested counts as unprotected: %s", text)
 	}
 }
 

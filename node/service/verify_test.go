@@ -27,13 +27,13 @@ func TestVerificationsAreSpread(t *testing.T) {
 	for i := range 700 {
 		at := verifyOffset(time.Unix(int64(i), 0).UTC().String())
 		if at < 0 || at >= verifyInterval {
-			t.Fatalf("%v is no part of a week", at)
+			t.Fatalf("offset %v is outside the verification interval", at)
 		}
 		days[at/(24*time.Hour)]++
 	}
 	for day, n := range days {
 		if n < 50 || n > 150 {
-			t.Errorf("day %d has %d of 700", day, n)
+			t.Errorf("day %d has %d of 700 verifications, want 50 to 150", day, n)
 		}
 	}
 }

@@ -28,10 +28,10 @@ func TestAttachWaitsForPeer(t *testing.T) {
 			time.AfterFunc(2*time.Second, func() { g.ConfirmReplicaState(request.Epoch, request.InSync) })
 		})
 		if err := g.AttachReplica(t.Context(), core); err != nil || time.Since(began) != 2*time.Second {
-			t.Errorf("said to count after %v, want the 2s that the peer took: %v", time.Since(began), err)
+			t.Errorf("AttachReplica returned after %v, want the peer's 2s delay: %v", time.Since(began), err)
 		}
 		if err := g.AttachReplica(t.Context(), fakeCore(func(ha.ReplicaState) {})); err == nil || time.Since(began) > time.Minute {
-			t.Errorf("after %v without a word of the peer: %v", time.Since(began), err)
+			t.Errorf("with a silent peer AttachReplica returned after %v: %v, want an error within a minute", time.Since(began), err)
 		}
 	})
 }
@@ -42,7 +42,7 @@ func TestOutdatedDuringAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := statetest.NewGuest(t, "a")
 		if err := g.AttachReplica(t.Context(), fakeCore(func(ha.ReplicaState) { go g.DetachReplicaAsync(fakeCore(func(ha.ReplicaState) {})) })); err == nil {
-			t.Error("it is said to count")
+			t.Error("AttachReplica succeeded although the replica was outdated meanwhile")
 		}
 	})
 }
@@ -65,11 +65,11 @@ func TestLateAnswer(t *testing.T) {
 		g.ConfirmReplicaState(1, false) // the late answer to DetachReplicaAsync
 		statetest.SetStateWithoutWaking(g, func(s *statetest.StateFields) {
 			if s.Detached {
-				t.Error("the replica is taken for outdated, and counts")
+				t.Error("a late reply marked the replica detached while it is being attached")
 			}
 		})
 		if err := g.DetachReplica(t.Context(), core); err != nil || len(requests) != 1 || requests[0] {
-			t.Errorf("the lease core was told %v: %v", requests, err)
+			t.Errorf("the lease core received the requests %v, want one detach: %v", requests, err)
 		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 func TestSerialConsoleIsExclusive(t *testing.T) {
 	socket, m := filepath.Join(t.TempDir(), "s"), &Machine{}
 	if _, err := m.DialSerial(t.Context(), socket); err == nil {
-		t.Fatal("there is no socket yet")
+		t.Fatal("DialSerial succeeded before the socket existed")
 	}
 	qemu, err := net.Listen("unix", socket)
 	if err != nil {
@@ -26,7 +26,7 @@ func TestSerialConsoleIsExclusive(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := m.DialSerial(canceled, socket); !errors.Is(err, ErrSerialInUse) {
-			t.Errorf("a second one: %v", err)
+			t.Errorf("second connection: got %v, want ErrSerialInUse", err)
 		}
 		first.Close()
 	}

@@ -46,7 +46,7 @@ func TestUpdateRecordKeepsPeerChanges(t *testing.T) {
 			}
 			for where, r := range map[string]records.Guest{"stored": stored.Value, "seen": g.State().Record()} {
 				if !r.Run || r.Spec.CPUs != 7 || !r.NewerThan(theirs) {
-					t.Errorf("%s: wanted %t, %d CPUs, version %d", where, r.Run, r.Spec.CPUs, r.Version)
+					t.Errorf("%s: Run=%t, %d CPUs, version %d", where, r.Run, r.Spec.CPUs, r.Version)
 				}
 			}
 		})
@@ -68,7 +68,7 @@ func TestLatestOwnerWins(t *testing.T) {
 		})
 		late.Wait()
 		if now := g.State(); now.Epoch() != epoch+1 || !now.IsOwner() {
-			t.Fatalf("owner %s, epoch %d; this node took it over at %d", now.Owner(), now.Epoch(), epoch+1)
+			t.Fatalf("owner %s, epoch %d; want this node at epoch %d", now.Owner(), now.Epoch(), epoch+1)
 		}
 	}
 }

@@ -93,7 +93,7 @@ func TestBeginStartRefuses(t *testing.T) {
 		setRun(t, g, true)
 		plan := permit(g)
 		if event(g); g.BeginStart(plan) || g.State().Starting() {
-			t.Errorf("%s: the start begins", name)
+			t.Errorf("%s: BeginStart was not refused", name)
 		}
 	}
 }
@@ -102,7 +102,7 @@ func TestBeginStartRefuses(t *testing.T) {
 func TestPermitStartIgnoresStalePlans(t *testing.T) {
 	t.Parallel()
 	if permit(statetest.NewGuest(t, "b")) != nil {
-		t.Error("the peer's guest may start")
+		t.Error("a start was permitted for the peer's guest")
 	}
 	g := statetest.NewGuest(t, "a")
 	if g.SetOwner("a", 2); permit(g) != nil {
@@ -122,7 +122,7 @@ func TestBeginOfflineMigrationRefuses(t *testing.T) {
 		g := statetest.NewGuest(t, "a")
 		g.FinishLeftoverCheck()
 		if statetest.SetState(g, change); g.BeginOfflineMigration() || g.State().MigratingOffline() {
-			t.Errorf("%s: the migration begins", name)
+			t.Errorf("%s: BeginOfflineMigration was not refused", name)
 		}
 	}
 }
@@ -188,7 +188,7 @@ func TestTestAndSet(t *testing.T) {
 		t.Error("no measurement begins after the first has ended")
 	}
 	if wakes(g, g.MarkReplicaDiffers) || !g.ClearReplicaDiffers() || g.ClearReplicaDiffers() {
-		t.Error("a differing replica must be marked quietly and cleared once")
+		t.Error("MarkReplicaDiffers must wake no waiter, and ClearReplicaDiffers must succeed exactly once")
 	}
-	g.ChangeMigrationPace(func(*checkpoint.MigrationPace) { t.Error("the pace changes without a migration") })
+	g.ChangeMigrationPace(func(*checkpoint.MigrationPace) { t.Error("ChangeMigrationPace ran its callback without a migration") })
 }

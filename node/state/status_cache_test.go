@@ -15,7 +15,7 @@ func TestStatusCache(t *testing.T) {
 	want := func(seconds int, runs bool, why string) {
 		t.Helper()
 		if l.IsKnownRunning(at(seconds)) != runs {
-			t.Errorf("%s: it runs: %t", why, !runs)
+			t.Errorf("%s: IsKnownRunning = %t", why, !runs)
 		}
 	}
 	l.SetDiskStats(&vm.DiskStatsSample{QueriedAt: at(0)})
@@ -28,7 +28,7 @@ func TestStatusCache(t *testing.T) {
 	l.SetDiskStats(&vm.DiskStatsSample{QueriedAt: at(5)})
 	want(5, true, "it answers again")
 	if l.SetDiskStats(&vm.DiskStatsSample{QueriedAt: at(4)}); !l.DiskStats(at(5)).QueriedAt.Equal(at(5)) {
-		t.Error("an older answer has replaced a newer one")
+		t.Error("older disk stats replaced newer ones")
 	}
 	l.InvalidateRunState(at(6))
 	l.MarkRunning(at(5))

@@ -43,7 +43,7 @@ func TestClientsTakeTurns(t *testing.T) {
 		leave()
 		synctest.Wait()
 		if got := strings.Join(order, ""); got != "abcaba" || len(g.clients)+g.active+g.queued != 0 {
-			t.Errorf("served %s, left %v", got, g.clients)
+			t.Errorf("served in the order %s, remaining clients %v", got, g.clients)
 		}
 	})
 }
@@ -78,7 +78,7 @@ func TestGateRefuses(t *testing.T) {
 		leaveA()
 		leaveB()
 		if len(g.clients) != 0 || g.active != 0 || g.queued != 0 {
-			t.Errorf("left %v, %d active, %d queued", g.clients, g.active, g.queued)
+			t.Errorf("the gate is not empty: clients %v, %d active, %d queued", g.clients, g.active, g.queued)
 		}
 	})
 }
@@ -111,7 +111,7 @@ func TestLaneLimitsCPUTime(t *testing.T) {
 		var served atomic.Int64
 		flood(t, testLane(0), func(http.ResponseWriter, *http.Request) { <-time.After(10 * time.Millisecond); served.Add(1) })
 		if n := served.Load(); n < 500 || n > 502 { // the limits allow half a CPU
-			t.Errorf("%d requests of 10 ms in 10 s", n)
+			t.Errorf("served %d requests of 10 ms in 10 s, want about 500", n)
 		}
 	})
 }
@@ -143,7 +143,7 @@ func TestLaneBoundsBandwidth(t *testing.T) {
 			sent.Add(int64(n))
 		})
 		if n := sent.Load(); n < 10<<20 || n > 11<<20 {
-			t.Errorf("%d bytes in 10 s", n)
+			t.Errorf("sent %d bytes in 10 s, want 10 to 11 MiB", n)
 		}
 	})
 }
@@ -181,7 +181,7 @@ func TestTruncatedResponseIsAnError(t *testing.T) {
 			response.Body.Close()
 		}
 		if err == nil {
-			t.Errorf("HTTP/2 %t: half an answer looks complete", http2)
+			t.Errorf("HTTP/2 %t: a truncated response was read without an error", http2)
 		}
 	}
 }
@@ -252,7 +252,7 @@ func TestTableEvicts(t *testing.T) {
 	entries[1].pin(-1)
 	for range 2 {
 		if !entries[0].addRequests(1) {
-			t.Fatal("no room for a second request")
+			t.Fatal("a second request was refused")
 		}
 	}
 	want("a second request counts as a connection", 0, 4, 5, 6)
@@ -261,7 +261,7 @@ func TestTableEvicts(t *testing.T) {
 	}
 	entries[0].addRequests(-1)
 	if table.total != 0 || len(table.sources) != 0 {
-		t.Errorf("left %d of %v", table.total, table.sources)
+		t.Errorf("the table is not empty: total %d, sources %v", table.total, table.sources)
 	}
 }
 

@@ -62,7 +62,7 @@ func TestJoinOverSlowLink(t *testing.T) {
 	}
 	conn, err := id.Dial(t.Context(), DialTarget{Name: "a", Addr: addr}, purposeEcho, "", wire.Options{})
 	if !errors.Is(err, ErrUnreachable) {
-		t.Errorf("a link that guests depend on waited longer: %v", err)
+		t.Errorf("a latency-critical link did not time out: got %v, want ErrUnreachable", err)
 	}
 	if err == nil {
 		_ = conn.Close()

@@ -118,7 +118,7 @@ func TestJoinRefused(t *testing.T) {
 	}
 	other := joinToken(newTestIdentity(t, "x"))
 	if _, _, err := JoinCluster(t.Context(), a.addr, other, "b", ""); !errors.Is(err, ErrUntrusted) {
-		t.Fatalf("a token of another cluster must not be shown to this one: %v", err)
+		t.Fatalf("another cluster's token: got %v, want ErrUntrusted", err)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestUntrustedNodesAreRefused(t *testing.T) {
 			conn, err := test.id.Dial(t.Context(), test.to, purposeEcho, "", wire.Options{})
 			if err == nil {
 				conn.Close()
-				t.Fatal("was let in")
+				t.Fatal("the untrusted node was accepted")
 			}
 			if !strings.Contains(err.Error(), test.want) {
 				t.Fatalf("got %v, want %q", err, test.want)
@@ -233,7 +233,7 @@ func TestWitness(t *testing.T) {
 	id, token := newTestIdentity(t, "a"), Token{Kind: WitnessToken, Secret: []byte("0123456789abcdef"), Fingerprint: CertFingerprint(certDER)}
 	to := DialTarget{Addr: addr, Fingerprint: token.Fingerprint}
 	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, wire.ErrRefused) {
-		t.Fatalf("before it is enrolled: %v", err)
+		t.Fatalf("dial before enrolment: got %v, want ErrRefused", err)
 	}
 	if reply, err := id.EnrolWithWitness(t.Context(), addr, token); err != nil || reply.Witness != "w" {
 		t.Fatal(reply, err)
@@ -272,7 +272,7 @@ func TestHandshakeTimeout(t *testing.T) {
 	defer listener.Close()
 	_, err = newTestIdentity(t, "a").Dial(t.Context(), DialTarget{Name: "b", Addr: listener.Addr().String()}, purposeEcho, "", wire.Options{})
 	if !errors.Is(err, ErrUnreachable) || !errors.Is(err, ErrHandshakeTimeout) || !strings.Contains(err.Error(), "MTU") {
-		t.Errorf("the error is %v", err)
+		t.Errorf("got %v, want a handshake timeout that mentions the MTU", err)
 	}
 }
 
@@ -282,7 +282,7 @@ func TestServerWithoutCluster(t *testing.T) {
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
 	if err == nil {
 		conn.Close()
-		t.Fatal("a node without a cluster shook hands")
+		t.Fatal("a node without a cluster completed the handshake")
 	}
 }
 
@@ -313,7 +313,7 @@ func TestServeEndsWithOpenConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Fatal("Serve did not end with its context")
+		t.Fatal("Serve did not return after its context was canceled")
 	}
 }
 
@@ -342,7 +342,7 @@ func FuzzParseToken(f *testing.F) {
 	f.Add(tokenPrefix)
 	f.Fuzz(func(t *testing.T, text string) {
 		if token, err := ParseToken(text, JoinToken); err == nil && len(token.Fingerprint) != 32 {
-			t.Fatal("a token without a fingerprint")
+			t.Fatal("a token without a valid fingerprint was accepted")
 		}
 	})
 }
@@ -365,7 +365,7 @@ func TestIdleConnectionsFromOneAddress(t *testing.T) {
 	}
 	conn, err := b.Dial(t.Context(), DialTarget{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
 	if err != nil {
-		t.Fatal("the peer is kept out by a stranger:", err)
+		t.Fatal("idle unauthenticated connections block the peer:", err)
 	}
 	conn.Close()
 }

@@ -28,7 +28,7 @@ func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 		}
 		conn, err := b.Dial(t.Context(), DialTarget{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
 		if err != nil {
-			t.Fatalf("idle connections from %d addresses keep the peer out: %v", addresses, err)
+			t.Fatalf("idle connections from %d addresses block the peer: %v", addresses, err)
 		}
 		conn.Close()
 	}

@@ -17,7 +17,7 @@ func TestEveryCallNeedsItsRole(t *testing.T) {
 	rank := map[api.Role]int{api.Look: 1, api.Operate: 2, api.Administer: 3}
 	for _, call := range api.Routes() {
 		if call.Role == api.Look && !strings.HasPrefix(call.Pattern, "GET ") {
-			t.Errorf("who may look may %s", call.Pattern)
+			t.Errorf("the viewer role may call %s, which is not a GET", call.Pattern)
 		}
 		for role, header := range callers {
 			status, reaches := http.StatusOK, int32(1)
@@ -36,7 +36,7 @@ func TestEveryCallNeedsItsRole(t *testing.T) {
 	s.want(http.StatusForbidden, "GET /lines/x/serial", "", callers[api.Look])
 	s.want(http.StatusForbidden, "GET /lines/x/screen", "", callers[api.Look])
 	if passed.Load() != 0 {
-		t.Error("what was refused has reached the agent")
+		t.Error("a refused request reached the agent")
 	}
 }
 
@@ -76,7 +76,7 @@ func TestOtherOriginsAreRefused(t *testing.T) {
 		header := session.Clone()
 		header.Set(test.name, test.value)
 		if _, responseHeader := s.want(test.status, "POST /v1/vms/x/kill", "", header); responseHeader.Get("Access-Control-Allow-Origin") != "" {
-			t.Error("another origin may read the answer")
+			t.Error("the response allows cross-origin reads")
 		}
 	}
 }

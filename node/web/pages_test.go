@@ -37,18 +37,18 @@ func TestReferencedAssetsAreServed(t *testing.T) {
 		}
 	}
 	if found < 100 {
-		t.Errorf("only %d were found", found)
+		t.Errorf("found only %d asset references", found)
 	}
 	for _, call := range []string{"GET /lib/", "GET /vendor/htm/htm.mjs.gz", "GET /..%2Fpages.go", "POST /main.js"} {
 		s.want(http.StatusNotFound, call, "", nil)
 	}
 	plain, header := s.want(http.StatusOK, "GET /vendor/htm/htm.mjs", "", nil)
 	if !strings.Contains(plain, "export default") || !strings.HasPrefix(header.Get("Content-Type"), "text/javascript") {
-		t.Errorf("a library, unpacked: %v %.40q", header, plain)
+		t.Errorf("uncompressed library: %v %.40q", header, plain)
 	}
 	compressed, header := s.want(http.StatusOK, "GET /vendor/htm/htm.mjs", "", http.Header{"Accept-Encoding": {"br, gzip"}})
 	if len(compressed) >= len(plain) || header.Get("Content-Encoding") != "gzip" {
-		t.Errorf("a library, packed: %v", header)
+		t.Errorf("compressed library: %v", header)
 	}
 }
 

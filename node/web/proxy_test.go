@@ -23,7 +23,7 @@ func TestSpecSecretsAreRedactedForNonAdmins(t *testing.T) {
 	for role, secrets := range map[api.Role]int{api.Look: 0, api.Operate: 0, api.Administer: 6} {
 		got, _ := s.want(http.StatusOK, "GET /v1/vms/till", "", s.token(role))
 		if strings.Count(got, "secret") != secrets || strings.Count(got, `"name":"till"`) != 3 || strings.Count(got, "18446744073709551615") != 3 {
-			t.Errorf("%s is told %s", role, got)
+			t.Errorf("role %s received %s", role, got)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestProxyKeepsPathAndStripsHeaders(t *testing.T) {
 	// call.
 	const path = "/v1/vms/x%2Fdisks/stop?timeout=3"
 	if got, _ := s.want(http.StatusOK, "POST "+path, "{}", header); got != path+"{}" {
-		t.Errorf("the agent has got %s", got)
+		t.Errorf("the agent received %s", got)
 	}
 	s.want(http.StatusBadRequest, "POST "+path, strings.Repeat(" ", 1<<20+1), header)
 	must(t, os.Remove(s.Socket))
@@ -58,16 +58,16 @@ func TestRemovedTokenEndsAStream(t *testing.T) {
 	})
 	lines := bufio.NewScanner(s.open("GET /v1/events?follow=true", "", s.token(api.Look)).Body)
 	if !lines.Scan() {
-		t.Fatalf("no event has come: %v", lines.Err())
+		t.Fatalf("no event arrived: %v", lines.Err())
 	}
 	must(t, s.RemoveAccount("look"))
 	select {
 	case <-left:
 	case <-time.After(30 * time.Second):
-		t.Fatal("the agent is still followed")
+		t.Fatal("the event stream from the agent is still open")
 	}
 	if lines.Scan() {
-		t.Errorf("it goes on with %s", lines.Text())
+		t.Errorf("the stream continued with %s", lines.Text())
 	}
 }
 
@@ -111,11 +111,11 @@ func TestGuestConsoleWebSockets(t *testing.T) {
 	}
 	var closed websocket.CloseError
 	if _, _, err := dial("off/serial").Read(ctx); !errors.As(err, &closed) || closed.Reason != "it is stopped" {
-		t.Errorf("the line of a stopped guest: %v", err)
+		t.Errorf("serial console of a stopped guest: %v", err)
 	}
 	options.HTTPHeader.Set("Origin", "https://127.0.0.1:1")
 	if _, answer, err := websocket.Dial(ctx, s.url+"/lines/till/serial", options); err == nil || answer.StatusCode != http.StatusForbidden {
-		t.Errorf("a page of another origin: %v", err)
+		t.Errorf("cross-origin WebSocket: got %v, want status 403", err)
 	}
 	must(t, s.RemoveAccount("operate"))
 	for ctx.Err() == nil {
@@ -124,6 +124,6 @@ func TestGuestConsoleWebSockets(t *testing.T) {
 		}
 	}
 	if ctx.Err() != nil {
-		t.Error("a line outlives its token")
+		t.Error("the console connection outlived its token")
 	}
 }

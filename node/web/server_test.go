@@ -40,7 +40,7 @@ func TestRejectedEnableChangesNothing(t *testing.T) {
 		}
 	}
 	if key, err := os.Stat(filepath.Join(s.Dir, "console.key")); err != nil || key.Mode().Perm() != 0o600 {
-		t.Errorf("the key: %v, %v", key, err)
+		t.Errorf("key file: %v, %v; want mode 0600", key, err)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestUserCertificate(t *testing.T) {
 	must(t, err)
 	s.client = other.client
 	if shown := s.servedFingerprint(); shown != other.link.Fingerprint || shown != link.Fingerprint {
-		t.Errorf("shown is %s, printed %s, given %s", shown, link.Fingerprint, other.link.Fingerprint)
+		t.Errorf("fingerprints differ: served %s, printed %s, supplied %s", shown, link.Fingerprint, other.link.Fingerprint)
 	}
 }
 
@@ -60,7 +60,7 @@ func TestDisableEndsSessionsAndKeepsTokens(t *testing.T) {
 	must(t, s.Disable(t.Context()))
 	if conn, err := net.Dial("tcp", address); err == nil {
 		conn.Close()
-		t.Error("it still listens")
+		t.Error("the server still listens after being disabled")
 	}
 	_, err := s.Enable(t.Context(), api.ConsoleOptions{Listen: address})
 	must(t, err)

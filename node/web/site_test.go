@@ -133,7 +133,7 @@ func (s *site) session() http.Header {
 	c, err := http.ParseSetCookie(header.Get("Set-Cookie"))
 	must(s.t, err)
 	if !c.Secure || !c.HttpOnly || c.SameSite != http.SameSiteStrictMode {
-		s.t.Errorf("the cookie is open to others: %s", c)
+		s.t.Errorf("the cookie is not Secure, HttpOnly and SameSite=Strict: %s", c)
 	}
 	return http.Header{"Cookie": {c.Name + "=" + c.Value}}
 }

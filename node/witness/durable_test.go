@@ -48,7 +48,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 				t.Fatal(err)
 			}
 		} else if reply := dial(t, other, addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2}); reply.Record.Rev < acknowledged {
-			t.Fatalf("round %d: the witness knows revision %d, it acknowledged %d", round, reply.Record.Rev, acknowledged)
+			t.Fatalf("round %d: the witness has revision %d but acknowledged %d", round, reply.Record.Rev, acknowledged)
 		}
 		owner := dial(t, shop, addr, dir)
 		killed := make(chan struct{})
@@ -87,7 +87,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 	}
 	t.Logf("%d kills: %d votes acknowledged, %d kills before the first acknowledgement", rounds, acks, early)
 	if acks == 0 {
-		t.Error("no vote was acknowledged: the kills show nothing")
+		t.Error("no vote was acknowledged, so the test proves nothing")
 	}
 }
 
@@ -108,7 +108,7 @@ func TestRestartedWitnessWaits(t *testing.T) {
 	standby := dial(t, other, addr, dir)
 	reply := standby.claim(t, ha.Claim{ID: 1, To: 2, Guest: "g", Prior: 1, Epoch: 2})
 	if reply.OK || reply.Verdict != ha.JustStarted {
-		t.Fatalf("a claim right after the restart: %+v", reply)
+		t.Fatalf("a claim right after the restart got %+v, want JustStarted", reply)
 	}
 	window := ha.DefaultTiming().LeaseExpiryWait()
 	for claim := uint64(2); ; claim++ {
@@ -182,7 +182,7 @@ func TestFullDisk(t *testing.T) {
 		refused = stuck.isHeartbeatIgnored(t, addr, dir, manyGuests(t, dir, rev)...) && log.count("votes cannot be stored") > 0
 	}
 	if !refused {
-		t.Fatal("the disk is never full")
+		t.Fatal("the disk never filled up")
 	}
 	for range 3 {
 		if !stuck.isHeartbeatIgnored(t, addr, dir, manyGuests(t, dir, rev)...) {
@@ -200,7 +200,7 @@ func TestFullDisk(t *testing.T) {
 	stuck.seq = 1 << 20
 	stuck.heartbeat(t, manyGuests(t, dir, rev)...)
 	if n := log.count("votes are stored again"); n != 1 {
-		t.Errorf("%d ends of the alarm", n)
+		t.Errorf("the alarm was cleared %d times, want 1", n)
 	}
 }
 

@@ -35,14 +35,14 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 		if i < maxLinks {
 			v.heartbeat(t)
 		} else if !v.isDisconnected() {
-			t.Errorf("connection %d of a cluster is served", i+1)
+			t.Errorf("connection %d exceeds the per-cluster limit but was served", i+1)
 		}
 	}
 	again := dial(t, links[0].id, addr, dir) // replaces the first connection
 	again.seq = 1 << 20
 	again.heartbeat(t)
 	if !links[0].isDisconnected() {
-		t.Error("a node has two connections")
+		t.Error("the node's older connection was not closed")
 	}
 	healthy.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a"})
 
@@ -71,7 +71,7 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 		}
 	}
 	if cut < n-maxBuffered/maxFrame {
-		t.Errorf("%d of %d unfinished messages of one MiB are kept", n-cut, n)
+		t.Errorf("%d of %d incomplete 1 MiB messages are still buffered", n-cut, n)
 	}
 	// The link timeout also closes these connections, so check the reason too.
 	if got := log.count("incomplete messages"); got < n-maxBuffered/maxFrame {
@@ -157,7 +157,7 @@ func TestTenThousandConnections(t *testing.T) {
 	after := rssBytes(t, process.Process.Pid)
 	t.Logf("open files at most %d, memory %.1f MB before and %.1f MB after", maxOpen, float64(before)/1e6, float64(after)/1e6)
 	if maxOpen > 200 {
-		t.Errorf("the witness held %d files", maxOpen)
+		t.Errorf("the witness had %d open files, want at most 200", maxOpen)
 	}
 	if after > before+20e6 {
 		t.Errorf("the witness grew from %d to %d bytes", before, after)

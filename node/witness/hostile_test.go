@@ -126,7 +126,7 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 			t.Fatalf("%s: %v", test.name, err)
 		}
 		if !v.isDisconnected() {
-			t.Errorf("%s: the connection goes on", test.name)
+			t.Errorf("%s: the connection was not closed", test.name)
 		}
 		conn.Close()
 		if err := stopHeartbeats(); err != nil {

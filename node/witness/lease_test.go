@@ -132,7 +132,7 @@ func TestClustersAreIsolated(t *testing.T) {
 			t.Errorf("%s: bank's g is at epoch %d", when, got)
 		}
 		if reply := shopB.ask(t, ha.Ask{Guest: "h", Epoch: 2}); reply.Verdict != ha.UnknownGuest {
-			t.Errorf("%s: shop is told of bank's guest: %+v", when, reply)
+			t.Errorf("%s: cluster shop can see cluster bank's guest: %+v", when, reply)
 		}
 	}
 	check("at first")
@@ -166,7 +166,7 @@ func TestImpostorsAreRefused(t *testing.T) {
 	renamed.Node = "b" // a member that uses another member's name
 	if conn, err := renamed.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions()); err == nil {
 		conn.Close()
-		t.Error("a node was taken for another")
+		t.Error("a node was accepted under another node's name")
 	}
 
 	// A member cannot send messages in another node's name on its own connection.
@@ -175,13 +175,13 @@ func TestImpostorsAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := liar.conn.Receive(); err == nil {
-		t.Error("a lie was answered")
+		t.Error("the impostor's message was answered")
 	}
 	// A request to take over the guest is refused while the owner's lease is valid, and the owner
 	// keeps renewing.
 	standby := dial(t, joinNode(t, shop, "b"), addr, dir)
 	if reply := standby.claim(t, ha.Claim{ID: 1, To: 1, Guest: "g", Prior: 1, Epoch: 2}); reply.OK {
-		t.Errorf("a claim under a lease: %+v", reply)
+		t.Errorf("a claim was granted while the lease was held: %+v", reply)
 	}
 	owner.heartbeat(t, ha.GuestRecord{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
 }

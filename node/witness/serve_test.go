@@ -129,7 +129,7 @@ func TestFatalStoreErrorStopsTheWitness(t *testing.T) {
 		t.Fatalf("a vote that was not stored was acknowledged: %+v", ack)
 	}
 	if err := wait(); !errors.Is(err, store.ErrClosed) {
-		t.Errorf("the witness ended with %v", err)
+		t.Errorf("the witness exited with %v, want ErrClosed", err)
 	}
 }
 
@@ -143,7 +143,7 @@ func TestRefusalsReachTheClient(t *testing.T) {
 	}
 	request := transport.WitnessEnrolRequest{Secret: readToken(t, dir).Secret, Cluster: bank.Cluster, ClusterName: "bank", CACert: bank.CACert}
 	if err := transport.Call(dialEnrol(t, shop, addr, dir).conn, request, &transport.WitnessEnrolReply{}); refusalCode(err) != api.Usage {
-		t.Errorf("a request for another cluster than the hello names: %v", err)
+		t.Errorf("a request for a different cluster than in the hello: %v", err)
 	}
 }
 

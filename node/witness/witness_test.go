@@ -89,7 +89,7 @@ func startWith(t *testing.T, config Config) (addr string, stop func()) {
 		}
 		ended = true
 		if err := <-done; err != nil {
-			t.Errorf("the witness ended: %v", err)
+			t.Errorf("the witness exited with an error: %v", err)
 		}
 	}
 	t.Cleanup(stop)
@@ -165,7 +165,7 @@ func TestEnrolOnce(t *testing.T) {
 		t.Errorf("a used token: %q", code)
 	}
 	if now := readToken(t, dir); string(now.Secret) == string(token.Secret) {
-		t.Error("the token is not a new one")
+		t.Error("the token was not rotated")
 	}
 	if err := enrol(bank, addr, readToken(t, dir)); err != nil {
 		t.Errorf("a second cluster: %v", err)
@@ -219,7 +219,7 @@ func TestEnrolCannotAffectOtherClusters(t *testing.T) {
 			t.Errorf("%s: %q", name, code)
 		}
 		if now := readToken(t, dir); string(now.Secret) != string(token.Secret) {
-			t.Errorf("%s used the token up", name)
+			t.Errorf("%s consumed the token", name)
 		}
 	}
 	stop()
@@ -248,7 +248,7 @@ func TestStateDirectory(t *testing.T) {
 		}
 		_, stop = start(t, dir)
 		if again := readToken(t, dir); transport.WitnessID(again.Fingerprint) != transport.WitnessID(first.Fingerprint) {
-			t.Errorf("token file %q: another id", damaged)
+			t.Errorf("token file %q: the witness id changed", damaged)
 		}
 		stop()
 	}
@@ -285,7 +285,7 @@ func TestBadConfig(t *testing.T) {
 	} {
 		c := config(t.TempDir())
 		test.change(&c)
-		err := Run(t.Context(), c, func(string) { t.Errorf("%s: it runs", name) })
+		err := Run(t.Context(), c, func(string) { t.Errorf("%s: the witness started", name) })
 		if err == nil || api.AsError(err).Code != test.code {
 			t.Errorf("%s: %v", name, err)
 		}

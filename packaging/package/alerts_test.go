@@ -13,7 +13,7 @@ import (
 func TestAlerts(t *testing.T) {
 	tool, err := exec.LookPath("promtool")
 	if err != nil {
-		t.Fatal("there is no promtool here:", err)
+		t.Fatal("promtool is not installed:", err)
 	}
 	if out, err := exec.Command(tool, "test", "rules", "alerts_test.yml").CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
@@ -34,7 +34,7 @@ func TestReferencedMetricsExist(t *testing.T) {
 			t.Fatal(err)
 		}
 		if strings.HasSuffix(file, ".json") && !json.Valid(data) {
-			t.Errorf("%s is no JSON", file)
+			t.Errorf("%s is not valid JSON", file)
 		}
 		for _, found := range name.FindAllString(string(data), -1) {
 			suffix := strings.TrimPrefix(found, "vmctl_")
@@ -43,7 +43,7 @@ func TestReferencedMetricsExist(t *testing.T) {
 				continue // a wildcard such as vmctl_guest_disk_*
 			}
 			if !strings.Contains(string(source), suffix+`"`) {
-				t.Errorf("%s names %s, which no node tells", file, found)
+				t.Errorf("%s references the metric %s, which no node exports", file, found)
 			}
 		}
 	}

@@ -128,7 +128,7 @@ func TestBuildIsReproducible(t *testing.T) {
 			t.Errorf("%s differs (%d and %d bytes): %v %v", filepath.Base(pair[0]), len(a), len(b), errA, errB)
 		}
 		if len(a) > maxPackageBytes {
-			t.Errorf("%s has %d bytes", filepath.Base(pair[0]), len(a))
+			t.Errorf("%s has %d bytes, over the size limit", filepath.Base(pair[0]), len(a))
 		}
 	}
 }
@@ -147,18 +147,18 @@ func TestProgram(t *testing.T) {
 	defer file.Close()
 	for _, p := range file.Progs {
 		if p.Type == elf.PT_INTERP || p.Type == elf.PT_DYNAMIC {
-			t.Errorf("not static: it has a %v", p.Type)
+			t.Errorf("the binary is not static: it has a %v segment", p.Type)
 		}
 	}
 	if file.Section(".debug_info") != nil || file.Section(".zdebug_info") != nil {
-		t.Error("it has debug information")
+		t.Error("the binary has debug information")
 	}
 	data, err := os.ReadFile(program)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if bytes.Contains(data, []byte(b.sources)) {
-		t.Error("the directory of the build is in the program")
+		t.Error("the binary contains the build directory")
 	}
 }
 
@@ -184,20 +184,20 @@ func TestLicences(t *testing.T) {
 		if fields := strings.Fields(line); len(fields) > 2 && fields[0] == "dep" {
 			found++
 			if !bytes.Contains(data, []byte("\n"+fields[1]+" "+fields[2]+"\n")) {
-				t.Errorf("no licence of %s", fields[1])
+				t.Errorf("the licence of %s is missing", fields[1])
 			}
 		}
 	}
 	if found < 5 || !bytes.Contains(data, []byte("The Go Authors")) {
-		t.Errorf("%d libraries are linked; Go is named: %v", found, bytes.Contains(data, []byte("The Go Authors")))
+		t.Errorf("%d libraries are linked; Go's licence is included: %v", found, bytes.Contains(data, []byte("The Go Authors")))
 	}
 	for _, fields := range []string{"\npreact ", "\nhtm ", "\n@xterm/xterm ", "\n@novnc/novnc ", "Mozilla Public License Version 2.0"} {
 		if !bytes.Contains(data, []byte(fields)) {
-			t.Errorf("of the web console's libraries, %q is missing", fields)
+			t.Errorf("the web console's licences do not include %q", fields)
 		}
 	}
 	own, err := os.ReadFile(filepath.Join(b.tree, "usr/share/doc/vmctl/LICENSE"))
 	if err != nil || !bytes.Contains(own, []byte("Apache License")) || !bytes.Contains(own, []byte("Copyright The vmctl authors")) {
-		t.Errorf("own licence: %v", err)
+		t.Errorf("vmctl's own licence is missing or wrong: %v", err)
 	}
 }

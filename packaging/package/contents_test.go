@@ -81,7 +81,7 @@ func compareFiles(t *testing.T, what string, got, want map[string]string) {
 	}
 	for name := range got {
 		if _, ok := want[name]; !ok {
-			t.Errorf("%s: %s should not be there", what, name)
+			t.Errorf("%s: unexpected file %s", what, name)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestDebContents(t *testing.T) {
 		fields := strings.Fields(line) // mode owner size date time name
 		got[strings.TrimPrefix(fields[5], ".")] = fields[0]
 		if fields[1] != "root/root" || fields[3] != "2023-11-14" {
-			t.Errorf("owner or date: %s", line)
+			t.Errorf("wrong owner or date: %s", line)
 		}
 	}
 	compareFiles(t, "deb", got, want)
@@ -114,7 +114,7 @@ func TestRPMContents(t *testing.T) {
 		}
 		flags := strings.Join(fields[4:], "")
 		if fields[1] != "root" || fields[2] != "root" || (fields[3] == "/etc/vmctl/vmctl.yaml" || fields[3] == "/etc/needrestart/conf.d/vmctl.conf") != (flags == "cn") {
-			t.Errorf("owner or flags: %s", line)
+			t.Errorf("wrong owner or flags: %s", line)
 		}
 	}
 	want := expectedFiles(t)

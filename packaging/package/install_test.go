@@ -125,7 +125,7 @@ func TestInstallUpgradeRemovePurge(t *testing.T) {
 	expect := func(step, want string) {
 		t.Helper()
 		if got := h.calls(); got != want {
-			t.Errorf("%s: systemctl was asked %q, want %q", step, got, want)
+			t.Errorf("%s: systemctl calls are %q, want %q", step, got, want)
 		}
 	}
 
@@ -152,16 +152,16 @@ func TestInstallUpgradeRemovePurge(t *testing.T) {
 	h.write(t, "var/lib/vmctl/guests/1/disks/d0", "precious", 0o600)
 	h.write(t, "proc/42/cmdline", "/usr/bin/vmctl\x00guard\x00/run/vmctl/g/4a1b2c3d/guard.json\x00", 0o644)
 	if output, err := h.tryDpkg("--remove", "vmctl"); err == nil || !h.exists("usr/bin/vmctl") || !strings.Contains(output, "guests still run on this host") {
-		t.Errorf("removed below a guest: %v: %s", err, output)
+		t.Errorf("removal was not refused while a guest runs: %v: %s", err, output)
 	}
 	if calls := h.calls(); !strings.HasPrefix(calls, "stop vmctl.service; start vmctl.service; ") {
-		t.Errorf("the agent of a guest that stays does not run: %s", calls)
+		t.Errorf("the agent was not restarted after the refused removal: %s", calls)
 	}
 	h.write(t, "proc/42/cmdline", "", 0o644)
 	h.dpkg(t, "--remove", "vmctl")
 	expect("remove", "stop vmctl.service; stop vmctl-witness.service; daemon-reload")
 	if h.exists("usr/bin/vmctl") || h.exists(wants) || !h.exists("etc/vmctl/vmctl.yaml") {
-		t.Error("remove: the program and its links go, the configuration stays")
+		t.Error("remove must delete the program and its links and preserve the configuration")
 	}
 
 	output := h.dpkg(t, "--purge", "vmctl")
@@ -173,7 +173,7 @@ func TestInstallUpgradeRemovePurge(t *testing.T) {
 		t.Error("purge deleted a guest's disk")
 	}
 	if !strings.Contains(output, "/var/lib/vmctl is kept") || strings.Contains(output, "vmctl-witness is kept") {
-		t.Errorf("purge says: %s", output)
+		t.Errorf("unexpected output of purge: %s", output)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestInstallIntoImage(t *testing.T) {
 	h.dpkg(t, "-i", b.Deb)
 	h.dpkg(t, "--purge", "vmctl")
 	if got := h.calls(); got != "" {
-		t.Errorf("systemctl was asked %q", got)
+		t.Errorf("unexpected systemctl calls: %q", got)
 	}
 }
 
@@ -205,7 +205,7 @@ func scripts(t *testing.T) map[string]string {
 	for name, tag := range map[string]string{"post": "POSTIN", "preun": "PREUN", "postun": "POSTUN"} {
 		found[name] = run(t, "rpm", "-qp", "--queryformat", "%{"+tag+"}", b.RPM)
 		if program := run(t, "rpm", "-qp", "--queryformat", "%{"+tag+"PROG}", b.RPM); program != "/bin/sh" {
-			t.Errorf("%s is for %s", name, program)
+			t.Errorf("the interpreter of %s is %s, want /bin/sh", name, program)
 		}
 	}
 	// There must be no other scriptlets, such as transaction scripts.
@@ -280,16 +280,16 @@ func TestScripts(t *testing.T) {
 			}
 			output, ok := h.script(t, all[c.script], strings.Fields(c.argv)...)
 			if ok == (c.calls == refused) {
-				t.Errorf("it succeeded: %t", ok)
+				t.Errorf("unexpected result: script succeeded: %t", ok)
 			}
 			if got := h.calls(); got != c.calls {
-				t.Errorf("systemctl was asked %q, want %q", got, c.calls)
+				t.Errorf("systemctl calls are %q, want %q", got, c.calls)
 			}
 			if !strings.Contains(output, c.wantOutput) || c.wantOutput == "" && output != "" {
-				t.Errorf("it says %q, want %q", output, c.wantOutput)
+				t.Errorf("output is %q, want %q", output, c.wantOutput)
 			}
 			if c.state == "disks" && !h.exists("var/lib/vmctl/guests/1") {
-				t.Error("a guest is gone")
+				t.Error("the script deleted a guest")
 			}
 		})
 	}

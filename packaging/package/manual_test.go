@@ -33,11 +33,11 @@ func TestManual(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !z.ModTime.IsZero() || z.Name != "" {
-		t.Errorf("the archive has a time or a name: %v %q", z.ModTime, z.Name)
+		t.Errorf("the gzip header has a timestamp or a name: %v %q", z.ModTime, z.Name)
 	}
 	page := string(data)
 	if !strings.HasPrefix(page, `.TH VMCTL 8 2023-11-14 vmctl "System administration"`) {
-		t.Errorf("begins with %.60q", page)
+		t.Errorf("the man page begins with %.60q", page)
 	}
 	for _, want := range []string{
 		`.SS "vmctl node run"`, `.SS "vmctl witness run"`, `.SS "vmctl vm create"`, `.SS "vmctl ha why"`, `.SS "vmctl cluster join"`, `.SS "vmctl doctor"`,
@@ -49,7 +49,7 @@ func TestManual(t *testing.T) {
 	}
 	for _, hidden := range []string{"vmctl guard", "vmctl help"} {
 		if strings.Contains(page, hidden) {
-			t.Errorf("%s is there", hidden)
+			t.Errorf("the man page lists the hidden command %s", hidden)
 		}
 	}
 	macros := []string{".TH", ".SH", ".SS", ".PP", ".nf", ".fi", ".B", ".BR", ".I", ".IR", ".RB", ".RI", ".TP"}
@@ -58,7 +58,7 @@ func TestManual(t *testing.T) {
 			t.Errorf("unknown macro: %s", line)
 		}
 		if strings.HasPrefix(line, "'") {
-			t.Errorf("read as a macro: %s", line)
+			t.Errorf("roff would read this line as a macro: %s", line)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func TestConfiguration(t *testing.T) {
 	packaged := filepath.Join(sharedBuild(t).tree, "usr/share/vmctl/vmctl.yaml")
 	config, err := node.ReadConfig(packaged)
 	if err != nil || !reflect.DeepEqual(config, node.Config{}) {
-		t.Errorf("as packed: %+v, %v; want every default", config, err)
+		t.Errorf("packaged configuration: %+v, %v; want all defaults", config, err)
 	}
 	data, err := os.ReadFile(packaged)
 	if err != nil {
@@ -94,7 +94,7 @@ func TestConfiguration(t *testing.T) {
 	value := reflect.ValueOf(config)
 	for i := range value.NumField() {
 		if tag := value.Type().Field(i).Tag.Get("yaml"); tag != "-" && value.Type().Field(i).IsExported() && value.Field(i).IsZero() {
-			t.Errorf("%s is not explained", tag)
+			t.Errorf("%s is not documented in the packaged configuration", tag)
 		}
 	}
 }

@@ -87,7 +87,7 @@ func TestPackagedDocLinks(t *testing.T) {
 		text, err := os.ReadFile(page)
 		for _, to := range link.FindAllStringSubmatch(code.ReplaceAllString(string(text), ""), -1) {
 			if _, err := os.Stat(filepath.Join(filepath.Dir(page), to[1])); err != nil && !strings.Contains(to[1], ":") {
-				t.Errorf("%s leads to %s, which is not packed", filepath.Base(page), to[1])
+				t.Errorf("%s links to %s, which is not packaged", filepath.Base(page), to[1])
 			}
 		}
 		return err

@@ -37,7 +37,7 @@ func TestReleaseDefectsAreFixed(t *testing.T) {
 		"README has hosts install QEMU's windows and more": func(u unpacked) bool { return !u.contains(readme, "apt install --no-install-recommends") },
 	} {
 		if !hasDefect(old) {
-			t.Errorf("%s: the released package does not show it", fault)
+			t.Errorf("%s: the defect is not detected in the released package", fault)
 		}
 		if hasDefect(unpacked{b.tree, b.control}) {
 			t.Error(fault)

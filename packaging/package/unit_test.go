@@ -73,7 +73,7 @@ func TestWitnessUnit(t *testing.T) {
 		}
 	}
 	if settings["WatchdogSec"] != nil {
-		t.Error("the witness does not feed a watchdog")
+		t.Error("WatchdogSec is set, but the witness sends no keepalives")
 	}
 }
 

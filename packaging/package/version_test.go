@@ -61,11 +61,11 @@ func TestVersionsSort(t *testing.T) {
 func TestSourceDate(t *testing.T) {
 	t.Setenv("SOURCE_DATE_EPOCH", "1700000000")
 	if date, err := sourceDate(t.Context(), "."); err != nil || date.Unix() != 1700000000 {
-		t.Errorf("of the environment: %v, %v", date, err)
+		t.Errorf("date from the environment: %v, %v", date, err)
 	}
 	t.Setenv("SOURCE_DATE_EPOCH", "yesterday")
 	if date, err := sourceDate(t.Context(), "."); err == nil {
-		t.Errorf("a date that is none: %v", date)
+		t.Errorf("an invalid date was accepted as %v", date)
 	}
 	t.Setenv("SOURCE_DATE_EPOCH", "")
 	dir := t.TempDir()
@@ -84,6 +84,6 @@ func TestSourceDate(t *testing.T) {
 		}
 	}
 	if date, err := sourceDate(t.Context(), dir); err != nil || date.Unix() != 1600000000 {
-		t.Errorf("of the commit: %v, %v", date, err)
+		t.Errorf("date from the commit: %v, %v", date, err)
 	}
 }

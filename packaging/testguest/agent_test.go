@@ -34,7 +34,7 @@ func checkGuestAgent(t *testing.T, m *machine, socket string) {
 		want := time.Now().Add(offset)
 		began := time.Now()
 		err := client.SetTime(t.Context(), want)
-		t.Logf("set to %v from now in %v: %v", offset, time.Since(began), err)
+		t.Logf("setting the clock to an offset of %v took %v: %v", offset, time.Since(began), err)
 		if err != nil {
 			t.Error(err)
 		}

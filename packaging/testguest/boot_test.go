@@ -223,7 +223,7 @@ func (m *machine) await(what string, try func() error) {
 			m.exited <- exitErr
 			m.t.Fatalf("%s: QEMU ended (%v): %v", what, exitErr, err)
 		case <-ctx.Done():
-			m.t.Fatalf("%s: not in %v: %v", what, waitTimeout, err)
+			m.t.Fatalf("%s: timed out after %v: %v", what, waitTimeout, err)
 		}
 	}
 }
@@ -254,6 +254,6 @@ func (m *machine) waitExit() {
 			m.t.Fatalf("QEMU: %v", err)
 		}
 	case <-time.After(waitTimeout):
-		m.t.Fatal("QEMU does not end")
+		m.t.Fatal("QEMU did not exit")
 	}
 }

@@ -88,7 +88,7 @@ func TestStripKernel(t *testing.T) {
 		}
 	}
 	if _, err := stripKernel([]byte("#!/bin/sh")); err == nil {
-		t.Error("a script is a kernel")
+		t.Error("a shell script was accepted as a kernel")
 	}
 }
 
@@ -106,6 +106,6 @@ func TestStripModule(t *testing.T) {
 	}
 	short := "a signature" + string(make([]byte, 8)) + "\x00\x10\x00\x00" + string(signatureMagic)
 	if _, err := stripModule([]byte(short)); err == nil {
-		t.Error("a signature that is longer than all of it is cut off")
+		t.Error("a signature longer than the module was accepted")
 	}
 }

@@ -26,13 +26,13 @@ func TestGuest(t *testing.T) {
 	socket := m.withAgent()
 	started := time.Now()
 	first := m.boot()
-	t.Logf("answers after %v", time.Since(started).Round(time.Millisecond))
+	t.Logf("first response after %v", time.Since(started).Round(time.Millisecond))
 	if len(first.Token) != 32 || first.Boots != 1 || first.Disk.Disks != 2 {
-		t.Errorf("first answer: %+v", first)
+		t.Errorf("first status: %+v", first)
 	}
 	later := m.waitCounter(first.Counter + 20)
 	if later.Token != first.Token || later.Chain == first.Chain || later.Disk.Counter == 0 || later.Memory.Written == 0 || later.Clock.IsZero() {
-		t.Errorf("later answer: %+v, first: %+v", later, first)
+		t.Errorf("later status: %+v, first: %+v", later, first)
 	}
 	t.Run("echo", func(t *testing.T) { checkEcho(t, m, first.Token) })
 	t.Run("records", func(t *testing.T) { checkStepDatagrams(t, m, first.Token) })
@@ -51,7 +51,7 @@ func TestGuest(t *testing.T) {
 	t.Log(report)
 	second := secondLog(t, m)
 	if second.Last.Token.String() != first.Token || second.Last.Counter < later.Disk.Counter {
-		t.Errorf("second disk ends in %+v, the guest had said %+v", second.Last, later.Disk)
+		t.Errorf("the second disk's last record is %+v, but the guest reported %+v", second.Last, later.Disk)
 	}
 
 	m.kernelArgs, m.image, m.qemuArgs = plain.kernelArgs, plain.image, plain.qemuArgs
@@ -245,7 +245,7 @@ func TestVerifyDiskRejectsCorruption(t *testing.T) {
 		t.Fatal(err)
 	}
 	if report, err := VerifyDisk(t.Context(), good); err == nil {
-		t.Errorf("a damaged file system passes: %s", report)
+		t.Errorf("a damaged file system passed verification: %s", report)
 	}
 }
 

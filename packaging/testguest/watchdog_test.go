@@ -52,12 +52,12 @@ func TestWatchdog(t *testing.T) {
 	lines, last := trialLines(consoleLog)
 	for _, want := range []string{"armed", "fed for 4s", "frozen for 4s", "disarmed for 4s, active: false", "guard stopped"} {
 		if !strings.Contains(lines, "trial: "+want+"\n") {
-			t.Errorf("it did not say %q", want)
+			t.Errorf("the console log does not contain %q", want)
 		}
 	}
 	t.Logf("the guest was last alive %d ms after the deadline", last)
 	if last < -500 || last > 300 {
-		t.Error("it was not reset when it had to be")
+		t.Error("the guest was not reset at the deadline")
 	}
 	if t.Failed() {
 		t.Logf("console:\n%s", consoleLog)

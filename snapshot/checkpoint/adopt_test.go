@@ -69,7 +69,7 @@ func TestAdoptMirror(t *testing.T) {
 	agent := newTestAgent(t, config, file, false)
 	check(t, m.Start(t.Context()))
 	if err := agent.AdoptDiskMirrors(t.Context()); err == nil {
-		t.Error("kept, by the agent that made them")
+		t.Error("the agent adopted mirrors that it had created itself")
 	}
 	monitor.RunQEMUIO(t, "write -P 7 0 1M")
 	agent.stop()
@@ -115,25 +115,25 @@ func TestAdoptMirror(t *testing.T) {
 	}
 	check(t, monitor.Execute(t.Context(), "query-block-jobs", nil, &jobs))
 	if len(jobs) != 1 || jobs[0].IOStatus != "ok" {
-		t.Errorf("this QEMU does not forget a job's error: what is tested here? %v", jobs)
+		t.Errorf("test precondition failed: this QEMU does not clear a job's I/O error: %v", jobs)
 	}
 	if err := agent.AdoptDiskMirrors(t.Context()); !errors.Is(err, vm.ErrMirror) || !strings.Contains(err.Error(), "disk") {
 		t.Errorf("kept: %v", err)
 	}
 	if err := agent.onDisksSynced(t.Context()); !errors.Is(err, vm.ErrMirror) || len(agent.mirrorErr) != 1 {
-		t.Errorf("a replica that lacks a write counts: %v", err)
+		t.Errorf("a replica that missed a write was accepted as in sync: %v", err)
 	}
 	agent.config.Mirror = unresponsiveMirror{}
 	if err := agent.StartDiskMirrors(t.Context()); !errors.Is(err, errUnresponsive) {
 		t.Errorf("started: %v", err)
 	}
 	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
-		t.Error("mirrors are taken down before it is known that writes may go past them")
+		t.Error("the dirty map was not invalidated before the mirrors were stopped")
 	}
 	agent.config.Mirror = m
 	check(t, agent.StartDiskMirrors(t.Context()))
 	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
-		t.Error("with mirrors made anew, what is known of the old ones still counts")
+		t.Error("the old dirty map is still in use after the mirrors were recreated")
 	}
 	check(t, agent.onDisksSynced(t.Context()))
 }
@@ -142,7 +142,7 @@ func eventually(t *testing.T, what string, test func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); !test(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("did not happen: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }

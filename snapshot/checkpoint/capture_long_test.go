@@ -84,12 +84,12 @@ func TestSlowLinkLengthensTheInterval(t *testing.T) {
 	for i, r := range reports[1:] {
 		gap := r.Time.Sub(reports[i].Time)
 		if minGap := time.Duration(float64(reports[i].Bytes) / rate * float64(time.Second)); gap < minGap*9/10 {
-			t.Errorf("%d bytes went out in %v", reports[i].Bytes, gap)
+			t.Errorf("sent %d bytes in %v, above the rate limit", reports[i].Bytes, gap)
 		}
 		stopped, all = stopped+r.Pause, all+gap
 	}
 	// If pages were sent during the pause, the guest would be paused nearly all the time.
 	if stopped > all/2 {
-		t.Errorf("stopped for %v of %v", stopped, all)
+		t.Errorf("the guest was paused for %v of %v", stopped, all)
 	}
 }

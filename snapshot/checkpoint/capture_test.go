@@ -230,7 +230,7 @@ func (g *fakeGuest) replicaPath(t testing.TB) string {
 func (g *fakeGuest) requireReplicated(t testing.TB) {
 	t.Helper()
 	if got, err := os.ReadFile(g.replicaPath(t)); err != nil || !bytes.Equal(got, g.ramAtPause) {
-		t.Fatalf("the replica does not have the memory of the last pause (%v)", err)
+		t.Fatalf("the replica's RAM differs from the guest's at the last pause (%v)", err)
 	}
 }
 

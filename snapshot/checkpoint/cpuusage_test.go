@@ -10,7 +10,7 @@ import (
 // TestMainThreadIsNotGuestCPUTime checks that a single-threaded process has no guest CPU time.
 func TestMainThreadIsNotGuestCPUTime(t *testing.T) {
 	if _, err := os.Stat("/proc/self/schedstat"); err != nil {
-		t.Fatal("not with this kernel:", err)
+		t.Fatal("this kernel has no schedstat:", err)
 	}
 	shell := exec.CommandContext(t.Context(), "sh", "-c", "i=0; while [ $i -lt 50000 ]; do i=$((i+1)); done")
 	out, err := shell.StdoutPipe()
@@ -24,6 +24,6 @@ func TestMainThreadIsNotGuestCPUTime(t *testing.T) {
 	_, _ = io.ReadAll(out) // the process has exited, but its CPU times remain until Wait
 	first, others := mainThreadCPUTime(shell.Process.Pid), guestCPUTime(shell.Process.Pid)
 	if first <= 0 || others < 0 || others > first/2 {
-		t.Errorf("its first thread took %v, and the others %v", first, others)
+		t.Errorf("the main thread used %v of CPU time, the other threads %v", first, others)
 	}
 }

@@ -56,9 +56,9 @@ func TestCutAtEveryChange(t *testing.T) {
 			}
 		}
 	})
-	t.Logf("%d points crossed, %d of them syncs and renames; the process died at each, and %d power cuts", points.Load(), syncs.Load(), points.Load()*int64(*cutsPerPoint))
+	t.Logf("%d crash points, %d of them syncs and renames; one process crash at each, and %d power cuts", points.Load(), syncs.Load(), points.Load()*int64(*cutsPerPoint))
 	if syncs.Load() < 60 && *cutEnding == "" {
-		t.Errorf("only %d syncs and renames: the seam does not see them", syncs.Load())
+		t.Errorf("only %d syncs and renames: the fault injector misses them", syncs.Load())
 	}
 }
 
@@ -95,7 +95,7 @@ func traceScenario(t *testing.T, ending string) []string {
 	config.files = p.Files()
 	g := newScriptedOwner(t, 1, config)
 	if err := g.runScenario(ending); err != nil || g.acked != 6 && !strings.HasPrefix(ending, "resync") && !strings.HasPrefix(ending, "grown") {
-		t.Fatalf("undisturbed: checkpoint %d, %v", g.acked, err)
+		t.Fatalf("without faults: checkpoint %d, %v", g.acked, err)
 	}
 	return p.ChangeDescriptions()
 }
@@ -122,7 +122,7 @@ func newCut(t *testing.T, ending string, at int, torn bool) *cut {
 	c.description = c.p.ChangeDescriptions()[min(at, len(c.p.ChangeDescriptions()))-1]
 	c.description = fmt.Sprintf("%s, cut at change %d torn %v", c.description, at, torn)
 	if ending == "resume" && at > len(c.p.ChangeDescriptions()) && !c.promoted {
-		t.Fatal("it lived to its end and was not taken over")
+		t.Fatal("the scenario completed without promoting the replica")
 	}
 	return c
 }

@@ -38,7 +38,7 @@ func (i *intentRecorder) WriteAt(p []byte, off int64) (int, error) {
 func (i *intentRecorder) Discard(off, _ int64, _ bool) error {
 	image, err := os.ReadFile(i.image)
 	if err != nil || image[off] == newData {
-		i.t.Errorf("QEMU wrote at %d before it asked (%v)", off, err)
+		i.t.Errorf("QEMU wrote at %d before notifying the filter target (%v)", off, err)
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -51,7 +51,7 @@ func (i *intentRecorder) expect(megabytes ...int64) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if !slices.Equal(i.offsets, megabytes) {
-		i.t.Fatalf("QEMU asked for the megabytes %v, want %v", i.offsets, megabytes)
+		i.t.Fatalf("QEMU notified the filter target of megabytes %v, want %v", i.offsets, megabytes)
 	}
 	i.offsets = nil
 }

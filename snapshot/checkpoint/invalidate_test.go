@@ -36,7 +36,7 @@ func TestInvalidateDuringCheckpoint(t *testing.T) {
 		g.runLock.Unlock()
 		time.Sleep(time.Duration(70*n) * time.Millisecond)
 		if err := p.InvalidateCheckpoints(ctx, "the guest shut itself down"); err != nil {
-			t.Errorf("not voided: %v", err)
+			t.Errorf("InvalidateCheckpoints: %v", err)
 		}
 		cancel()
 		<-done

@@ -112,7 +112,7 @@ func (g *orphanedGuest) protectOnce(p *Protector, until func() bool) error {
 		case <-time.After(5 * time.Millisecond):
 		}
 		if time.Now().After(deadline) {
-			g.t.Fatalf("nothing happened: disks %+v, checkpoint %+v", p.MirrorState(), p.LastCheckpoint())
+			g.t.Fatalf("timed out: disks %+v, checkpoint %+v", p.MirrorState(), p.LastCheckpoint())
 		}
 	}
 	cancel()
@@ -142,7 +142,7 @@ func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 
 	g.RunQEMUIO(t, "write -P 2 64k 64k") // waits for the agent, then bypasses the mirror
 	if err := g.config.Mirror.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
-		t.Errorf("the mirror gave up and is said to be good: %v", err)
+		t.Errorf("the mirror timed out, but Check returned %v, want ErrMirror", err)
 	}
 	g.RunQEMUIO(t, "write -P 3 2M 64k")
 
@@ -158,7 +158,7 @@ func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 		return g.committed() != before
 	})
 	if !errors.Is(err, vm.ErrMirror) || g.committed() != before {
-		t.Errorf("over a failed mirror: checkpoint %d was committed (%d before), Protect says %v", g.committed(), before, err)
+		t.Errorf("after a mirror failure: checkpoint %d is committed (%d before), Protect returned %v", g.committed(), before, err)
 	}
 
 	must(t, second.StartDiskMirrors(t.Context()))
@@ -180,6 +180,6 @@ func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 	got, err := os.ReadFile(from.DiskPaths[0])
 	must(t, err)
 	if !bytes.Equal(want, got) {
-		t.Error("taken over after all that, the disk is not the guest's")
+		t.Error("after failover the disk differs from the guest's")
 	}
 }

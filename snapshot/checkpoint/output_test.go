@@ -53,7 +53,7 @@ func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 				return ErrNotYet
 			}
 			if err := p.ReplicateOverLink(ctx, nil, dial, everyMillisecond); !errors.Is(err, test.want) {
-				t.Errorf("the link ends with %v, want %v", err, test.want)
+				t.Errorf("ReplicateOverLink returned %v, want %v", err, test.want)
 			}
 		})
 	}

@@ -32,7 +32,7 @@ func TestPausesAreSerialized(t *testing.T) {
 		}
 		guests.Wait()
 		if took := time.Since(began); peak != 1 || took != 160*time.Millisecond {
-			t.Errorf("%d guests stopped at once, in %v", peak, took)
+			t.Errorf("%d guests were paused at once, total time %v", peak, took)
 		}
 	})
 }
@@ -51,12 +51,12 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 		began = time.Now()
 		pauses.acquire(ctx)()
 		if time.Since(began) != 0 {
-			t.Error("waited although the caller has gone")
+			t.Error("acquire blocked although its context was canceled")
 		}
 		hanging()
 		pauses.acquire(t.Context())()
 		if time.Since(began) != 0 {
-			t.Error("the turn was not given back")
+			t.Error("the pause slot was not released")
 		}
 	})
 }
@@ -79,13 +79,13 @@ func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 		})
 		p.extendPause(t.Context(), &slowed)
 		if slowed.slowdownTime != maxSlowdownPause {
-			t.Errorf("slowed by %v", slowed.slowdownTime)
+			t.Errorf("slowdown is %v, want maxSlowdownPause", slowed.slowdownTime)
 		}
 		slowed.releaseSlot() // second release, as at the end of a checkpoint
 		began := time.Now()
 		p.config.Pauses.acquire(t.Context())
 		if time.Since(began) == 0 {
-			t.Error("the other guest's turn was ended")
+			t.Error("the other guest's pause slot was released")
 		}
 		other.Wait()
 	})

@@ -43,7 +43,7 @@ func TestVideoRAMIsPartOfACheckpoint(t *testing.T) {
 			return fmt.Errorf("%w: in this test", ErrNotYet)
 		}
 		if g.running.Load() {
-			t.Error("the screen is read of a guest that runs")
+			t.Error("video RAM was read while the guest was running")
 		}
 		shown++
 		g.ram[at] = shown
@@ -55,7 +55,7 @@ func TestVideoRAMIsPartOfACheckpoint(t *testing.T) {
 	protecting.Go(func() {
 		err := p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return time.Hour })
 		if !errors.Is(err, context.Canceled) {
-			t.Errorf("the link ended: %v", err)
+			t.Errorf("ReplicateOverLink returned %v, want context.Canceled", err)
 		}
 	})
 	for p.LastCheckpoint().Sequence == 0 && t.Context().Err() == nil && !t.Failed() {
@@ -64,7 +64,7 @@ func TestVideoRAMIsPartOfACheckpoint(t *testing.T) {
 	cancel()
 	protecting.Wait()
 	if ram, err := os.ReadFile(g.replicaPath(t)); err != nil || shown == 0 || ram[at] != shown {
-		t.Errorf("the checkpoint lacks screen %d, which was shown last (%v)", shown, err)
+		t.Errorf("the checkpoint does not contain the last displayed screen %d (%v)", shown, err)
 	}
 }
 
@@ -114,6 +114,6 @@ func TestFailedDeviceSaveLosesNoPages(t *testing.T) {
 	report := g.checkpoint(t, p)
 	g.requireReplicated(t)
 	if report.Bytes < size {
-		t.Errorf("%d bytes went out, %d were written", report.Bytes, size)
+		t.Errorf("%d bytes were sent, but the guest wrote %d", report.Bytes, size)
 	}
 }

@@ -51,7 +51,7 @@ func TestPowerCutAtAnyMoment(t *testing.T) {
 		count = min(count, 40) // "make sim-long" runs the full count
 	}
 	first := seedtest.Seed() * 1000
-	t.Logf("seeds from %d; one alone: -moments.seed=N", first)
+	t.Logf("seeds start at %d; run a single one with -moments.seed=N", first)
 	var mu sync.Mutex
 	outcomes := map[string]int{}
 	var next atomic.Uint64
@@ -67,9 +67,9 @@ func TestPowerCutAtAnyMoment(t *testing.T) {
 		})
 	}
 	workers.Wait()
-	t.Logf("%3d times a content from before a resync was kept, and was brought back", preservedRuns.Load())
+	t.Logf("%3d runs preserved and restored the pre-resync content", preservedRuns.Load())
 	if count >= 100 && preservedRuns.Load() == 0 {
-		t.Error("no moment was in a resync of a replica that was whole before")
+		t.Error("no power cut hit the resync of a previously consistent replica")
 	}
 	for _, what := range slices.Sorted(maps.Keys(outcomes)) {
 		t.Logf("%3d times: %s", outcomes[what], what)

@@ -86,7 +86,7 @@ func TestStrainNamesItsCause(t *testing.T) {
 		}
 	}
 	if got := describeStrain(Stats{SendTime: 20 * ms}, nil, 10*ms, 40*ms, interval, false); got != "" {
-		t.Errorf("checkpoints that keep their interval: %q", got)
+		t.Errorf("strain reported although checkpoints meet their interval: %q", got)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestBufferStaysBounded(t *testing.T) {
 	p.config.SpareMemory = func() int64 { return 0 }
 	g.devices = func(context.Context) ([]byte, error) {
 		if held := p.PageBufferBytes(); held > bufferSize(size) {
-			t.Errorf("the buffer takes %d bytes", held)
+			t.Errorf("the buffer uses %d bytes, over its limit", held)
 		}
 		return nil, nil
 	}
@@ -172,7 +172,7 @@ func TestThrottleLeavesTheGuestRunning(t *testing.T) {
 	<-stops
 	throttle.stop()
 	if want := []string{"begin", "stop", "cont", "end"}; !g.running.Load() || !slices.Equal(g.commands[len(g.commands)-4:], want) {
-		t.Errorf("the guest was told %q", g.commands)
+		t.Errorf("the guest received the commands %q", g.commands)
 	}
 }
 
@@ -183,7 +183,7 @@ func startProtecting(t *testing.T, p *Protector, dial DialFunc) {
 	_, first := p.WatchCheckpoints()
 	link.Go(func() {
 		if err := p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return time.Hour }); !errors.Is(err, context.Canceled) {
-			t.Errorf("the link ended: %v", err)
+			t.Errorf("ReplicateOverLink returned %v, want context.Canceled", err)
 		}
 	})
 	t.Cleanup(func() { cancel(); link.Wait() })

@@ -48,29 +48,29 @@ func TestReplicaIdentity(t *testing.T) {
 	die(s)
 	s = open("1")
 	if !bytes.Equal(identityOf(s), first) {
-		t.Error("not known after a kill of the agent")
+		t.Error("the replica identity changed after an agent kill")
 	}
 	_ = identityOf(s) // a second stream
 	must(s.Close())
 	s = open("2")
 	if !bytes.Equal(identityOf(s), first) {
-		t.Error("not known after a shutdown of the host")
+		t.Error("the replica identity changed after a clean host shutdown")
 	}
 	die(s)
 	s = open("3")
 	second := identityOf(s)
 	if bytes.Equal(second, first) {
-		t.Error("known after a power cut")
+		t.Error("the replica identity survived a power cut")
 	}
 	must(s.PromoteDisks(t.Context(), 2))
 	if _, err := s.identity.BeginWrites(); err != nil || bytes.Equal(s.identity.Value(), second) {
-		t.Error("known after it was taken over")
+		t.Error("the replica identity survived a failover")
 	}
 	must(s.Close())
 	must(os.Remove(filepath.Join(dir, "disks", "d.raw")))
 	third := s.identity.Value()
 	if bytes.Equal(identityOf(open("3")), third) {
-		t.Error("known with an image made anew")
+		t.Error("the replica identity survived recreating the image")
 	}
 }
 
@@ -99,7 +99,7 @@ func TestMarkerMergeIsReportedOnce(t *testing.T) {
 	begin(0, 1)
 	begin(1, 2)
 	if len(kinds) != 0 {
-		t.Errorf("noted %v, and nothing was folded", kinds)
+		t.Errorf("events %v although no markers were merged", kinds)
 	}
 	begin(1, 3)
 	begin(1, 4)
@@ -112,11 +112,11 @@ func TestMarkerMergeIsReportedOnce(t *testing.T) {
 	begin(5, 7)
 	begin(5, 8)
 	if len(kinds) != 2 {
-		t.Errorf("after a commit: noted %v", kinds)
+		t.Errorf("after a commit: events %v, want two", kinds)
 	}
 	for name, disk := range s.disks {
 		if marks := disk.Markers(); len(marks) > 3 {
-			t.Errorf("disk %s keeps markers %v", name, marks)
+			t.Errorf("disk %s retains markers %v, want at most 3", name, marks)
 		}
 	}
 }

@@ -85,10 +85,10 @@ func TestSparse(t *testing.T) {
 		// Allow for file system metadata blocks.
 		const slack = 256 << 10
 		if n := allocated(t, image); n > step.owner<<20+slack {
-			t.Errorf("after %q the owner's image takes %d KiB, want %d MiB", step.do, n>>10, step.owner)
+			t.Errorf("after %q the owner's image occupies %d KiB, want %d MiB", step.do, n>>10, step.owner)
 		}
 		if n := allocated(t, copied); n > step.replica<<20+slack {
-			t.Errorf("after %q the replica takes %d KiB, want %d MiB", step.do, n>>10, step.replica)
+			t.Errorf("after %q the replica occupies %d KiB, want %d MiB", step.do, n>>10, step.replica)
 		}
 	}
 }

@@ -23,7 +23,7 @@ func TestStopMirror(t *testing.T) {
 	monitor.RunQEMUIO(t, "aio_write -q -P 9 0 1M")
 	eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
 	if err := monitor.ResizeDisk(t, 2*sparseDiskSize); err == nil {
-		t.Error("QEMU makes a mirrored disk larger: what is this for?")
+		t.Error("test precondition failed: QEMU resized a mirrored disk")
 	}
 	began := time.Now()
 	const timeout = 5 * time.Second
@@ -31,7 +31,7 @@ func TestStopMirror(t *testing.T) {
 	defer cancel()
 	check(t, agent.StopDiskMirrors(stopCtx))
 	if took := time.Since(began); took > timeout/2 {
-		t.Errorf("it took %v", took)
+		t.Errorf("stopping the mirror took %v", took)
 	}
 	check(t, monitor.ResizeDisk(t, 2*sparseDiskSize))
 	if info, err := os.Stat(filepath.Join(filepath.Dir(file), "disk.raw")); err != nil || info.Size() != 2*sparseDiskSize {

@@ -35,7 +35,7 @@ func TestGuestStaysPausedAfterSwitchover(t *testing.T) {
 			return test.transferErr
 		})
 		if !errors.Is(err, test.want) || !slices.Equal(g.commands, test.commands) || transferred == test.expires {
-			t.Errorf("%s: %v after %q, given: %t", test.name, err, g.commands, transferred)
+			t.Errorf("%s: %v after %q, ownership transferred: %t", test.name, err, g.commands, transferred)
 		}
 		if !g.running.Load() {
 			g.runLock.Unlock()

@@ -69,7 +69,7 @@ func TestNextCheckpointTime(t *testing.T) {
 func TestCPUUsage(t *testing.T) {
 	var w cpuUsage
 	if w.utilization(os.Getpid()) != 1 {
-		t.Error("what is not known is taken for rest")
+		t.Error("unknown CPU usage is not treated as fully busy")
 	}
 	began := time.Now()
 	w.markResumed(os.Getpid())
@@ -85,9 +85,9 @@ func TestCPUUsage(t *testing.T) {
 	}
 	workers.Wait()
 	if part := w.utilization(os.Getpid()); part < float64(10*ms)/float64(time.Since(began)) {
-		t.Errorf("it works, and %.2f is seen", part)
+		t.Errorf("a busy process has utilization %.2f", part)
 	}
 	if guestCPUTime(1<<22) >= 0 {
-		t.Error("a process that is not there has worked")
+		t.Error("a nonexistent process has CPU time")
 	}
 }

@@ -18,9 +18,9 @@ func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
 	}
 	alone := intervalAfter(0)
 	if pauses.shouldYield(&checkpointTiming{}, true, now) {
-		t.Error("a light guest gives way")
+		t.Error("a light guest yields")
 	}
 	if withLightGuest, later := intervalAfter(0), intervalAfter(2*yieldPeriod); alone > budget.Latency || withLightGuest != 20*pauseDivisor*time.Millisecond || later != alone {
-		t.Errorf("alone %v, beside a light guest %v, when that is silent %v", alone, withLightGuest, later)
+		t.Errorf("interval alone %v, with a light guest %v, after that guest went idle %v", alone, withLightGuest, later)
 	}
 }

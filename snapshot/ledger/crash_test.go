@@ -433,6 +433,6 @@ func TestPowerCutAtEveryStep(t *testing.T) {
 	// Not every resync can be partial: the first one of each scenario is full, and so is the one
 	// after a power loss during a guest start.
 	if t.Logf("%d of %d resyncs were partial", partial, links); partial < links/3 {
-		t.Error("the ledgers rarely spare a full resync")
+		t.Error("too few resyncs were partial")
 	}
 }

@@ -164,11 +164,11 @@ func TestUncleanEndNeedsVerification(t *testing.T) {
 	connect(t, owner, replica)
 	renew(t, owner, replica)
 	if owner.restart(); !owner.NeedsVerification() {
-		t.Fatal("the owner has forgotten the replica's unclean end")
+		t.Fatal("the owner lost the record of the replica's unclean shutdown")
 	}
 	must(t, owner.MarkVerified())
 	if owner.restart(); owner.NeedsVerification() {
-		t.Error("the verification is due again")
+		t.Error("verification is still due after MarkVerified and a restart")
 	}
 }
 
@@ -201,7 +201,7 @@ func TestBypassInvalidatesLog(t *testing.T) {
 	}
 	must(t, log.RecordMirroredWrite(0, 100<<20, 1))
 	if _, err := os.Stat(owner.file("log")); err == nil || !errors.Is(log.Err(), errBypassed) {
-		t.Errorf("the log stays after a bypass: %v", log.Err())
+		t.Errorf("the log was not invalidated by a bypass: %v", log.Err())
 	}
 }
 
@@ -214,7 +214,7 @@ func TestSequentialWriterGetsReadAhead(t *testing.T) {
 	log.BeginCooling(3*ExtentSize, time.Time{})
 	must(t, log.EndCooling())
 	if hot, _ := log.HotBytes(time.Time{}); hot != 3*ExtentSize {
-		t.Errorf("%d bytes are hot after a cooling to three extents", hot)
+		t.Errorf("%d bytes are hot after shrinking to three extents", hot)
 	}
 }
 

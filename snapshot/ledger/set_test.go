@@ -66,7 +66,7 @@ func TestWholeDiskIsSmall(t *testing.T) {
 	var s ChunkSet
 	s.Add(0, 2<<40)
 	if raw := s.encode(1 << 20); len(raw) > 8 || testing.AllocsPerRun(1, func() { s.Clone() }) > 200 {
-		t.Errorf("a disk of 2 TiB takes %d bytes, or a region for every 256 MiB", len(raw))
+		t.Errorf("a 2 TiB disk encodes to %d bytes, or Clone allocates a region for every 256 MiB", len(raw))
 	}
 }
 
@@ -80,7 +80,7 @@ func FuzzDecodeSet(f *testing.F) {
 		}
 		again, err := decodeSet(s.encode(1 << 20))
 		if err != nil || !slices.Equal(slices.Collect(s.ByteRanges(1<<50)), slices.Collect(again.ByteRanges(1<<50))) {
-			t.Fatalf("the set does not survive its encoding: %v", err)
+			t.Fatalf("the set does not round-trip: %v", err)
 		}
 	})
 }

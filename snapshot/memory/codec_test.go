@@ -80,7 +80,7 @@ func TestPeerFollowsTheSource(t *testing.T) {
 			c.buffer.Reset()
 			got := make([]byte, size)
 			if _, err := peer.ReadAt(got, 0); err != nil || !bytes.Equal(got, instant) {
-				t.Fatalf("seed %d round %d: peer differs from the instant of the scan (%v)", seed, round, err)
+				t.Fatalf("seed %d round %d: the peer differs from the memory at scan time (%v)", seed, round, err)
 			}
 		}
 	}
@@ -103,7 +103,7 @@ func TestDigestSeesOrderLossAndChange(t *testing.T) {
 	swapped[0], swapped[1] = swapped[1], swapped[0]
 	if digest(chunks) != sum.Checksum || digest(swapped) == sum.Checksum || digest(chunks[1:]) == sum.Checksum ||
 		digest(append(slices.Clone(chunks), chunks[0])) == sum.Checksum {
-		t.Error("digest does not tell deltas apart")
+		t.Error("the digest does not distinguish different deltas")
 	}
 }
 
@@ -130,7 +130,7 @@ func TestDamagedChunksAreRefused(t *testing.T) {
 		}
 		for n := range chunks[0] {
 			if err := d.Check(chunks[0][:n], nil); !errors.Is(err, ErrCorruptChunk) {
-				t.Fatalf("cut at %d: %v", n, err)
+				t.Fatalf("truncated at %d: %v", n, err)
 			}
 		}
 		resum := func(change func(Chunk)) Chunk {
@@ -187,7 +187,7 @@ func FuzzDecoder(f *testing.F) {
 		checked := d.Check(data, nil)
 		target := &boundsCheckingTarget{t: t}
 		if err := d.Apply(data, target); (err == nil) != (checked == nil) {
-			t.Fatalf("check says %v, apply %v", checked, err)
+			t.Fatalf("Check returned %v, but Apply returned %v", checked, err)
 		}
 		if checked != nil && target.writes > 0 {
 			t.Fatal("a bad chunk was written")
@@ -208,7 +208,7 @@ func (b *boundsCheckingTarget) WriteAt(p []byte, off int64) (int, error) {
 func (b *boundsCheckingTarget) Zero(off, length int64) error {
 	b.writes++
 	if off < 0 || length <= 0 || off > 1<<20 || length > 1<<20-off {
-		b.t.Fatalf("write of %d at %d", length, off)
+		b.t.Fatalf("out-of-range write of %d bytes at %d", length, off)
 	}
 	return nil
 }
@@ -242,7 +242,7 @@ func TestRuns(t *testing.T) {
 			last = int64(run.First+run.Count) - 1
 		}
 		if !slices.Equal(got, want) || d.Len() != uint64(len(slices.DeleteFunc(got, func(in bool) bool { return !in }))) {
-			t.Fatalf("seed %d: runs do not give the set", seed)
+			t.Fatalf("seed %d: the runs do not match the set", seed)
 		}
 	}
 	if err := NewPageSet(5).Add(PageRun{4, 2}); !errors.Is(err, ErrOutOfRange) {

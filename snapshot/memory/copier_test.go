@@ -107,7 +107,7 @@ func TestBufferIsBoundedAndFreed(t *testing.T) {
 			}
 		}
 		if c.buffer.FreeUnused(0); !bytes.Equal(got, g.ram) || c.buffer.AllocatedBytes() != 0 {
-			t.Errorf("the destination differs, or the buffer keeps %d bytes", c.buffer.AllocatedBytes())
+			t.Errorf("the destination differs, or the buffer still holds %d bytes", c.buffer.AllocatedBytes())
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestFailedFillLosesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.FillBuffer(t.Context(), math.MaxInt64, 1); !errors.Is(err, ErrSize) || !c.pending.Has(200) {
-		t.Errorf("a RAM file that was cut short: %v", err)
+		t.Errorf("truncated RAM file: %v", err)
 	}
 }
 
@@ -148,7 +148,7 @@ func TestAuditCatchesAMissedPage(t *testing.T) {
 	tracker.blind[777] = true
 	g.page(777)[0] = 99
 	if catchUp(t, c); !errors.Is(auditAll(c), ErrMissedWrite) || len(*reasons) != 1 || tracker.open {
-		t.Fatalf("the audit overlooks the page; fallbacks: %v", *reasons)
+		t.Fatalf("the audit did not detect the missed page; fallbacks: %v", *reasons)
 	}
 	catchUp(t, c)
 	if deliver(c, got); !bytes.Equal(got, g.ram) {
@@ -171,7 +171,7 @@ func TestAuditIgnoresBalloonedPages(t *testing.T) {
 	}
 	catchUp(t, c)
 	if deliver(c, got); got[9*PageSize] != 0 {
-		t.Error("the destination keeps a page that the balloon has taken")
+		t.Error("the destination retains a ballooned page")
 	}
 }
 
@@ -311,7 +311,7 @@ func TestBaselineKnowsWhatChanged(t *testing.T) {
 		t.Errorf("copied: %v", runs)
 	}
 	if _, err := part.ReadAt(make([]byte, 1), PageSize); !errors.Is(err, ErrNotCopied) {
-		t.Errorf("a page that was not copied: %v", err)
+		t.Errorf("reading an uncopied page: got %v, want ErrNotCopied", err)
 	}
 }
 
@@ -352,7 +352,7 @@ func TestZeroKeepsHugePages(t *testing.T) {
 		t.Fatal(err)
 	}
 	if used, _ := AllocatedBytes(g.path); used != 3*hugePageSize {
-		t.Errorf("%d bytes are left", used)
+		t.Errorf("%d bytes remain allocated, want three huge pages", used)
 	}
 	if zeros := bytes.Count(g.ram, []byte{0}); zeros != end-from || g.ram[from] != 0 || g.ram[end-1] != 0 {
 		t.Errorf("%d bytes are zero", zeros)

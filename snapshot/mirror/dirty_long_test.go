@@ -206,7 +206,7 @@ func TestReplicaEqualsDiskAfterAgentKills(t *testing.T) {
 	}
 	t.Cleanup(func() {
 		if uint64(all.Load()) < seeds() {
-			t.Errorf("%d of the resyncs were partial", all.Load())
+			t.Errorf("only %d resyncs were partial", all.Load())
 		}
 	})
 }

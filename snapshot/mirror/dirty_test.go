@@ -44,7 +44,7 @@ func TestResyncResumesAfterLinkCut(t *testing.T) {
 		g.attach()
 		time.Sleep(2100 * time.Millisecond)
 		if s := expectPhase(g, InSync); s.Full || s.Total > 21<<20 {
-			t.Errorf("the rest: %+v", s)
+			t.Errorf("the resumed resync is full or too large: %+v", s)
 		}
 		must(t, g.checkEqual())
 		g.stop()
@@ -109,13 +109,13 @@ func TestHelloCompatibleWithPreviousRelease(t *testing.T) {
 	must(t, err)
 	var old before
 	if must(t, decode(body, &old)); old.Guest != "g" || old.Epoch != 7 || len(old.Disks) != 1 {
-		t.Errorf("a peer of the version before takes it for %+v", old)
+		t.Errorf("the previous release decodes the hello as %+v", old)
 	}
 	body, err = wire.Encode(&old)
 	must(t, err)
 	var got Hello
 	if must(t, decode(body, &got)); got.Guest != "g" || got.Epoch != 7 || got.Replica != nil {
-		t.Errorf("from an owner of the version before: %+v", got)
+		t.Errorf("the previous release's hello decodes as %+v", got)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestUnwritableDirtyMap(t *testing.T) {
 		must(t, m.file.Close())
 		must(t, g.write(1, []byte("x"), 5))
 		if _, err := os.Stat(g.opts.DirtyMap.Path); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("the map is still there: %v", err)
+			t.Errorf("the dirty map file was not removed: %v", err)
 		}
 		none, err := os.Open(os.DevNull)
 		must(t, err)
@@ -175,7 +175,7 @@ func TestUnwritableDirtyMap(t *testing.T) {
 		time.Sleep(time.Second)
 		select {
 		case err := <-done:
-			t.Errorf("acknowledged, unrecorded: %v", err)
+			t.Errorf("the write completed without being recorded in the dirty map: %v", err)
 		default:
 		}
 		must(t, os.Remove(filepath.Join(m.path, "stays")))

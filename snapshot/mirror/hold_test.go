@@ -103,7 +103,7 @@ func (h *holdFixture) runSession(t *testing.T, frames ...frame) {
 		case KindResyncEnd:
 			whole = false
 		default:
-			t.Fatalf("the replica says %q", body)
+			t.Fatalf("unexpected message from the replica: %q", body)
 		}
 	}
 	must(t, owner.Close())
@@ -151,10 +151,10 @@ func TestHoldOfAReplica(t *testing.T) {
 				t.Errorf("the disk has %d, want %d", got, c.want)
 			}
 			if back := c.want == old; back == of.IsZero() || back && time.Since(of) > time.Minute {
-				t.Errorf("set back to what it was at %v", of)
+				t.Errorf("wrong time for the rolled-back content: %v", of)
 			}
 			if content := h.Consistency(); content.Held || content.Bytes != 0 {
-				t.Errorf("after it: %+v", content)
+				t.Errorf("content is still held afterwards: %+v", content)
 			}
 		})
 	}
@@ -210,7 +210,7 @@ func TestHoldIsAbandoned(t *testing.T) {
 			must(t, err)
 			for i := range 16 {
 				if image[i*4096] != 2+byte(i)%2 {
-					t.Errorf("write %d is not there", i)
+					t.Errorf("write %d is missing from the image", i)
 				}
 			}
 		})
@@ -244,14 +244,14 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 		_, err := h.disk.ReadAt(p, int64(block)*4096)
 		must(t, err)
 		if p[0] != b {
-			t.Errorf("block %d has %d, written last was %d", block, p[0], b)
+			t.Errorf("block %d contains %d, but the last write was %d", block, p[0], b)
 		}
 	}
 	h.Stop()
 	_, err := h.RestoreHeldContent()
 	must(t, err)
 	if h.firstByte(t) != 1 {
-		t.Error("not what was held")
+		t.Error("the disk differs from the held content")
 	}
 }
 
@@ -269,7 +269,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 		select {
 		case bad := <-held:
 			if bad {
-				t.Errorf("%s: InSync is called, and the peer may go back", what)
+				t.Errorf("%s: InSync was called while the replica could still roll back", what)
 			}
 		case <-time.After(20 * time.Second):
 			t.Fatalf("%s: not in sync", what)
@@ -292,14 +292,14 @@ func TestWholeBeforeInSync(t *testing.T) {
 		time.Sleep(5 * time.Millisecond)
 	}
 	if !g.receiver.isHolding() {
-		t.Error("nothing is held in a resync")
+		t.Error("the replica holds no content during a resync")
 	}
 	must(t, g.write(1, []byte("in the resync"), 0))
 	close(block)
 	wait("the resync")
 	must(t, g.checkEqual())
 	if g.replicas["d0"].HasHeldContent() {
-		t.Error("held after it")
+		t.Error("content is still held after the resync")
 	}
 	c.cut()
 	g.stop()
@@ -329,7 +329,7 @@ func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 		must(t, err)
 		var ack Ack
 		if must(t, decode(body, &ack)); kind != KindAck {
-			t.Fatalf("the replica says %q", body)
+			t.Fatalf("unexpected message from the replica: %q", body)
 		}
 		if ack.ID == 1 {
 			break
@@ -337,7 +337,7 @@ func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 		repeated++
 	}
 	if repeated < 2 {
-		t.Errorf("told %d times that it lives", repeated)
+		t.Errorf("received %d keepalives, want at least 2", repeated)
 	}
 	must(t, owner.Close())
 	<-served
@@ -381,7 +381,7 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 				}
 			})
 			if m := <-asked; m.Keep != c.keep {
-				t.Errorf("asked to keep what it has: %t, want %t", m.Keep, c.keep)
+				t.Errorf("the hello has Keep=%t, want %t", m.Keep, c.keep)
 			}
 			must(t, second.owner.Close())
 			<-second.attachErr

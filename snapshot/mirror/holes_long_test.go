@@ -43,7 +43,7 @@ func holesAreNotRead(t *testing.T, seed uint64) {
 	g.waitInSync(t)
 	must(t, g.checkEqual())
 	if limit := int64(len(g.live) * 4 << 20); seed%2 == 1 && read.Load() > limit {
-		t.Errorf("%d bytes were read of disks that have %d", read.Load(), limit)
+		t.Errorf("%d bytes were read from disks with %d bytes of data", read.Load(), limit)
 	}
 	g.stop()
 }

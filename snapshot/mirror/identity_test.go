@@ -59,17 +59,17 @@ func TestIdentityAcrossReboot(t *testing.T) {
 			after, err := OpenReplicaIdentity(durable.Files{}, path, "2", []string{image})
 			must(t, err)
 			if after.Value() != nil {
-				t.Error("told before it is kept")
+				t.Error("the identity was exposed before it was persisted")
 			}
 			wake(t, after)
 			if same := bytes.Equal(after.Value(), id); same != c.same || len(after.Value()) == 0 {
-				t.Errorf("the same replica: %t", same)
+				t.Errorf("identity unchanged: %t", same)
 			}
 			again, err := OpenReplicaIdentity(durable.Files{}, path, "3", []string{image})
 			must(t, err)
 			wake(t, again)
 			if bytes.Equal(again.Value(), after.Value()) {
-				t.Error("known after two boots, though it was not at rest in the second")
+				t.Error("the identity survived an unclean shutdown in the second boot")
 			}
 		})
 	}
@@ -89,7 +89,7 @@ func TestIdentityOnAFullDisk(t *testing.T) {
 	i, err = OpenReplicaIdentity(durable.Files{}, path, "2", nil)
 	must(t, err)
 	if _, err := i.BeginWrites(); err == nil || i.Value() != nil {
-		t.Errorf("awake as %x, %v", i.Value(), err)
+		t.Errorf("BeginWrites on a full disk: identity %x, error %v", i.Value(), err)
 	}
 	must(t, i.Renew())
 	must(t, os.Remove(path+".tmp"))
@@ -98,6 +98,6 @@ func TestIdentityOnAFullDisk(t *testing.T) {
 	_, err = i.BeginWrites()
 	must(t, err)
 	if bytes.Equal(i.Value(), id) {
-		t.Error("known as what it was")
+		t.Error("the replica still has its old identity")
 	}
 }

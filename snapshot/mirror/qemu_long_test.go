@@ -40,6 +40,6 @@ func TestQemuLinkCutAndReattached(t *testing.T) {
 	_, err = p.replica.ReadAt(got, 0)
 	must(t, err)
 	if !bytes.Equal(got, atMark) {
-		t.Fatal("rolled back over a resync, the replica is not the image at the marker")
+		t.Fatal("after rolling back across a resync, the replica differs from the image at the marker")
 	}
 }

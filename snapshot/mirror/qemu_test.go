@@ -122,7 +122,7 @@ func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); !done(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("did not happen: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
@@ -304,6 +304,6 @@ func TestQemuStopsQuicklyDuringResync(t *testing.T) {
 	p.waitInSync()
 	p.mustBeSame()
 	if during == 0 || longest >= testAckTimeout || p.degraded.Load() != 0 {
-		t.Errorf("longest stop %v, %d of 40 during the compare, Degrade called %d times", longest, during, p.degraded.Load())
+		t.Errorf("longest pause %v, %d of 40 during the comparison, Degrade called %d times", longest, during, p.degraded.Load())
 	}
 }

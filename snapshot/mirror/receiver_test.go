@@ -96,7 +96,7 @@ func TestReceiverRefuses(t *testing.T) {
 				t.Errorf("Serve: %v, want %v", err, c.want)
 			}
 			if reported == "" || !strings.Contains(err.Error(), reported) {
-				t.Errorf("the owner was told %q, the reason is %v", reported, err)
+				t.Errorf("the owner received %q, but the error is %v", reported, err)
 			}
 		})
 	}
@@ -167,10 +167,10 @@ func TestNewerStreamReplacesOlder(t *testing.T) {
 		t.Fatalf("second stream: %v", err)
 	}
 	if err := <-served; err == nil {
-		t.Fatal("first stream was not ended")
+		t.Fatal("the first stream was not closed")
 	}
 	if _, err := sendFrames(r, frame{KindHello, hello()}); !errors.Is(err, errStaleEpoch) {
-		t.Fatalf("the epoch before again: %v", err)
+		t.Fatalf("stream with the previous epoch: got %v, want errStaleEpoch", err)
 	}
 	if err := r.WaitForMarker(t.Context(), 1); !errors.Is(err, ErrLinkLost) {
 		t.Fatalf("marker without a stream: %v", err)
@@ -224,7 +224,7 @@ func FuzzDecodeWrite(f *testing.F) {
 		must(t, err)
 		same, err := decodeWrite(again)
 		if err != nil || same.Disk != w.Disk || same.ID != w.ID || same.Offset != w.Offset || !bytes.Equal(same.Data, w.Data) {
-			t.Fatalf("%+v came back as %+v (%v)", w, same, err)
+			t.Fatalf("%+v round-tripped to %+v (%v)", w, same, err)
 		}
 	})
 }

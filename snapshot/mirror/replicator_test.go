@@ -46,7 +46,7 @@ func TestInitialSyncThenForwarding(t *testing.T) {
 		expectPhase(g, Detached)
 		g.stop()
 		if last := states[len(states)-1]; last.Phase != Detached {
-			t.Errorf("last state told: %+v", last)
+			t.Errorf("last reported state: %+v, want Detached", last)
 		}
 	})
 }
@@ -69,7 +69,7 @@ func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
 			must(t, g.write(0, []byte("hello"), 100))
 			took := time.Since(began)
 			if err := <-c.attachErr; !errors.Is(err, ErrPeerTimeout) {
-				t.Errorf("link lost by %v", err)
+				t.Errorf("the link failed with %v, want ErrPeerTimeout", err)
 			}
 			<-c.serveErr
 			return took
@@ -87,7 +87,7 @@ func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
 		}
 		g.degrade = nil
 		if took := silent(); took < time.Second || took > 1300*time.Millisecond {
-			t.Errorf("the guest stood still for %v with a deadline of 1 s", took)
+			t.Errorf("the write stalled for %v with a deadline of 1 s", took)
 		}
 		g.resyncAndStop(t)
 	})
@@ -178,7 +178,7 @@ func TestMarkersAreConsistentAcrossDisks(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := g.receiver.WaitForMarker(ctx, 3); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("wait for a marker that does not come: %v", err)
+			t.Errorf("waiting for a marker that never arrives: %v", err)
 		}
 		must(t, g.receiver.Sync())
 		g.receiver.Stop()
@@ -193,7 +193,7 @@ func TestMarkersAreConsistentAcrossDisks(t *testing.T) {
 				_, err := g.replicas[name].ReadAt(got, 0)
 				must(t, err)
 				if !bytes.Equal(got, copies[2*mark+i]) {
-					t.Errorf("%s at marker %d is not the copy", name, mark)
+					t.Errorf("%s at marker %d differs from the reference copy", name, mark)
 				}
 			}
 		}
@@ -232,7 +232,7 @@ func TestRecheckFindsWhatWentPastTheMirror(t *testing.T) {
 		expectPhase(g, InSync)
 		g.live[1].set([]byte("unmirrored"), 3<<20)
 		if g.checkEqual() == nil {
-			t.Fatal("nothing to find")
+			t.Fatal("the unmirrored write left the replica equal to the disk")
 		}
 		must(t, g.owner.RequestFullResync())
 		s := expectPhase(g, InSync)
@@ -275,7 +275,7 @@ func TestNewerLinkReplacesTheOlder(t *testing.T) {
 		must(t, g.checkEqual())
 		g.stop()
 		if _, peer := pipe(); g.owner.AttachStream(t.Context(), peer, ReplicaInfo{}) == nil {
-			t.Error("attached after the end")
+			t.Error("AttachStream succeeded after shutdown")
 		}
 	})
 }
@@ -295,7 +295,7 @@ func TestShutdownLeavesWritesUnanswered(t *testing.T) {
 		g.stop()
 		for range 2 {
 			if err := <-done; !errors.Is(err, nbd.ErrHangup) || !errors.Is(err, errClosed) {
-				t.Errorf("write at the end: %v", err)
+				t.Errorf("write during shutdown: %v", err)
 			}
 		}
 	})

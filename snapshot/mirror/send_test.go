@@ -107,7 +107,7 @@ func TestInlineSendKeepsStreamOrder(t *testing.T) {
 		must(t, g.checkEqual())
 		for i, id := range stream.ids {
 			if id != stream.ids[0]+uint64(i) {
-				t.Errorf("writes left in the order %v", stream.ids)
+				t.Errorf("writes were sent in the order %v", stream.ids)
 			}
 		}
 		if s := g.owner.State(); len(stream.ids) != 5 || s.Waiting != 0 {
@@ -128,10 +128,10 @@ func TestLinkLostWhileAWriteIsBeingSent(t *testing.T) {
 		must(t, <-first)
 		must(t, <-second)
 		if stream.sending != 0 {
-			t.Error("a write was answered while its data was being sent")
+			t.Error("a write completed while its data was being sent")
 		}
 		if err := <-c.attachErr; !errors.Is(err, ErrPeerTimeout) {
-			t.Errorf("link lost by %v", err)
+			t.Errorf("the link failed with %v, want ErrPeerTimeout", err)
 		}
 		if degraded, _ := g.counts(); degraded != 1 {
 			t.Errorf("Degrade called %d times", degraded)

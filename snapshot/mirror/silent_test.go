@@ -39,7 +39,7 @@ func TestCurrentUntil(t *testing.T) {
 		must(t, err)
 		must(t, r.markClean(token))
 		if got := ended.Sub(r.Consistency().Time); (got - c.want).Abs() > time.Second {
-			t.Errorf("%s: whole %v before the end, want %v", name, got, c.want)
+			t.Errorf("%s: consistent as of %v before the link closed, want %v", name, got, c.want)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 				must(t, err)
 				got := after.Consistency()
 				if got.Consistent != c.want.Consistent || got.Unflushed != c.want.Unflushed || got.Time.IsZero() {
-					t.Errorf("after the next boot it is known as %+v, want %+v", got, c.want)
+					t.Errorf("consistency after the next boot is %+v, want %+v", got, c.want)
 				}
 				owner.Close()
 				<-served

@@ -77,7 +77,7 @@ func TestVerifyDiffers(t *testing.T) {
 		must(t, (&device{g.owner, 1}).Discard(at, 1, false)) // wakes the resync workers
 		time.Sleep(20 * time.Millisecond)
 		if s := g.owner.State(); s.Dirty != 2*verifySize {
-			t.Errorf("an agent killed now leaves %d bytes to compare", s.Dirty)
+			t.Errorf("the dirty map covers %d bytes, want both differing ranges", s.Dirty)
 		}
 		repairedEarly.Store(g.checkEqual() == nil)
 		marked.Store(g.owner.QueueMarker(ctx, 1) == nil)
@@ -90,10 +90,10 @@ func TestVerifyDiffers(t *testing.T) {
 		t.Errorf("differs: %v, want %v", v.Differs, want)
 	}
 	if err := <-c.attachErr; !errors.Is(err, errDiffers) {
-		t.Errorf("the link ended with %v", err)
+		t.Errorf("the link failed with %v, want errDiffers", err)
 	}
 	if content := g.receiver.Consistency(); content.Consistent || content.Held {
-		t.Errorf("the replica that differs would be gone back to: %+v", content)
+		t.Errorf("the differing replica is still consistent or has held content: %+v", content)
 	}
 	degraded, synced := g.counts()
 	if degraded != 1 || synced != 1 || repairedEarly.Load() || marked.Load() {
@@ -105,7 +105,7 @@ func TestVerifyDiffers(t *testing.T) {
 	g.attachAndSync(t)
 	must(t, g.checkEqual())
 	if content := g.receiver.Consistency(); !content.Consistent {
-		t.Error("not whole after the repair")
+		t.Error("the replica is not consistent after the repair")
 	}
 	if got := g.owner.ResyncedRanges(); !slices.Equal(got, v.Differs) {
 		t.Errorf("the repair sent %v", got)
@@ -140,10 +140,10 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 	<-refused
 	<-refused
 	if err := g.owner.QueueMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
-		t.Errorf("a marker on a replica that differs: %v", err)
+		t.Errorf("marker on a differing replica: got %v, want ErrNotInSync", err)
 	}
 	if g.checkEqual() == nil {
-		t.Error("repaired while it counted")
+		t.Error("the replica was repaired without being outdated first")
 	}
 	allow.Store(true)
 	must(t, <-ended)
@@ -262,7 +262,7 @@ func TestVerifyRefused(t *testing.T) {
 	c := g.attachAndSync(t)
 	_, err := g.owner.Verify(t.Context(), func(VerifyResult) {
 		if _, err := g.owner.Verify(t.Context(), ignoreProgress); !errors.Is(err, ErrVerifyRunning) {
-			t.Errorf("a second one: %v", err)
+			t.Errorf("concurrent Verify: got %v, want ErrVerifyRunning", err)
 		}
 	})
 	must(t, err)
@@ -280,7 +280,7 @@ func TestVerifyRefused(t *testing.T) {
 	g.attachAndSync(t)
 	_, err = g.owner.Verify(ctx, func(VerifyResult) { cancel() })
 	if !errors.Is(err, context.Canceled) {
-		t.Errorf("after its end: %v", err)
+		t.Errorf("after cancellation: got %v, want context.Canceled", err)
 	}
 	g.stop()
 }

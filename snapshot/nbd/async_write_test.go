@@ -35,7 +35,7 @@ func (s *asyncDevice) next(t *testing.T) piece {
 	case p := <-s.started:
 		return p
 	case <-time.After(5 * time.Second):
-		t.Fatal("the device was given nothing")
+		t.Fatal("no write reached the device")
 		return piece{}
 	}
 }
@@ -65,7 +65,7 @@ func TestLongWriteIsSubmittedWhileReceived(t *testing.T) {
 				got = append(got, p.data...)
 			}
 			if !bytes.Equal(got, data) {
-				t.Error("the pieces are not what was written")
+				t.Error("the pieces differ from the written data")
 			}
 			pieces[1].done(c.fail)
 			pieces[2].done(nil)
@@ -73,7 +73,7 @@ func TestLongWriteIsSubmittedWhileReceived(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := conn.Read(make([]byte, 1)); !isTimeout(err) {
-				t.Fatalf("answered before its last piece was stored: %v", err)
+				t.Fatalf("the reply was sent before the last piece was stored: %v", err)
 			}
 			if err := conn.SetReadDeadline(time.Time{}); err != nil {
 				t.Fatal(err)

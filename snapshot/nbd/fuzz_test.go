@@ -17,7 +17,7 @@ func FuzzParseRequest(f *testing.F) {
 			return
 		}
 		if !bytes.Equal(r.append(nil), raw[:requestSize]) {
-			t.Fatal("request does not survive the way there and back")
+			t.Fatal("the request does not round-trip")
 		}
 		const size = 1 << 20
 		if r.check(size) == 0 && r.kind != cmdFlush && (r.offset > size || r.offset+uint64(r.length) > size) {
@@ -32,7 +32,7 @@ func FuzzParseInfoRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		i, err := parseInfoRequest(raw)
 		if err == nil && !bytes.Equal(i.append(nil), raw) {
-			t.Fatal("info request does not survive the way there and back")
+			t.Fatal("the info request does not round-trip")
 		}
 	})
 }
@@ -64,7 +64,7 @@ func FuzzServer(f *testing.F) {
 		select {
 		case <-done:
 		case <-time.After(10 * time.Second):
-			t.Fatal("server does not end")
+			t.Fatal("the server did not return")
 		}
 	})
 }

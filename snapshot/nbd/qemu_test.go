@@ -49,7 +49,7 @@ func TestQemuAsClient(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "copy")
 	run(t, "qemu-img", "convert", "-f", "raw", "-O", "raw", uri(path), file)
 	if got, err := os.ReadFile(file); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("qemu-img convert reads something else (%v)", err)
+		t.Errorf("qemu-img convert read different data (%v)", err)
 	}
 	if list := run(t, "qemu-nbd", "--list", "-k", path); !strings.Contains(list, "exports available: 2") || !strings.Contains(list, "size:  16777216") {
 		t.Errorf("qemu-nbd --list: %s", list)
@@ -154,13 +154,13 @@ func checkExtents(t *testing.T, client *Client, want []byte) {
 			if e.Zero {
 				zero += end - at
 				if len(bytes.Trim(want[at:end], "\x00")) != 0 {
-					t.Fatalf("data at %d to %d is called zero", at, end)
+					t.Fatalf("data at %d to %d is reported as zero", at, end)
 				}
 			}
 			at = end
 		}
 	}
 	if zero < 55<<20 {
-		t.Errorf("only %d bytes are called zero", zero)
+		t.Errorf("only %d bytes are reported as zero", zero)
 	}
 }

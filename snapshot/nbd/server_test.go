@@ -66,7 +66,7 @@ func TestRequestsReachTheDevice(t *testing.T) {
 	if !disk.locked(func() bool {
 		return bytes.Equal(disk.bytes[778:788], make([]byte, 10)) && disk.bytes[777] == data[0] && disk.bytes[788] == data[11]
 	}) {
-		t.Fatal("zeroes landed elsewhere")
+		t.Fatal("WRITE_ZEROES zeroed the wrong range")
 	}
 	sendRequest(t, conn, request{kind: cmdTrim, handle: 4, offset: 0, length: 4096}, nil)
 	readSimpleReply(t, conn, 0)
@@ -102,7 +102,7 @@ func TestBadRequestsKeepConnectionOpen(t *testing.T) {
 			openExport(t, conn)
 			sendRequest(t, conn, c.r, make([]byte, c.payload))
 			if _, errCode, _ := readSimpleReply(t, conn, 0); syscall.Errno(errCode) != c.want {
-				t.Errorf("answer %v, want %v", syscall.Errno(errCode), c.want)
+				t.Errorf("got %v, want %v", syscall.Errno(errCode), c.want)
 			}
 			sendRequest(t, conn, request{kind: cmdRead, handle: 9, length: 1}, nil)
 			if handle, errCode, _ := readSimpleReply(t, conn, 1); handle != 9 || errCode != 0 {
@@ -132,7 +132,7 @@ func TestReadOnlyRefusesWrites(t *testing.T) {
 	openExport(t, conn)
 	sendRequest(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
 	if _, errCode, _ := readSimpleReply(t, conn, 0); syscall.Errno(errCode) != syscall.EPERM || !disk.locked(func() bool { return disk.bytes[0] == 0 }) {
-		t.Fatalf("answer %v, or it was written", syscall.Errno(errCode))
+		t.Fatalf("got %v, want EPERM and an unchanged disk", syscall.Errno(errCode))
 	}
 }
 
@@ -167,7 +167,7 @@ func TestExclusiveWaitsForPreviousConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := second.Read(make([]byte, 1)); !errors.Is(err, syscall.ETIMEDOUT) && !isTimeout(err) {
-		t.Fatalf("the second connection was served beside the first: %v", err)
+		t.Fatalf("the second connection was served concurrently with the first: %v", err)
 	}
 	if err := second.SetReadDeadline(time.Time{}); err != nil {
 		t.Fatal(err)
@@ -176,7 +176,7 @@ func TestExclusiveWaitsForPreviousConnection(t *testing.T) {
 	disk.gate <- struct{}{}
 	readSimpleReply(t, second, 0)
 	if !disk.locked(func() bool { return string(disk.bytes[:3]) == "new" && !disk.overlapped }) {
-		t.Fatalf("disk has %q, the writes were at it beside each other: %t", disk.bytes[:3], disk.overlapped)
+		t.Fatalf("the disk contains %q, writes overlapped: %t", disk.bytes[:3], disk.overlapped)
 	}
 }
 
@@ -189,7 +189,7 @@ func waitFor(t *testing.T, done func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); !done(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("did not happen")
+			t.Fatal("timed out waiting for the condition")
 		}
 	}
 }
@@ -213,7 +213,7 @@ func TestClientReadsBackFromOurServer(t *testing.T) {
 		t.Fatalf("read across the end: %v", err)
 	}
 	if _, err := client.BlockStatus(0, 10); !errors.Is(err, ErrNotSupported) {
-		t.Fatalf("extents of a server without them: %v", err)
+		t.Fatalf("block status without server support: got %v, want ErrNotSupported", err)
 	}
 	if _, err := Dial(context.Background(), path, "other"); !errors.Is(err, errNoExport) {
 		t.Fatalf("unknown export: %v", err)

@@ -42,7 +42,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 	src.disks.writeMarker(t, first+10) // recreate the merged marker
 	end := &endMessage{Epoch: 3, Sequence: first + 10, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
 	if err := r.commit(t.Context(), early, end, nil); !errors.Is(err, errSequenceUsed) {
-		t.Errorf("a checkpoint that was passed over: %v", err)
+		t.Errorf("commit of a superseded checkpoint: got %v, want errSequenceUsed", err)
 	}
 	if err := early.discard(); err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := verify(t, cfg, src.ramAtPause, 4); got != first {
-		t.Errorf("holds %d, want %d", got, first)
+		t.Errorf("the replica has checkpoint %d, want %d", got, first)
 	}
 }
 
@@ -72,7 +72,7 @@ func TestFenceBeforeTheEnd(t *testing.T) {
 		}
 	}
 	if _, _, err := src.checkpoint(); !errors.Is(err, errStaleEpoch) {
-		t.Errorf("committed behind a fence: %v", err)
+		t.Errorf("checkpoint after a fence: got %v, want errStaleEpoch", err)
 	}
 	if s := mustStatus(t, r); s.Sequence != n || s.Floor != 9 {
 		t.Errorf("the replica is at %d, floor %d", s.Sequence, s.Floor)

@@ -66,7 +66,7 @@ func TestCompressionIsUsedOnlyIfFaster(t *testing.T) {
 				chunks += n
 			}
 			if p.on != test.want {
-				t.Errorf("on: %v, seconds a byte without %g, with %g", p.on, p.cost[0], p.cost[1])
+				t.Errorf("compression on: %v, seconds per byte uncompressed %g, compressed %g", p.on, p.cost[0], p.cost[1])
 			}
 			if share := float64(chunks) / 8000; test.want == (share < 0.8) || !test.want && share > 0.1 {
 				t.Errorf("%.0f %% of the chunks were compressed", 100*share)
@@ -83,7 +83,7 @@ func TestCompressionOfSmallCheckpoints(t *testing.T) {
 		at, _ = slow.send(&p, at, 2<<20)
 	}
 	if !p.on {
-		t.Errorf("off on a slow link: without %g, with %g", p.cost[0], p.cost[1])
+		t.Errorf("compression is off on a slow link: cost uncompressed %g, compressed %g", p.cost[0], p.cost[1])
 	}
 }
 
@@ -98,7 +98,7 @@ func TestCompressionAdaptsToLinkSpeed(t *testing.T) {
 			at, _ = wireModel{step.link, 400e6, 0.4, 0}.send(&p, at, 20<<20)
 		}
 		if p.on != step.want {
-			t.Errorf("link of %.0f bytes a second: on %v", step.link, p.on)
+			t.Errorf("link of %.0f bytes/s: compression on: %v", step.link, p.on)
 		}
 	}
 }
@@ -118,7 +118,7 @@ func TestCompressionAfterIncompressiblePages(t *testing.T) {
 	slow := wireModel{117e6, 400e6, 1, 6 << 20}
 	at, _ := slow.send(&p, time.Unix(0, 0), 64<<20)
 	if slow.ratio = 0.5; p.on {
-		t.Error("it is on, and nothing was gained")
+		t.Error("compression is on for incompressible pages")
 	}
 	if _, n := slow.send(&p, at, 100<<20); n < 250 {
 		t.Errorf("%d of 400 chunks were compressed", n)
@@ -133,7 +133,7 @@ func TestFirstImageBeginsCompressed(t *testing.T) {
 		p.startCompressed()
 		_, n := wireModel{link, 400e6, 0.5, 4 << 20}.send(&p, time.Unix(0, 0), 200<<20)
 		if want && n < 720 || !want && n > 200 {
-			t.Errorf("link of %.0f bytes a second: %d of 800 chunks were compressed", link, n)
+			t.Errorf("link of %.0f bytes/s: %d of 800 chunks were compressed", link, n)
 		}
 	}
 }

@@ -11,7 +11,7 @@ func TestConnections(t *testing.T) {
 	src.attach(r)
 	send := func(accepts bool, text string) {
 		if !src.sender.peerAcceptsConnections {
-			t.Fatal("the replica does not say that it listens")
+			t.Fatal("the replica does not advertise support for connection lists")
 		}
 		src.sender.peerAcceptsConnections = accepts
 		if err := src.sender.SendGuestConnections(t.Context(), []byte(text)); err != nil {
@@ -27,6 +27,6 @@ func TestConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c, err := r.Promote(t.Context(), 4); err != nil || string(c.Connections) != "then since" || !c.OutputBuffered {
-		t.Errorf("got %q, held: %t, %v", c.Connections, c.OutputBuffered, err)
+		t.Errorf("got connections %q, output buffered: %t, %v", c.Connections, c.OutputBuffered, err)
 	}
 }

@@ -113,14 +113,14 @@ func promoteTwice(t *testing.T, at int) bool {
 	}
 	fenced := mustFloor(t, r)
 	if r.Close() != nil || fenced != 7 {
-		t.Fatalf("crash at %d: floor %d", at, fenced)
+		t.Fatalf("crash at %d: epoch floor is %d, want 7", at, fenced)
 	}
 	if err == nil { // only the cleanup could still crash
 		if disk, err := os.ReadFile(c.DiskPaths[0]); err != nil || string(disk) != "disk of 5" {
 			t.Fatalf("crash at %d: disk is %q, %v", at, disk, err)
 		}
 	} else if n := verify(t, cfg, src.ramAtPause, 7); n != 5 {
-		t.Fatalf("crash at %d: took over %d", at, n)
+		t.Fatalf("crash at %d: promoted checkpoint %d, want 5", at, n)
 	}
 	r = mustOpen(t, cfg)
 	l, _ := dial(r)
@@ -129,7 +129,7 @@ func promoteTwice(t *testing.T, at int) bool {
 	}
 	finished := err == nil && crash.n < at
 	if finished && at < 11 {
-		t.Fatalf("only %d changes in a takeover: %v", at, crash.trace)
+		t.Fatalf("only %d file operations in a promotion: %v", at, crash.trace)
 	}
 	return !finished
 }

@@ -89,10 +89,10 @@ func traceChangesFor(t *testing.T, awaited bool) []string {
 	src.awaited = awaited
 	runScenario(t, withCrashInjector(cfg, count), src, func(n uint64) { last = n })
 	if last != 5 {
-		t.Fatalf("undisturbed, checkpoint %d was reached", last)
+		t.Fatalf("without faults, checkpoint %d was reached, want 5", last)
 	}
 	if n := verify(t, cfg, src.ramAtPause, 4); n != 5 {
-		t.Fatalf("undisturbed, the replica holds %d", n)
+		t.Fatalf("without faults, the replica has checkpoint %d, want 5", n)
 	}
 	return count.trace
 }
@@ -125,7 +125,7 @@ func TestOrderOfACommit(t *testing.T) {
 		for _, change := range changes {
 			i := strings.Index(trace[at:], change+"\n")
 			if i < 0 {
-				t.Fatalf("%q does not follow in:\n%s", change, trace[at:])
+				t.Fatalf("%q is missing or out of order in:\n%s", change, trace[at:])
 			}
 			at += i + len(change)
 		}

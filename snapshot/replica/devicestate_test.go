@@ -14,22 +14,22 @@ func TestCompressState(t *testing.T) {
 	for _, blob := range [][]byte{nil, noise, bytes.Repeat([]byte{1, 0, 0, 0}, 50_000)} {
 		small, compressed := compressState(blob)
 		if len(small) > len(blob) || compressed != (len(blob) > 100_000) {
-			t.Errorf("%d bytes are packed to %d: %t", len(blob), len(small), compressed)
+			t.Errorf("%d bytes became %d, compressed: %t", len(blob), len(small), compressed)
 		}
 		if !compressed {
 			continue
 		}
 		if back, err := decompressState(small); err != nil || !bytes.Equal(back, blob) {
-			t.Errorf("%d bytes come back as %d, %v", len(blob), len(back), err)
+			t.Errorf("%d bytes decompressed to %d, %v", len(blob), len(back), err)
 		}
 		small[len(small)/2] ^= 1
 		if back, err := decompressState(small); err == nil && bytes.Equal(back, blob) {
-			t.Error("damage goes unseen")
+			t.Error("the corruption was not detected")
 		}
 	}
 	bomb, _ := compressState(make([]byte, maxBlob+1<<20))
 	if _, err := decompressState(bomb); err == nil {
-		t.Errorf("%d bytes become more than %d", len(bomb), maxBlob)
+		t.Errorf("%d bytes were allowed to decompress to more than %d", len(bomb), maxBlob)
 	}
 }
 
@@ -53,6 +53,6 @@ func TestOlderPeerGetsUncompressedState(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := verify(t, cfg, src.ramAtPause, 4); n != 3 {
-		t.Errorf("took over %d", n)
+		t.Errorf("promoted checkpoint %d, want 3", n)
 	}
 }

@@ -380,17 +380,17 @@ func verify(t testing.TB, cfg Config, ramAtPause map[uint64][]byte, epoch uint64
 	}
 	want, ok := ramAtPause[c.Sequence]
 	if !ok || !status.Complete || status.Sequence != c.Sequence || c.Epoch != epoch {
-		t.Fatalf("checkpoint %d of epoch %d was never made (status %+v)", c.Sequence, c.Epoch, status)
+		t.Fatalf("checkpoint %d of epoch %d was never captured (status %+v)", c.Sequence, c.Epoch, status)
 	}
 	got, err := os.ReadFile(c.RAMPath)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, want) {
-		t.Fatalf("RAM differs from the instant of checkpoint %d", c.Sequence)
+		t.Fatalf("RAM differs from that captured at checkpoint %d", c.Sequence)
 	}
 	if !bytes.Equal(c.DeviceState, deviceStateOf(c.Sequence)) || c.RunState != "running" || c.Time != int64(c.Sequence)*1000 {
-		t.Fatalf("device state or facts are not those of checkpoint %d", c.Sequence)
+		t.Fatalf("the device state or metadata do not match checkpoint %d", c.Sequence)
 	}
 	activate(t, r, c)
 	return c.Sequence

@@ -53,7 +53,7 @@ func TestPrecopy(t *testing.T) {
 	for seed := range uint64(20) {
 		cfg, src, r, _ := startPrecopy(t, seed)
 		if mustStatus(t, r).Complete {
-			t.Fatal("a draft counts")
+			t.Fatal("a pre-copy pass counts as a complete checkpoint")
 		}
 		precopyBytes := src.sender.Progress().Bytes
 		if seed%2 == 1 {
@@ -65,7 +65,7 @@ func TestPrecopy(t *testing.T) {
 		}
 		n, sent := src.mustCheckpoint()
 		if all := src.sender.Progress().Bytes; !sent.Full || sent.Bytes != all || all-precopyBytes >= precopyBytes {
-			t.Errorf("%d bytes after a draft of %d: %+v", all-precopyBytes, precopyBytes, sent)
+			t.Errorf("%d bytes sent after a pre-copy of %d: %+v", all-precopyBytes, precopyBytes, sent)
 		}
 		if seed%4 >= 2 {
 			n, _ = src.mustCheckpoint()
@@ -93,7 +93,7 @@ func TestPrecopyLinkCut(t *testing.T) {
 				t.Fatal(err)
 			}
 			if left, _ := os.ReadDir(cfg.RAMDir); len(left) > 0 && !mustStatus(t, r).Complete {
-				t.Errorf("cut at frame %d: %v is left", cut, left)
+				t.Errorf("link cut at frame %d: leftover files %v", cut, left)
 			}
 			src.attach(r)
 		}
@@ -111,7 +111,7 @@ func TestPrecopyIsNeverCommitted(t *testing.T) {
 			t.Fatal(err)
 		}
 		if kind, _, err := l.Receive(); err == nil {
-			t.Errorf("it is answered with kind %d", kind)
+			t.Errorf("the end message got a reply of kind %d, want a closed link", kind)
 		}
 		requireCheckpoint(t, cfg, src, r, 0)
 	})
@@ -121,7 +121,7 @@ func TestPrecopyIsNeverCommitted(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, _, err := src.checkpoint(); !errors.Is(err, errStaleEpoch) {
-			t.Errorf("the checkpoint after it: %v", err)
+			t.Errorf("the next checkpoint: got %v, want errStaleEpoch", err)
 		}
 		requireCheckpoint(t, cfg, src, r, 0)
 	})
@@ -153,7 +153,7 @@ func TestPrecopyOfADelta(t *testing.T) {
 			err = src.sender.SendPreCopy(t.Context(), OutgoingCheckpoint{})
 		}
 		if got := mustStatus(t, r); got.Sequence != before {
-			t.Fatalf("a draft counts: %+v", got)
+			t.Fatalf("a pre-copy pass advanced the sequence: %+v", got)
 		}
 		var n uint64
 		var sent SendStats
@@ -205,14 +205,14 @@ func TestPrecopyWithOlderPeer(t *testing.T) {
 	src.sender.peerAcceptsPrecopy = false
 	src.dirtyPages(4 * ramPages)
 	if src.fill(ramBytes); src.sender.CanSendPreCopy() {
-		t.Error("a draft may grow beyond the guest's memory")
+		t.Error("pre-copy may exceed the guest's memory size")
 	}
 	src.mustCheckpoint()
 	if src.sender.CanSendPreCopy() {
-		t.Error("a delta may have a draft")
+		t.Error("pre-copy of a delta is allowed with an older peer")
 	}
 	if !src.sender.FallBackToFullImage() || src.sender.FallBackToFullImage() {
-		t.Error("a delta that outgrows the buffer does not become a full image, once")
+		t.Error("a delta that outgrows the buffer must fall back to a full image exactly once")
 	}
 	if err := src.precopy(); err != nil {
 		t.Fatal(err)
@@ -258,10 +258,10 @@ func TestPrecopyOnHostLowOnMemory(t *testing.T) {
 	}
 	spare.Store(-1)
 	if _, _, err := src.checkpoint(); !errors.Is(err, errNoMemory) {
-		t.Errorf("the checkpoint after it: %v", err)
+		t.Errorf("the next checkpoint: got %v, want errNoMemory", err)
 	}
 	if left, _ := os.ReadDir(cfg.RAMDir); len(left) > 0 {
-		t.Errorf("%v is left", left)
+		t.Errorf("leftover files: %v", left)
 	}
 }
 

@@ -33,7 +33,7 @@ func TestPrepareRAMFile(t *testing.T) {
 	}
 	partial, _ := prepare()
 	if again, _ := prepare(); again != partial {
-		t.Errorf("two files are expected: %s and %s", partial, again)
+		t.Errorf("two RAM files were prepared: %s and %s", partial, again)
 	}
 	l, ended := src.attach(r)
 	l.cut = l.frame + 3
@@ -43,17 +43,17 @@ func TestPrepareRAMFile(t *testing.T) {
 	<-ended
 	path, file := prepare()
 	if path == partial {
-		t.Error("a file with a part of an image is expected")
+		t.Error("a RAM file with a partial image was reused")
 	}
 	src.attach(r)
 	src.mustCheckpoint()
 	src.mustCheckpoint()
 	s := mustStatus(t, r)
 	if now, err := os.Stat(s.RAMPath); err != nil || !s.Complete || s.RAMPath != path || !os.SameFile(file, now) || s.IncomingRAMPath != "" {
-		t.Errorf("expected at %s: %+v, %v", path, s, err)
+		t.Errorf("the checkpoint is not in the prepared file %s: %+v, %v", path, s, err)
 	}
 	if more, _ := prepare(); more != "" {
-		t.Errorf("beside a checkpoint %s is expected", more)
+		t.Errorf("%s was prepared although a checkpoint exists", more)
 	}
 	// After the memory is lost, the new image must not go to the file that the record names.
 	if err := os.Remove(s.RAMPath); err != nil {
@@ -68,7 +68,7 @@ func TestPrepareRAMFile(t *testing.T) {
 	src.attach(r)
 	src.mustCheckpoint()
 	if s := mustStatus(t, r); !s.Complete || s.RAMPath != path {
-		t.Errorf("expected at %s: %+v", path, s)
+		t.Errorf("the checkpoint is not in the prepared file %s: %+v", path, s)
 	}
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
@@ -96,7 +96,7 @@ func TestUnusedPreparedFileIsRemoved(t *testing.T) {
 	src.mustCheckpoint()
 	images, err := filepath.Glob(filepath.Join(cfg.RAMDir, "*.ram"))
 	if s := mustStatus(t, r); err != nil || prepared == "" || prepared == s.RAMPath || len(images) != 1 || images[0] != s.RAMPath {
-		t.Errorf("%v, %v: the checkpoint is in %s, it was expected in %q", images, err, s.RAMPath, prepared)
+		t.Errorf("%v, %v: the checkpoint is in %s, the prepared file was %q", images, err, s.RAMPath, prepared)
 	}
 }
 
@@ -115,13 +115,13 @@ func TestIncomingPathWhileOutdated(t *testing.T) {
 			t.Fatal(err)
 		}
 		if s := mustStatus(t, r); (s.IncomingRAMPath == incoming.path) != outdated || !s.Complete || s.RAMPath != before.RAMPath {
-			t.Errorf("outdated %t, %s comes: %+v", outdated, incoming.path, s)
+			t.Errorf("outdated %t, incoming file %s: %+v", outdated, incoming.path, s)
 		}
 		if err := incoming.discard(); err != nil {
 			t.Fatal(err)
 		}
 		if s := mustStatus(t, r); s.IncomingRAMPath != "" {
-			t.Errorf("nothing comes any more: %+v", s)
+			t.Errorf("IncomingRAMPath is still set: %+v", s)
 		}
 	}
 }

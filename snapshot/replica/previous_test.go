@@ -15,7 +15,7 @@ func promotedReplica(t *testing.T, cfg Config) (*Replica, *source) {
 	runScenario(t, cfg, src, func(uint64) {})
 	r := mustOpen(t, cfg)
 	if c, err := r.Promote(t.Context(), 7); err != nil || c.Sequence != 5 {
-		t.Fatalf("took over %d: %v", c.Sequence, err)
+		t.Fatalf("promoted checkpoint %d, want 5: %v", c.Sequence, err)
 	}
 	return r, src
 }
@@ -26,20 +26,20 @@ func TestRevertToPrevious(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	r, src := promotedReplica(t, cfg)
 	if disk, err := os.ReadFile(cfg.DiskPaths[0]); err != nil || string(disk) != "after 5" {
-		t.Errorf("the newest disk is gone before anything was loaded: %q, %v", disk, err)
+		t.Errorf("the disk was rolled back before anything was loaded: %q, %v", disk, err)
 	}
 	if err := r.RevertToPreviousCheckpoint(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	c, err := r.Promote(t.Context(), 7)
 	if err != nil || c.Sequence != 4 || c.SourceEpoch != 3 || !bytes.Equal(c.DeviceState, deviceStateOf(4)) {
-		t.Fatalf("took over %d of epoch %d: %v", c.Sequence, c.SourceEpoch, err)
+		t.Fatalf("promoted checkpoint %d of epoch %d: %v", c.Sequence, c.SourceEpoch, err)
 	}
 	if ram, err := os.ReadFile(c.RAMPath); err != nil || !bytes.Equal(ram, src.ramAtPause[4]) {
 		t.Errorf("RAM is not that of checkpoint 4: %v", err)
 	}
 	if err := r.RevertToPreviousCheckpoint(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
-		t.Errorf("another step back: %v", err)
+		t.Errorf("second revert: got %v, want ErrNoCheckpoint", err)
 	}
 	activate(t, r, c)
 	files, err := os.ReadDir(cfg.RAMDir)
@@ -82,7 +82,7 @@ func TestFailedRevertChangesNothing(t *testing.T) {
 			r, src := promotedReplica(t, cfg)
 			r = spoil(t, cfg, r)
 			if err := r.RevertToPreviousCheckpoint(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
-				t.Errorf("step back: %v", err)
+				t.Errorf("revert: got %v, want ErrNoCheckpoint", err)
 			}
 			if err := r.Close(); err != nil {
 				t.Fatal(err)
@@ -104,14 +104,14 @@ func TestReverseDeltaIsBounded(t *testing.T) {
 	src.churn = 2
 	src.mustCheckpoint()
 	if r.rec.Before != nil {
-		t.Error("a way back from a full image")
+		t.Error("a full image has a reverse delta")
 	}
 	if src.mustCheckpoint(); r.rec.Before == nil {
-		t.Fatal("no way back from a delta")
+		t.Fatal("a delta has no reverse delta")
 	}
 	src.dirtyPages(2000)
 	if src.mustCheckpoint(); r.rec.Before != nil {
-		t.Error("a way back over all of the RAM")
+		t.Error("a delta of all RAM has a reverse delta")
 	}
 	files, err := os.ReadDir(cfg.RAMDir)
 	if err != nil || len(files) != 1 {
@@ -144,7 +144,7 @@ func TestRevertCrashesAtEveryChange(t *testing.T) {
 			t.Errorf("crash at %d: %d, %v", at, n, err)
 		}
 		if done = err == nil && crash.n < at; done && at < 8 {
-			t.Errorf("only %d changes in a step back: %v", at, crash.trace)
+			t.Errorf("only %d file operations in a revert: %v", at, crash.trace)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestRateLimiter(t *testing.T) {
 			return time.Since(began)
 		}
 		if took := send(1000); took != 0 {
-			t.Errorf("without a bound: %v", took)
+			t.Errorf("sending without a limit took %v", took)
 		}
 		rate = 1_000_000
 		for _, idle := range []time.Duration{0, time.Hour} {

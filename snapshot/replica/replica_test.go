@@ -96,7 +96,7 @@ func TestLinkCutAtEveryFrame(t *testing.T) {
 				r = mustOpen(t, cfg)
 				src.attach(r)
 				if full && got.Sequence == second && src.sender.root == 0 {
-					t.Error("a full image that arrived is to be sent again")
+					t.Error("a full image that was received would be sent again")
 				}
 				third, _ := src.mustCheckpoint()
 				_ = r.Close()
@@ -130,7 +130,7 @@ func TestLostAcknowledgement(t *testing.T) {
 	}
 	src.attach(r)
 	if src.copy.PendingPages() != 0 || src.sender.root == 0 {
-		t.Error("pages that arrived are to be sent again")
+		t.Error("pages that were received would be sent again")
 	}
 	// Lose another ackMessage, and pause the guest again before reconnecting. The pages of that
 	// pause must not be treated as sent.
@@ -178,11 +178,11 @@ func TestPromoteRefusesCheckpointInFlight(t *testing.T) {
 	<-waiting // all frames have arrived, and the commit is waiting for the disks
 	c, err := r.Promote(context.Background(), 4)
 	if err != nil || c.Sequence != first {
-		t.Fatalf("took over %+v: %v", c, err)
+		t.Fatalf("promoted %+v: %v", c, err)
 	}
 	unblock()
 	if err := <-result; !errors.Is(err, ErrPromoted) && !errors.Is(err, errStaleEpoch) {
-		t.Fatalf("checkpoint after the takeover: %v", err)
+		t.Fatalf("checkpoint after the promotion: %v", err)
 	}
 	if got, _ := os.ReadFile(c.RAMPath); !bytes.Equal(got, src.ramAtPause[first]) {
 		t.Errorf("RAM is not that of checkpoint %d", first)
@@ -215,14 +215,14 @@ func TestPromoteWaitsForACommit(t *testing.T) {
 	short, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	if _, err := r.Promote(short, 4); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("takeover inside a commit: %v", err)
+		t.Fatalf("Promote during a commit: got %v, want DeadlineExceeded", err)
 	}
 	unblock()
 	if err := <-sent; err != nil {
 		t.Fatal(err)
 	}
 	if c, err := r.Promote(t.Context(), 4); err != nil || c.Sequence != out.Sequence {
-		t.Fatalf("took over %d: %v", c.Sequence, err)
+		t.Fatalf("promoted checkpoint %d: %v", c.Sequence, err)
 	}
 }
 
@@ -233,10 +233,10 @@ func TestActivateConsumesTheCheckpoint(t *testing.T) {
 	src.attach(r)
 	src.mustCheckpoint()
 	if _, err := r.Activate(t.Context()); err == nil {
-		t.Fatal("activated without a takeover")
+		t.Fatal("Activate succeeded without Promote")
 	}
 	if _, err := r.Promote(t.Context(), 3); !errors.Is(err, errStaleEpoch) {
-		t.Fatalf("takeover in the owner's epoch: %v", err)
+		t.Fatalf("Promote in the owner's epoch: got %v, want errStaleEpoch", err)
 	}
 	for epoch := uint64(4); epoch < 6; epoch++ { // the first promotion may be abandoned
 		if _, err := r.Promote(t.Context(), epoch); err != nil {
@@ -253,7 +253,7 @@ func TestActivateConsumesTheCheckpoint(t *testing.T) {
 	_ = r.Close()
 	r = mustOpen(t, cfg)
 	if _, err := r.Promote(t.Context(), 6); !errors.Is(err, ErrMemoryAbsent) {
-		t.Fatalf("takeover of a running guest: %v", err)
+		t.Fatalf("Promote of a running guest: got %v, want ErrMemoryAbsent", err)
 	}
 	if disk, _ := os.ReadFile(cfg.DiskPaths[0]); string(disk) != "the guest runs" {
 		t.Error("disks of a running guest were rolled back")
@@ -281,7 +281,7 @@ func TestRebootLosesRAMOnly(t *testing.T) {
 	}
 	n, sent := src.mustCheckpoint()
 	if !sent.Full {
-		t.Error("no full image")
+		t.Error("the checkpoint is not a full image")
 	}
 	_ = r.Close()
 	if got := verify(t, cfg, src.ramAtPause, 4); got != n {
@@ -293,10 +293,10 @@ func TestRebootLosesRAMOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := r.Promote(t.Context(), 5); !errors.Is(err, ErrMemoryAbsent) {
-		t.Errorf("takeover without RAM: %v", err)
+		t.Errorf("Promote without RAM: got %v, want ErrMemoryAbsent", err)
 	}
 	if disk, _ := os.ReadFile(cfg.DiskPaths[0]); string(disk) != "latest" {
-		t.Error("disks were rolled back without RAM to go with them")
+		t.Error("the disks were rolled back although the RAM is lost")
 	}
 }
 
@@ -312,7 +312,7 @@ func TestInvalidate(t *testing.T) {
 	_ = r.Close()
 	r = mustOpen(t, cfg)
 	if _, err := r.Promote(t.Context(), 4); !errors.Is(err, ErrInvalidated) || !strings.Contains(err.Error(), "shut down") {
-		t.Fatalf("takeover of a void checkpoint: %v", err)
+		t.Fatalf("Promote of an invalidated checkpoint: got %v, want ErrInvalidated", err)
 	}
 	_ = r.Close()
 	if s := (verifyStatus(t, cfg)); s.Complete || s.InvalidReason == "" || s.Floor != 4 {
@@ -328,10 +328,10 @@ func TestInvalidate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s := mustStatus(t, r); !s.Complete || s.Sequence != second {
-		t.Errorf("a late void took a newer checkpoint: %+v", s)
+		t.Errorf("a late invalidation affected a newer checkpoint: %+v", s)
 	}
 	if err := r.InvalidateCheckpoints(t.Context(), 3, 99, "older"); !errors.Is(err, errStaleEpoch) {
-		t.Errorf("void of a fenced epoch: %v", err)
+		t.Errorf("invalidation from a fenced epoch: got %v, want errStaleEpoch", err)
 	}
 	_ = r.Close()
 	if n := verify(t, cfg, src.ramAtPause, 6); n != second {
@@ -391,7 +391,7 @@ func TestFailedCommits(t *testing.T) {
 			}
 			_ = r.Close()
 			if got := verify(t, cfg, src.ramAtPause, 4); got != n {
-				t.Errorf("holds %d, not %d", got, n)
+				t.Errorf("the replica has checkpoint %d, want %d", got, n)
 			}
 		})
 	}
@@ -440,7 +440,7 @@ func TestRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := r.stage(t.Context(), good); !errors.Is(err, errSequenceUsed) {
-		t.Errorf("a sequence begun twice: %v", err)
+		t.Errorf("reused sequence number: got %v, want errSequenceUsed", err)
 	}
 }
 
@@ -482,7 +482,7 @@ func TestCorruptionInTransit(t *testing.T) {
 		n, _ := src.mustCheckpoint()
 		_ = r.Close()
 		if got := verify(t, cfg, src.ramAtPause, 4); got != n {
-			t.Errorf("%s: holds %d, not %d", name, got, n)
+			t.Errorf("%s: the replica has checkpoint %d, want %d", name, got, n)
 		}
 	}
 }

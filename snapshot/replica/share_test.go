@@ -81,16 +81,16 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 					})
 				}
 				guests.Wait()
-				t.Logf("%d deltas, the slowest %v; %.0f %% of %d MiB were full images'", deltas, worst, 100*float64(p.full)/float64(p.all), p.all>>20)
+				t.Logf("%d deltas, the slowest %v; full images were %.0f %% of %d MiB", deltas, worst, 100*float64(p.full)/float64(p.all), p.all>>20)
 				// The limit covers the seven deltas, the full images' eighth, leftover credit, and
 				// two chunks per full image: one in flight, and one released by maxBulkWait, which
 				// is shorter than a delta.
 				bytes := 7*1536<<10*9/8 + maxBulkCredit + 4*2*256<<10
 				if limit := time.Duration(bytes) * time.Second / time.Duration(p.rate); share != (worst <= limit) {
-					t.Errorf("the slowest delta took %v, %v is the bound", worst, limit)
+					t.Errorf("the slowest delta took %v, the limit is %v", worst, limit)
 				}
 				if busy := float64(p.all) / 30 / float64(p.rate); share && (busy < 0.95 || p.full < p.all/5) {
-					t.Errorf("the link was used to %.0f %%, full images got %d of %d MiB", 100*busy, p.full>>20, p.all>>20)
+					t.Errorf("link utilization %.0f %%, full images got %d of %d MiB", 100*busy, p.full>>20, p.all>>20)
 				}
 			})
 		})
@@ -120,7 +120,7 @@ func TestFullImageGetsAnEighth(t *testing.T) {
 			_ = s.waitForChunk(t.Context(), true, 256<<10)
 		}
 		if waited := time.Since(began); waited > 10*maxBulkWait || waited == 0 {
-			t.Errorf("ten chunks waited %v for a delta that hangs", waited)
+			t.Errorf("ten chunks waited %v for a stalled delta", waited)
 		}
 		ended, end := context.WithCancel(t.Context())
 		end()

@@ -65,7 +65,7 @@ func TestOneImageAtATime(t *testing.T) {
 			l, _ := dial(r)
 			ready, err := src.sender.Attach(t.Context(), l)
 			if want := max(1, c.spare+initial.Bytes); err != nil || ready.Room != want {
-				t.Errorf("room for an image: %d, want %d, %v", ready.Room, want, err)
+				t.Errorf("capacity for an image: %d, want %d, %v", ready.Room, want, err)
 			}
 			n, sent, err := src.checkpointOutdated(c.outdated)
 			if !errors.Is(err, c.want) || err == nil && !sent.Full {
@@ -76,16 +76,16 @@ func TestOneImageAtATime(t *testing.T) {
 				t.Errorf("%+v, noted %q", status, *kinds)
 			}
 			if c.want == nil && (status.Sequence != n || !status.Complete) {
-				t.Errorf("%+v, not checkpoint %d", status, n)
+				t.Errorf("status %+v, want checkpoint %d", status, n)
 			}
 			spare = ramBytes
 			src.attach(r)
 			if n, _, err = src.checkpointOutdated(true); err != nil {
-				t.Fatalf("with room again: %v", err)
+				t.Fatalf("after memory was freed: %v", err)
 			}
 			_ = r.Close()
 			if got := verify(t, cfg, src.ramAtPause, 4); got != n {
-				t.Errorf("holds %d, not %d", got, n)
+				t.Errorf("the replica has checkpoint %d, want %d", got, n)
 			}
 		})
 	}
@@ -115,7 +115,7 @@ func TestShortOfMemory(t *testing.T) {
 		t.Errorf("%v, %v", files, err)
 	}
 	if _, err := r.Promote(t.Context(), 4); !errors.Is(err, ErrMemoryAbsent) {
-		t.Errorf("taken over: %v", err)
+		t.Errorf("Promote: got %v, want ErrMemoryAbsent", err)
 	}
 }
 
@@ -141,18 +141,18 @@ func TestOutOfMemoryDuringImage(t *testing.T) {
 			t.Errorf("outdated %t: %v", outdated, err)
 		}
 		if s := mustStatus(t, r); s.Complete == outdated || (len(*kinds) == 1) != outdated {
-			t.Errorf("outdated %t: %+v, noted %q", outdated, s, *kinds)
+			t.Errorf("outdated %t: %+v, events %q", outdated, s, *kinds)
 		}
 		n, _, err := src.checkpointOutdated(outdated)
 		if (err == nil) != outdated {
-			t.Errorf("outdated %t, the next one: %v", outdated, err)
+			t.Errorf("outdated %t, next checkpoint: %v", outdated, err)
 		}
 		if !outdated {
 			n = initial.Sequence
 		}
 		_ = r.Close()
 		if got := verify(t, cfg, src.ramAtPause, 4); got != n {
-			t.Errorf("outdated %t: holds %d, not %d", outdated, got, n)
+			t.Errorf("outdated %t: the replica has checkpoint %d, want %d", outdated, got, n)
 		}
 	}
 }

@@ -33,11 +33,11 @@ func TestCloseEndsItsReceivers(t *testing.T) {
 	}
 	for _, done := range []<-chan error{first, second} {
 		if err := <-done; err == nil {
-			t.Error("a stream was cut, its receiver says nothing")
+			t.Error("the receiver of a closed stream returned no error")
 		}
 	}
 	if _, err := r.Promote(t.Context(), 9); !errors.Is(err, errClosed) {
-		t.Errorf("takeover of a closed replica: %v", err)
+		t.Errorf("Promote of a closed replica: got %v, want errClosed", err)
 	}
 	_, done := dial(r)
 	if err := <-done; !errors.Is(err, errClosed) {
@@ -108,10 +108,10 @@ func TestPromoteAfterAFailedApply(t *testing.T) {
 	}
 	c, err := r.Promote(t.Context(), 4)
 	if err != nil || c.Sequence != n {
-		t.Fatalf("took over %d: %v", c.Sequence, err)
+		t.Fatalf("promoted checkpoint %d: %v", c.Sequence, err)
 	}
 	if got, err := os.ReadFile(c.RAMPath); err != nil || !bytes.Equal(got, src.ramAtPause[n]) {
-		t.Errorf("RAM differs from the instant of checkpoint %d (%v)", n, err)
+		t.Errorf("RAM differs from that captured at checkpoint %d (%v)", n, err)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 	}
 	armed = true
 	if err := r.InvalidateCheckpoints(t.Context(), 3, 2, "off"); err == nil || armed {
-		t.Fatal("the void did not fail")
+		t.Fatal("InvalidateCheckpoints did not hit the injected failure")
 	}
 	_, _ = dialReady(t, r) // reloads the record
 	src.disks.writeMarker(t, 5)
@@ -248,7 +248,7 @@ func TestDamagedRecordIsNotTrusted(t *testing.T) {
 			t.Fatalf("byte %d: %v", i, err)
 		}
 		if _, err := decodeRecord(good[:i]); !errors.Is(err, ErrRecord) {
-			t.Fatalf("cut at %d: %v", i, err)
+			t.Fatalf("truncated at %d: %v", i, err)
 		}
 	}
 	if err := os.WriteFile(path, good[:len(good)-1], 0o600); err != nil {
@@ -262,7 +262,7 @@ func TestDamagedRecordIsNotTrusted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := decodeRecord(outside); !errors.Is(err, ErrRecord) {
-		t.Errorf("record that names a file elsewhere: %v", err)
+		t.Errorf("record with a path outside its directory: got %v, want ErrRecord", err)
 	}
 	if err := Remove(cfg); err != nil {
 		t.Fatal(err)
@@ -284,7 +284,7 @@ func FuzzRecord(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if r, err := decodeRecord(data); err == nil && r.Commit != nil && filepath.Base(r.Commit.RAM) != r.Commit.RAM {
-			t.Fatal("a record names a file elsewhere")
+			t.Fatal("a record with a path outside its directory was accepted")
 		}
 	})
 }

@@ -58,7 +58,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 		}
 		want := s.ramAtPause[got.Sequence]
 		if want == nil || got.at != got.Sequence || !bytes.Equal(got.DeviceState, deviceStateOf(got.Sequence)) || got.Time != int64(got.Sequence)*1000 {
-			t.Fatalf("checkpoint %d was never made so, disks were asked for at %d", got.Sequence, got.at)
+			t.Fatalf("the view does not match checkpoint %d; disks were requested at %d", got.Sequence, got.at)
 		}
 		now := make([]byte, len(want))
 		runs, incremental := got.Memory.CopiedRuns()
@@ -69,7 +69,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 			runs = []memory.PageRun{{First: 0, Count: ramPages}}
 		}
 		if incremental != (got.Since != "") {
-			t.Errorf("a part (%v) since %q", incremental, got.Since)
+			t.Errorf("incremental is %v, but the base is %q", incremental, got.Since)
 		}
 		for _, run := range runs {
 			from, end := run.First*memory.PageSize, (run.First+run.Count)*memory.PageSize
@@ -78,7 +78,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 			}
 		}
 		if !bytes.Equal(now, want) {
-			t.Fatalf("the memory, a part since %q, is not that of checkpoint %d", got.Since, got.Sequence)
+			t.Fatalf("the memory (base %q) does not match checkpoint %d", got.Since, got.Sequence)
 		}
 		if err := got.Memory.Close(); err != nil {
 			t.Error(err)
@@ -91,7 +91,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 		}
 	}
 	if incrementals < 5 {
-		t.Errorf("only %d copies were parts", incrementals)
+		t.Errorf("only %d copies were incremental", incrementals)
 	}
 }
 
@@ -116,6 +116,6 @@ func TestOpenViewErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := r.OpenView(t.Context(), "a", nil, disks); !errors.Is(err, ErrPromoted) {
-		t.Errorf("after a takeover: %v", err)
+		t.Errorf("after a promotion: got %v, want ErrPromoted", err)
 	}
 }

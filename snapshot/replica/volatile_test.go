@@ -25,7 +25,7 @@ func TestVolatileCommit(t *testing.T) {
 	mustStatus(t, r)
 	for _, change := range changes.trace[begun:] {
 		if strings.Contains(change, "sync") {
-			t.Errorf("an awaited checkpoint waits for %q", change)
+			t.Errorf("a volatile commit waited for %q", change)
 		}
 	}
 	if err := r.Close(); err != nil {
@@ -33,7 +33,7 @@ func TestVolatileCommit(t *testing.T) {
 	}
 	old, err := readRecord(cfg.Dir)
 	if err != nil || old.Commit == nil || old.Commit.BootID == cfg.BootID {
-		t.Errorf("the version before would resume %+v, %v", old, err)
+		t.Errorf("the previous release would resume %+v, %v", old, err)
 	}
 
 	booted := cfg
@@ -72,7 +72,7 @@ func TestFenceAfterVolatileCommit(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := verify(t, cfg, src.ramAtPause, 6); n != 3 {
-		t.Errorf("took over %d", n)
+		t.Errorf("promoted checkpoint %d, want 3", n)
 	}
 }
 

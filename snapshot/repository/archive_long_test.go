@@ -19,7 +19,7 @@ func TestArchiveResumes(t *testing.T) {
 	}
 	storeInArchive(t, f, data)
 	if _, err := CreateArchive(path, ""); err == nil {
-		t.Error("two write it at once")
+		t.Error("a second writer opened the archive")
 	}
 	if err := f.Close(); err != nil {
 		t.Fatal(err)

@@ -51,16 +51,16 @@ func TestArchive(t *testing.T) {
 	}
 	storeInArchive(t, f, data)
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		t.Error("it has its name before it is complete")
+		t.Error("the archive has its final name before it is complete")
 	}
 	if err := f.Finish(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := CreateArchive(path, ""); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("written over: %v", err)
+		t.Errorf("overwriting an archive: got %v, want ErrExist", err)
 	}
 	if out, err := exec.Command("tar", "-xOf", path, introduction).Output(); err != nil || string(out) != "a guest" {
-		t.Errorf("for people: %q, %v", out, err)
+		t.Errorf("the archive's introduction is %q, %v", out, err)
 	}
 	if f, err = OpenArchive(path); err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func TestArchive(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := io.ReadAll(io.NewSectionReader(stream, 0, stream.Size())); err != nil || !bytes.Equal(got, data) {
-		t.Errorf("it has another content: %v", err)
+		t.Errorf("the archived content differs: %v", err)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestArchiveOfAnotherGuestIsNotResumed(t *testing.T) {
 	}
 	defer f.Close()
 	if info, err := f.file.Stat(); err != nil || len(f.entries) != 1 || info.Size() > 2*tarBlockSize {
-		t.Errorf("it has %d entries, %+v: %v", len(f.entries), info, err)
+		t.Errorf("the archive has %d entries, %+v: %v", len(f.entries), info, err)
 	}
 }
 
@@ -185,9 +185,9 @@ func TestArchiveResumesAfterTruncatedEntry(t *testing.T) {
 	}
 	defer f.Close()
 	if got, err := f.Get(t.Context(), "packs/1", 0, 4096); err != nil || !bytes.Equal(got, data) {
-		t.Errorf("what was complete is gone: %v", err)
+		t.Errorf("a complete entry was lost: %v", err)
 	}
 	if _, err := f.Get(t.Context(), "packs/3", 0, 1); !errors.Is(err, ErrNotFound) {
-		t.Errorf("what was cut off: %v", err)
+		t.Errorf("truncated entry: got %v, want ErrNotFound", err)
 	}
 }

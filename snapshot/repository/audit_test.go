@@ -48,7 +48,7 @@ func checkPruneRefused(t *testing.T, r *Repository, backend *Directory) {
 func checkAuditClean(t *testing.T, r *Repository) {
 	t.Helper()
 	if f := got(r.Audit(t.Context(), true))(t); !f.IsClean() {
-		t.Fatalf("the audit finds %+v", f)
+		t.Fatalf("the audit found %+v", f)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestAcceptedLoss(t *testing.T) {
 	must(t, other.AcceptFindings(t.Context(), got(other.Audit(t.Context(), true))(t)))
 	for _, least := range []int64{1 << 18, 0} {
 		if done := got(other.Prune(t.Context()))(t); done.Freed < least {
-			t.Errorf("%d bytes are freed", done.Freed)
+			t.Errorf("the prune freed only %d bytes", done.Freed)
 		}
 		checkAuditClean(t, other)
 	}
@@ -156,7 +156,7 @@ func TestInterruptedWritersAreNoLoss(t *testing.T) {
 		storeSnapshot(t, next, nil, noise(2, 4096), nil) // indexes the abandoned packs
 		checkAuditClean(t, next)
 		if done := got(next.Prune(t.Context()))(t); done.Freed < 1<<20 {
-			t.Errorf("crash %v: %d bytes are freed", crash, done.Freed)
+			t.Errorf("crash %v: the prune freed only %d bytes", crash, done.Freed)
 		}
 		checkAuditClean(t, next)
 	}

@@ -23,7 +23,7 @@ func testBucketRoundTrip(t *testing.T, s *s3Server) {
 	}
 	r := got(Init(t.Context(), s.bucket(t), options))(t)
 	if _, err := Init(t.Context(), s.bucket(t), options); !errors.Is(err, ErrExists) {
-		t.Errorf("a second one: %v", err)
+		t.Errorf("second Init: got %v, want ErrExists", err)
 	}
 	disk := append(noise(1, 20<<20), make([]byte, 8<<20)...)
 	first := storeSnapshot(t, r, nil, disk, nil)
@@ -36,7 +36,7 @@ func testBucketRoundTrip(t *testing.T, s *s3Server) {
 	got(fresh.Prune(t.Context()))(t)
 	checkEqual(t, "the second, after a prune elsewhere", readDisk(t, r, second), changed)
 	if found := got(r.Check(t.Context(), true))(t); found.Damaged > 0 || found.Snapshots != 1 {
-		t.Errorf("a check finds %+v", found)
+		t.Errorf("Check found %+v", found)
 	}
 }
 
@@ -67,11 +67,11 @@ func testBucketListPaginates(t *testing.T, s *s3Server) {
 		return nil
 	}))
 	if len(found) != count || found["packs/1002"] != 2 {
-		t.Errorf("found are %d", len(found))
+		t.Errorf("listed %d objects", len(found))
 	}
 	stop := errors.New("enough")
 	if err := b.List(t.Context(), "packs/", func(string, int64) error { return stop }); !errors.Is(err, stop) {
-		t.Errorf("a stopped list: %v", err)
+		t.Errorf("aborted List: got %v, want the callback's error", err)
 	}
 	for _, test := range []struct {
 		offset, length int64
@@ -82,7 +82,7 @@ func testBucketListPaginates(t *testing.T, s *s3Server) {
 		}
 	}
 	if _, err := b.Get(t.Context(), "packs/none", 0, 1); !errors.Is(err, ErrNotFound) {
-		t.Errorf("a file that is not there: %v", err)
+		t.Errorf("missing object: got %v, want ErrNotFound", err)
 	}
 	must(t, b.Remove(t.Context(), "packs/none"))
 }
@@ -139,7 +139,7 @@ func testBucketOutage(t *testing.T, s *s3Server) {
 		return true
 	})
 	if _, err := w.Commit(t.Context(), SnapshotDescription{}); !errors.Is(err, ErrUnreachable) {
-		t.Errorf("commit to a server that is gone: %v", err)
+		t.Errorf("commit to an unreachable server: %v", err)
 	}
 	if err := w.Abort(); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("abort: %v", err)
@@ -155,7 +155,7 @@ func testBucketOutage(t *testing.T, s *s3Server) {
 	fresh := got(Open(t.Context(), s.bucket(t), Options{}))(t)
 	stream := got(fresh.OpenStream(t.Context(), first.ID, "disk"))(t)
 	if _, err := stream.ReadAt(make([]byte, 10), 0); !errors.Is(err, ErrUnreachable) {
-		t.Errorf("read what ends early: %v", err)
+		t.Errorf("truncated response: got %v, want ErrUnreachable", err)
 	}
 	s.intercept.Store(nil)
 	checkEqual(t, "the first", readDisk(t, fresh, first), disk)

@@ -73,7 +73,7 @@ func TestBucketIsBusy(t *testing.T) {
 			return true
 		})
 		if err := b.Put(t.Context(), "packs/1", []byte{1}); err != nil || asked != 2 {
-			t.Errorf("%+v: asked %d times: %v", answer, asked, err)
+			t.Errorf("%+v: %d requests, want 2: %v", answer, asked, err)
 		}
 	}
 }

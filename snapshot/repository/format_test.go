@@ -51,7 +51,7 @@ func TestGoldenRepositories(t *testing.T) {
 			r := got(Open(t.Context(), &Directory{Path: root}, Options{Key: []byte(key)}))(t)
 			all := got(r.Snapshots(t.Context()))(t)
 			if len(all) != 1 || all[0].Guest != "web" || all[0].Name != "first" || all[0].Time.Unix() != 1.8e9 {
-				t.Fatalf("there are %+v", all)
+				t.Fatalf("unexpected snapshots: %+v", all)
 			}
 			checkEqual(t, "the disk", readDisk(t, r, all[0]), goldenDisk())
 			checkEqual(t, "the spec", got(r.ReadBlob(t.Context(), all[0].ID, "spec"))(t), []byte("name: web\n"))
@@ -160,7 +160,7 @@ func (h *referenceReader) open(path string, closed []byte, at int) []byte {
 	if h.master == nil {
 		content, sum := closed[:len(closed)-16], closed[len(closed)-16:]
 		if want := blake3.Sum256(content); !bytes.Equal(sum, want[:16]) {
-			h.t.Fatalf("%s at %d has another sum", path, at)
+			h.t.Fatalf("%s at %d: checksum mismatch", path, at)
 		}
 		return content
 	}

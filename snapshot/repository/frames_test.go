@@ -36,14 +36,14 @@ func TestRandomAccessStream(t *testing.T) {
 	got(stream.ReadAt(part, 3<<20))(t)
 	checkEqual(t, "a part", part, memory[3<<20:][:len(part)])
 	if n := backend.bytes.Load(); n > 5*blockSize {
-		t.Errorf("%d bytes were read for %d", n, len(part))
+		t.Errorf("%d bytes were fetched for a read of %d", n, len(part))
 	}
 	for at := 0; at < len(memory); at += blockSize {
 		got(stream.ReadAt(part[:blockSize], int64(at)))(t)
 		checkEqual(t, "a block", part[:blockSize], memory[at:][:blockSize])
 	}
 	if n := backend.gets.Load(); n > 64 {
-		t.Errorf("128 blocks were read in %d steps", n)
+		t.Errorf("128 blocks took %d requests", n)
 	}
 }
 
@@ -62,7 +62,7 @@ func TestRandomAccessStreamAfterPrune(t *testing.T) {
 	first, second := storeRandomAccess(t, r, memory), storeRandomAccess(t, r, memory[:2<<20])
 	must(t, r.Remove(t.Context(), first.ID))
 	if done := got(r.Prune(t.Context()))(t); done.Freed < 5<<20 {
-		t.Fatalf("no pack was made anew: %+v", done)
+		t.Fatalf("no pack was rewritten: %+v", done)
 	}
 	backend := &meteredBackend{Backend: directory}
 	r = got(Open(t.Context(), backend, Options{}))(t) // start with an empty cache
@@ -70,7 +70,7 @@ func TestRandomAccessStreamAfterPrune(t *testing.T) {
 	got(got(r.OpenStream(t.Context(), second.ID, "disk"))(t).ReadAt(part, 1<<20))(t)
 	checkEqual(t, "a block", part, memory[1<<20:][:len(part)])
 	if n := backend.bytes.Load(); n > 2*blockSize {
-		t.Errorf("%d bytes were read for %d", n, len(part))
+		t.Errorf("%d bytes were fetched for a read of %d", n, len(part))
 	}
 }
 

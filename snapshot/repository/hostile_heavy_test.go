@@ -45,14 +45,14 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 						var read []byte
 						read, err = io.ReadAll(io.NewSectionReader(stream, 0, stream.Size()))
 						if err == nil && !bytes.Equal(read, disk) {
-							t.Fatal("something else was read")
+							t.Fatal("the read returned wrong data without an error")
 						}
 					}
 					if err != nil && !errors.Is(err, ErrDamaged) {
-						t.Errorf("the error is %v", err)
+						t.Errorf("got %v, want ErrDamaged", err)
 					}
 					if below == indexDir && err != nil {
-						t.Errorf("the packs are there, and: %v", err)
+						t.Errorf("the read failed although only the index is damaged: %v", err)
 					}
 					r.backend = readOnly{backend}
 					seen := got(r.Check(t.Context(), true, other))(t)
@@ -60,28 +60,28 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 					found := got(r.Check(t.Context(), true, other))(t)
 					t.Logf("%v: %+v", err, found)
 					if !seen.ReadOnly || (seen.Damaged > 0) != (found.Damaged > 0) || seen.Healed > 0 || (len(seen.Broken) > 0) != (err != nil) {
-						t.Errorf("of a place that can only be read a check finds %+v, and then %+v", seen, found)
+						t.Errorf("Check found %+v on a read-only backend, and %+v on a writable one", seen, found)
 					}
 					if below == snapshotsDir {
 						if len(found.Broken) != 1 || !strings.Contains(found.Broken[0], s.ID) {
-							t.Errorf("a check finds %+v", found)
+							t.Errorf("Check found %+v", found)
 						}
 						if _, err := r.Prune(t.Context()); !errors.Is(err, ErrDamaged) {
-							t.Errorf("a prune that does not know what is needed: %v", err)
+							t.Errorf("prune with a damaged snapshot record: got %v, want ErrDamaged", err)
 						}
 						must(t, r.Remove(t.Context(), s.ID))
 						got(r.Prune(t.Context()))(t)
 						return
 					}
 					if err != nil && found.Damaged == 0 || found.Healed != found.Damaged || len(found.Broken) > 0 {
-						t.Errorf("a check finds %+v", found)
+						t.Errorf("Check found %+v", found)
 					}
 					fresh := got(Open(t.Context(), backend, options))(t)
 					checkEqual(t, "healed", readDisk(t, fresh, s), disk)
 					got(fresh.Prune(t.Context()))(t)
 					checkEqual(t, "healed and pruned", readDisk(t, fresh, s), disk)
 					if found := got(fresh.Check(t.Context(), true))(t); found.Damaged > 0 || len(found.Broken) > 0 {
-						t.Errorf("after all a check finds %+v", found)
+						t.Errorf("the final Check found %+v", found)
 					}
 				})
 			}
@@ -102,7 +102,7 @@ func TestNextSnapshotHeals(t *testing.T) {
 	must(t, os.WriteFile(path, data, 0o600))
 	found := got(r.Check(t.Context(), true))(t)
 	if found.Damaged == 0 || found.Healed >= found.Damaged || !slices.Equal(found.Broken, []string{s.ID + " disk"}) {
-		t.Errorf("a check finds %+v", found)
+		t.Errorf("Check found %+v", found)
 	}
 	for range 2 { // the pack stays while any of its blocks is referenced
 		got(r.Prune(t.Context()))(t)
@@ -150,12 +150,12 @@ func TestFullDisk(t *testing.T) {
 	}
 	fill()
 	if packs := len(files(t, backend, packsDir)); packs != len(all) {
-		t.Errorf("%d snapshots have %d packs: one that was given up has left some", len(all), packs)
+		t.Errorf("%d snapshots have %d packs: an aborted snapshot left packs behind", len(all), packs)
 	}
 	// Another program uses up the remaining space.
 	must(t, os.WriteFile(filepath.Join(backend.Path, "other"), make([]byte, size-diskUsage(t, backend.Path)), 0o600))
 	if len(all) < 3 || len(got(r.Snapshots(t.Context()))(t)) != len(all) {
-		t.Fatalf("there are not %d", len(all))
+		t.Fatalf("%d snapshots were stored, want at least 3 and all of them listed", len(all))
 	}
 	checkEqual(t, "the first", readDisk(t, r, all[0]), disk)
 	must(t, r.Remove(t.Context(), all[1].ID))
@@ -166,7 +166,7 @@ func TestFullDisk(t *testing.T) {
 	before := len(all)
 	fill()
 	if len(all) == before {
-		t.Error("the room is not used")
+		t.Error("no snapshot was stored in the freed space")
 	}
 	checkEqual(t, "the first", readDisk(t, r, all[0]), disk)
 }

@@ -78,7 +78,7 @@ func TestDirectoryLeavesReserve(t *testing.T) {
 	must(t, w.Abort())
 	must(t, r.Remove(t.Context(), s.ID))
 	if done, err := r.Prune(t.Context()); err != nil || done.Packs != 1 {
-		t.Errorf("a prune where there is no room: %+v %v", done, err)
+		t.Errorf("prune without free space: %+v %v", done, err)
 	}
 }
 
@@ -98,17 +98,17 @@ func TestPathTraversalIsRejected(t *testing.T) {
 	r, backend := newRepository(t, Options{})
 	for _, name := range []string{"../x", "/etc/x", "packs/../../x", ""} {
 		if err := backend.Put(t.Context(), name, nil); err == nil {
-			t.Errorf("%q was put", name)
+			t.Errorf("Put accepted %q", name)
 		}
 		if _, err := backend.Get(t.Context(), name, 0, 1); err == nil {
-			t.Errorf("%q was read", name)
+			t.Errorf("Get accepted %q", name)
 		}
 	}
 	w := got(r.BeginSnapshot(t.Context(), nil))(t)
 	defer w.Abort()
 	for _, name := range []string{"", ".", "..", "a/b", "a\\b", "a\nb", strings.Repeat("a", 200)} {
 		if err := w.AddBlob(name, nil); err == nil {
-			t.Errorf("a part has the name %q", name)
+			t.Errorf("AddBlob accepted the name %q", name)
 		}
 		data := got(json.Marshal(Snapshot{Parts: []SnapshotPart{{Name: name}}}))(t)
 		if _, err := parseRecord(newID(), data); !errors.Is(err, ErrDamaged) {
@@ -132,7 +132,7 @@ func FuzzDirectory(f *testing.F) {
 		table := &indexTable{}
 		if table.add(indexEntry{packID{1}, 1 << 20, data}, "", true) != nil {
 			if len(table.blocks) > 0 || len(table.packs) > 0 {
-				t.Error("something is left of a bad one")
+				t.Error("a rejected entry left blocks or packs in the table")
 			}
 			return
 		}
@@ -140,11 +140,11 @@ func FuzzDirectory(f *testing.F) {
 		other := new(indexTable)
 		must(t, other.add(again, "", true))
 		if len(other.blocks) != len(table.blocks) {
-			t.Errorf("%d blocks have become %d", len(table.blocks), len(other.blocks))
+			t.Errorf("%d blocks round-tripped to %d", len(table.blocks), len(other.blocks))
 		}
 		for i := range table.blocks {
 			if l := table.location(i); l.at+l.length > l.raw || l.frameID.at+int64(l.stored) > 1<<20 {
-				t.Errorf("a block is at %+v", l)
+				t.Errorf("a block is out of range: %+v", l)
 			}
 		}
 	})
@@ -162,7 +162,7 @@ func FuzzIndex(f *testing.F) {
 			again = appendIndexEntry(again, p)
 		}
 		if len(again) > len(data) {
-			t.Errorf("%d bytes have become %d", len(data), len(again))
+			t.Errorf("%d bytes were re-encoded as %d", len(data), len(again))
 		}
 	})
 }
@@ -173,7 +173,7 @@ func FuzzRecord(f *testing.F) {
 		s, err := parseRecord(newID(), data)
 		for _, p := range s.Parts {
 			if err == nil && (!isValidPartName(p.Name) || p.Size < 0) {
-				t.Errorf("a part is %+v", p)
+				t.Errorf("an invalid part was accepted: %+v", p)
 			}
 		}
 	})
@@ -183,7 +183,7 @@ func FuzzHeader(f *testing.F) {
 	f.Add([]byte(`{"format":"vmctl repository","version":1,"block":65536}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if h, err := parseHeader(data); err == nil && (h.Block < minBlockSize || h.Block > maxBlockSize) {
-			t.Errorf("the header is %+v", h)
+			t.Errorf("an invalid header was accepted: %+v", h)
 		}
 	})
 }
@@ -212,7 +212,7 @@ func FuzzCorruptFile(f *testing.F) {
 		if err == nil {
 			read, err := io.ReadAll(io.NewSectionReader(stream, 0, stream.Size()))
 			if err == nil && stream.Size() == int64(len(disk)) && !bytes.Equal(read, disk) {
-				t.Error("something else was read")
+				t.Error("the read returned wrong data without an error")
 			}
 		}
 		if _, err := r.Check(t.Context(), true); err != nil && !errors.Is(err, ErrDamaged) {

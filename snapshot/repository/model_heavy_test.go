@@ -331,7 +331,7 @@ func TestRandomOperations(t *testing.T) {
 			if found.Bytes > int64(needed)*4/3+blockSize {
 				w.fail("%d bytes are needed, and there are %d", needed, found.Bytes)
 			}
-			t.Logf("%v; left are %+v", w.counts, found)
+			t.Logf("%v; final state %+v", w.counts, found)
 		})
 	}
 }

@@ -38,7 +38,7 @@ func TestParentRemovedDuringPrune(t *testing.T) {
 		}
 	}
 	if done := got(pruner.Prune(t.Context()))(t); done.Packs == 0 || next == nil {
-		t.Fatalf("the story is another one: %+v", done)
+		t.Fatalf("the prune did not follow the intended scenario: %+v", done)
 	}
 	last := got(next.Commit(t.Context(), SnapshotDescription{}))(t)
 	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), last), disk)

@@ -19,7 +19,7 @@ func TestDeadWriterIsDetected(t *testing.T) {
 	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
 	must(t, w.packer.flush())
 	if done := got(r.Prune(t.Context()))(t); done.Packs != 0 {
-		t.Errorf("beside a writer: %+v", done)
+		t.Errorf("the prune removed packs while a writer was active: %+v", done)
 	}
 	child := exec.Command("true")
 	must(t, child.Run())
@@ -40,10 +40,10 @@ func TestDeadWriterIsDetected(t *testing.T) {
 		}
 	}
 	if left := files(t, backend, packsDir); len(left) > 0 {
-		t.Errorf("left are %v", left)
+		t.Errorf("leftover packs: %v", left)
 	}
 	if !(ProcessID{Numbers: currentProcess().Numbers, PID: child.Process.Pid, Start: "1"}).HasExited() || (ProcessID{}).HasExited() {
-		t.Error("a process that has ended is not known, or one is that nobody knows")
+		t.Error("HasExited must be true for an exited process and false for an unknown one")
 	}
 }
 
@@ -94,16 +94,16 @@ func TestPruneWithSkewedClock(t *testing.T) {
 	hooks.put = func(name string) {
 		if strings.HasPrefix(name, snapshotsDir) {
 			if done := got(pruner.Prune(t.Context()))(t); done.Packs == 0 {
-				t.Errorf("the story is another one: %+v", done)
+				t.Errorf("the prune did not follow the intended scenario: %+v", done)
 			}
 		}
 	}
 	if _, err := w.Commit(t.Context(), SnapshotDescription{}); !errors.Is(err, ErrLockExpired) {
-		t.Errorf("it is kept: %v", err)
+		t.Errorf("Commit returned %v, want ErrLockExpired", err)
 	}
 	must(t, w.Abort())
 	if all := got(pruner.Snapshots(t.Context()))(t); len(all) > 0 {
-		t.Errorf("there are %+v", all)
+		t.Errorf("unexpected snapshots: %+v", all)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestWriterAfterPowerFailure(t *testing.T) {
 		must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		must(t, w.packer.flush())
 		if added := w.BytesAdded() > 1<<20; added != test.added {
-			t.Errorf("by %q %d bytes are added", test.writer, w.BytesAdded())
+			t.Errorf("writer %q added %d bytes", test.writer, w.BytesAdded())
 		}
 		must(t, w.Abort())
 		if _, err := r.Prune(t.Context()); errors.Is(err, ErrBusy) != test.added {

@@ -32,7 +32,7 @@ func TestPruneThatCannotRead(t *testing.T) {
 	must(t, r.Remove(t.Context(), old.ID))
 	pruner := got(Open(t.Context(), &failingBackend{backend, ErrUnreachable}, Options{}))(t)
 	if done, err := pruner.Prune(t.Context()); !errors.Is(err, ErrUnreachable) {
-		t.Errorf("the prune says %+v, %v", done, err)
+		t.Errorf("Prune returned %+v, %v; want ErrUnreachable", done, err)
 	}
 	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), half), disk[:1<<20])
 }

@@ -73,7 +73,7 @@ func TestRemoteBackend(t *testing.T) {
 	before := transport.sent.Load()
 	second := store(remote)
 	if sent := transport.sent.Load() - before; sent > int64(len(content))/10 {
-		t.Errorf("%d bytes were sent that are there", sent)
+		t.Errorf("%d bytes were sent although the remote already has the data", sent)
 	}
 	content[0]++
 	third := store(remote)
@@ -93,21 +93,21 @@ func TestRemoteBackend(t *testing.T) {
 			}
 			got, err := io.ReadAll(io.NewSectionReader(stream, 0, stream.Size()))
 			if err != nil || !bytes.Equal(got[1:], content[1:]) || (got[0] == content[0]) != (id == third.ID) {
-				t.Errorf("%s has another content: %v", id, err)
+				t.Errorf("the content of %s differs: %v", id, err)
 			}
 		}
 	}
 	if _, err := remote.Get(ctx, "0123456789abcdef0123456789abcdef"); !errors.Is(err, ErrNotFound) {
-		t.Errorf("what is not there: %v", err)
+		t.Errorf("missing snapshot: got %v, want ErrNotFound", err)
 	}
 	transport.cut.Store(true)
 	timeoutCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	if _, err := remote.Snapshots(timeoutCtx); !errors.Is(err, ErrUnreachable) {
-		t.Errorf("a host that does not answer: %v", err)
+		t.Errorf("unresponsive host: got %v, want ErrUnreachable", err)
 	}
 	if err := here.Put(ctx, "../x", nil); err == nil {
-		t.Error("a name led out of the place")
+		t.Error("a name escaped the backend's directory")
 	}
 }
 
@@ -121,6 +121,6 @@ func (hangupTransport) RoundTrip(*http.Request) (*http.Response, error) { return
 func TestHangupIsNotEOF(t *testing.T) {
 	_, err := NewRemoteBackend("b", hangupTransport{}).Get(t.Context(), "packs/0/0", 0, 1)
 	if !errors.Is(err, ErrUnreachable) || errors.Is(err, io.EOF) {
-		t.Errorf("it says %v", err)
+		t.Errorf("got %v, want ErrUnreachable and not EOF", err)
 	}
 }

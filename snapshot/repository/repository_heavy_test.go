@@ -34,7 +34,7 @@ func TestStoreAndRead(t *testing.T) {
 			}
 			all := got(fresh.Snapshots(t.Context()))(t)
 			if len(all) != 2 || all[0].ID != first.ID || all[1].ID != second.ID {
-				t.Errorf("there are %v", all)
+				t.Errorf("unexpected snapshots: %v", all)
 			}
 			must(t, r.Remove(t.Context(), first.ID))
 			t.Logf("%+v", got(r.Prune(t.Context()))(t))
@@ -49,7 +49,7 @@ func TestStoreAndRead(t *testing.T) {
 				return err
 			}))
 			if left != 3 {
-				t.Errorf("%d files are left of nothing", left)
+				t.Errorf("the empty repository has %d files, want 3", left)
 			}
 		})
 	}
@@ -72,7 +72,7 @@ func TestCopyReadsWhatIsNew(t *testing.T) {
 		must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), got(local.OpenStream(t.Context(), s.ID, "disk"))(t), nil))
 		copied := got(w.Commit(t.Context(), s.SnapshotDescription))(t)
 		if w.BytesRead() > change.read {
-			t.Errorf("%d bytes were read, %d are the most", w.BytesRead(), change.read)
+			t.Errorf("%d bytes were read, want at most %d", w.BytesRead(), change.read)
 		}
 		checkEqual(t, "the copy", readDisk(t, backup, copied), disk)
 	}
@@ -108,7 +108,7 @@ func TestChangedAndWriteTo(t *testing.T) {
 			sum += e.End - e.Start
 		}
 		if size == len(disk) && sum > 4<<20 {
-			t.Errorf("%d bytes are said to have changed", sum)
+			t.Errorf("%d bytes are reported as changed", sum)
 		}
 	}
 }

@@ -102,7 +102,7 @@ func TestWrongKey(t *testing.T) {
 	}
 	_, backend = newRepository(t, Options{})
 	if _, err := Open(t.Context(), backend, Options{Key: []byte("one")}); !errors.Is(err, ErrWrongKey) {
-		t.Errorf("a key where nothing is sealed: %v", err)
+		t.Errorf("a key for an unencrypted repository: got %v, want ErrWrongKey", err)
 	}
 	if _, err := Open(context.Background(), &Directory{Path: t.TempDir()}, Options{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("an empty mount point: %v", err)
@@ -115,14 +115,14 @@ func TestChangeKey(t *testing.T) {
 	r, backend := newRepository(t, Options{Key: old})
 	s := storeSnapshot(t, r, nil, noise(1, 100), nil)
 	if err := ChangeKey(t.Context(), backend, next, next); !errors.Is(err, ErrWrongKey) {
-		t.Errorf("without the old one: %v", err)
+		t.Errorf("ChangeKey without the old key: got %v, want ErrWrongKey", err)
 	}
 	if err := ChangeKey(t.Context(), backend, old, nil); !errors.Is(err, ErrWrongKey) {
-		t.Errorf("to none: %v", err)
+		t.Errorf("ChangeKey to an empty key: got %v, want ErrWrongKey", err)
 	}
 	must(t, ChangeKey(t.Context(), backend, old, next))
 	if _, err := Open(t.Context(), backend, Options{Key: old}); !errors.Is(err, ErrWrongKey) {
-		t.Errorf("the old one: %v", err)
+		t.Errorf("Open with the old key: got %v, want ErrWrongKey", err)
 	}
 	checkEqual(t, "by the new one", readDisk(t, got(Open(t.Context(), backend, Options{Key: next}))(t), s), noise(1, 100))
 	must(t, os.Truncate(filepath.Join(backend.Path, headerFile), 10)) // Open falls back to the header's copy

@@ -21,7 +21,7 @@ func TestBadSector(t *testing.T) {
 			r = got(Open(t.Context(), bad, Options{}))(t)
 			found := got(r.Check(t.Context(), true, other))(t)
 			if (len(found.Broken) > 0) != (below == snapshotsDir) || (found.Healed > 0) != (below == packsDir) {
-				t.Errorf("a check finds %+v", found)
+				t.Errorf("Check found %+v", found)
 			}
 			if below == snapshotsDir {
 				must(t, r.Remove(t.Context(), s.ID))

@@ -30,6 +30,6 @@ func TestBadSectorInReadahead(t *testing.T) {
 	storeSnapshot(t, r, nil, noise(1, 4<<20), nil)
 	r.backend = badSector{backend, files(t, backend, packsDir)[0], 5 << 19}
 	if found := got(r.Check(t.Context(), true))(t); found.Damaged-found.Healed != frameSize/blockSize {
-		t.Errorf("a check finds %+v", found)
+		t.Errorf("Check found %+v", found)
 	}
 }

@@ -19,7 +19,7 @@ func TestSuspend(t *testing.T) {
 		}
 		cut()
 		if all := got(r.Snapshots(t.Context()))(t); len(all) > 0 {
-			t.Fatalf("there is half a snapshot: %+v", all)
+			t.Fatalf("an incomplete snapshot is listed: %+v", all)
 		}
 		again := got(Open(t.Context(), backend, Options{Key: []byte(key)}))(t)
 		made := storeSnapshot(t, again, nil, disk, nil)
@@ -31,7 +31,7 @@ func TestSuspend(t *testing.T) {
 		got(again.Prune(t.Context()))(t)
 		cut()
 		if done := got(again.Prune(t.Context()))(t); done.Freed < 2*packSize {
-			t.Errorf("a prune frees %+v", done)
+			t.Errorf("the prune freed too little: %+v", done)
 		}
 	}
 }

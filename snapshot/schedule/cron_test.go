@@ -14,7 +14,7 @@ func TestCron(t *testing.T) {
 	} {
 		_, err := ParseCalendar(text)
 		if err == nil {
-			t.Errorf("%q is taken for a schedule", text)
+			t.Errorf("%q was accepted as a schedule", text)
 			continue
 		}
 		if want == "" {

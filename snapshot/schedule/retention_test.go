@@ -49,7 +49,7 @@ func TestPolicy(t *testing.T) {
 		{"together", Policy{Last: 1, Daily: 2, Yearly: KeepAll}, []int{0, 1, 2, 30, 400 * day, 401 * day}, "0 30 9600 9624"},
 	} {
 		if have := retainedIDs(test.policy.Decide(snapshotsAged(test.ages...))); have != test.want {
-			t.Errorf("%s: kept are %q, want %q", test.name, have, test.want)
+			t.Errorf("%s: retained %q, want %q", test.name, have, test.want)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func TestGoodAndHeldStay(t *testing.T) {
 	snapshots[2].Good, snapshots[3].Good, snapshots[4].Held = true, true, true
 	decisions := Policy{Last: 1}.Decide(snapshots)
 	if have := retainedIDs(decisions); have != "1 3 5" {
-		t.Errorf("kept are %q", have)
+		t.Errorf("retained %q, want 1 3 5", have)
 	}
 	if reasons := decisions[2].Reasons; !slices.Equal(reasons, []string{"good"}) {
 		t.Errorf("the reasons are %q", reasons)
@@ -89,6 +89,6 @@ func TestRotation(t *testing.T) {
 		days[s.Time.Format("2006-01-02")], months[s.Time.Format("2006-01")] = true, true
 	}
 	if len(retained) < 40 || len(retained) > 50 || len(months) < 12 || len(days) < 20 {
-		t.Errorf("there are %d, of %d days and %d months", len(retained), len(days), len(months))
+		t.Errorf("retained %d snapshots, covering %d days and %d months", len(retained), len(days), len(months))
 	}
 }

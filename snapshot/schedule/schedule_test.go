@@ -58,7 +58,7 @@ func TestNext(t *testing.T) {
 func TestRefused(t *testing.T) {
 	for _, text := range []string{"", "often", "25:00", "12:00:00.5", "*-13-01", "*-02-30", "Mon 12:00 13:00", "1..", "5..1:00", "0/0:00", "12", "@1", "Mon..Foo", "*-*-*-*", "daily 12:00", "12:00 Nowhere/City"} {
 		if c, err := ParseCalendar(text); err == nil {
-			t.Errorf("%q is due at %s", text, c.Next(time.Unix(0, 0).UTC()))
+			t.Errorf("%q was accepted, next run at %s", text, c.Next(time.Unix(0, 0).UTC()))
 		} else if !strings.Contains(err.Error(), "schedule") {
 			t.Errorf("%q: %v", text, err)
 		}
@@ -86,7 +86,7 @@ func TestDaylightSavingTime(t *testing.T) {
 			last := time.Date(2025, 12, 31, 23, 59, 0, 0, zone)
 			for next := c.Next(last); next.Year() == 2026; next = c.Next(next) {
 				if gap := next.Sub(last); gap > test.gap {
-					t.Errorf("%s in %s: nothing for %v until %v", test.text, name, gap, next)
+					t.Errorf("%s in %s: no run for %v until %v", test.text, name, gap, next)
 				}
 				last = next
 				runs++
@@ -116,7 +116,7 @@ func TestDue(t *testing.T) {
 	} {
 		due, next := c.Due(at(t, test.last, time.UTC), at(t, test.now, time.UTC))
 		if due != test.due || next.Format(layout) != test.next {
-			t.Errorf("begun last at %s, now %s: %v, %s", test.last, test.now, due, next)
+			t.Errorf("last run at %s, now %s: due %v, next %s", test.last, test.now, due, next)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestLikeSystemd(t *testing.T) {
 		}
 	}
 	if compared < 30 {
-		t.Errorf("only %d were compared", compared)
+		t.Errorf("only %d schedules were compared", compared)
 	}
 }
 
@@ -214,7 +214,7 @@ func FuzzParse(f *testing.F) {
 		}
 		from := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 		if next := c.Next(from); !next.After(from) {
-			t.Errorf("%q is due at %s", text, next)
+			t.Errorf("%q: the next run at %s is not in the future", text, next)
 		}
 	})
 }

@@ -106,7 +106,7 @@ func TestRetentionAtItsLimit(t *testing.T) {
 			_, err = d.WriteAt(make([]byte, 64<<10), off)
 		}
 		if !errors.Is(err, answer) || asked != 1 {
-			t.Errorf("the writes ended with %v after %d calls of Abandon; want %v after one", err, asked, answer)
+			t.Errorf("the writes returned %v after %d calls of Abandon; want %v after one", err, asked, answer)
 		}
 		if exact := bytes.Equal(exportOldDisk(t, d, log), old); exact != (answer != nil) {
 			t.Errorf("Abandon returns %v, and the export is exact: %v", answer, exact)

@@ -34,7 +34,7 @@ func TestInterruptedFold(t *testing.T) {
 	whole := after[segmentPath(path+".undo", 1)]
 	old := before[segmentPath(path+".undo", 1)]
 	if len(whole) <= len(old) {
-		t.Fatal("nothing was folded")
+		t.Fatal("no segments were merged")
 	}
 	for _, gone := range [][]uint64{nil, {2}, {2, 3}} { // segments removed before the interruption
 		for cut := len(old); cut <= len(whole); cut += 397 {
@@ -53,17 +53,17 @@ func TestInterruptedFold(t *testing.T) {
 			}
 			d := mustOpen(t, path, size)
 			if _, err := os.Stat(filepath.Join(path+".undo", foldName)); err == nil {
-				t.Fatal("the intent is still there")
+				t.Fatal("the merge intent file was not removed")
 			}
 			for _, mark := range []uint64{4, 3, 2, 1} {
 				if slices.Contains(gone, mark) {
 					continue
 				}
 				if err := d.Rollback(mark); err != nil {
-					t.Fatalf("cut at %d of %d, without %v: back to %d: %v", cut, len(whole), gone, mark, err)
+					t.Fatalf("truncated at %d of %d, without %v: rollback to %d: %v", cut, len(whole), gone, mark, err)
 				}
 				if !bytes.Equal(content(t, d), copies[mark]) {
-					t.Fatalf("cut at %d of %d, without %v: marker %d is not as it was", cut, len(whole), gone, mark)
+					t.Fatalf("truncated at %d of %d, without %v: wrong content at marker %d", cut, len(whole), gone, mark)
 				}
 			}
 			must(t, d.Close())

@@ -30,12 +30,12 @@ func TestFoldBoundsTheLog(t *testing.T) {
 			t.Fatalf("markers %v", d.Markers())
 		}
 		if used, limit := d.LogBytes(), int64(3*(size+size/blockSize*headerSize)); used > limit {
-			t.Fatalf("after marker %d the log has %d bytes, %d are the most", mark, used, limit)
+			t.Fatalf("after marker %d the log has %d bytes, want at most %d", mark, used, limit)
 		}
 	}
 	must(t, d.Rollback(1))
 	if !bytes.Equal(content(t, d), kept) {
-		t.Error("not as it was at the marker that was kept")
+		t.Error("wrong content after rollback to the retained marker")
 	}
 	must(t, d.MergeMarkers(7, 9)) // no such marker
 }

@@ -46,15 +46,15 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 					return nil
 				}
 				if err := operation(d); (err != nil) != (failed == fail) {
-					t.Fatalf("change %d of %d fails, and the answer is %v", fail, changes, err)
+					t.Fatalf("failure injected at file operation %d of %d: got %v", fail, changes, err)
 				}
 				if got := undoFileNames(t, d); failed == fail && got != before {
-					t.Errorf("change %d failed and left %s, there was %s", fail, got, before)
+					t.Errorf("file operation %d failed and left %s, want %s", fail, got, before)
 				}
 				must(t, d.Close())
 			}
 			if failed == 0 {
-				t.Error("no change was seen")
+				t.Error("no failure was injected")
 			}
 		})
 	}

@@ -55,7 +55,7 @@ func TestGrownDiskRollsBack(t *testing.T) {
 				for now[at] == want[at] {
 					at++
 				}
-				t.Fatalf("seed %d: %s is not what it was, from byte %d of %d on", seed, what, at, size)
+				t.Fatalf("seed %d: %s differs from byte %d of %d on", seed, what, at, size)
 			}
 		}
 		if seed%2 == 0 {

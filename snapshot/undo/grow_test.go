@@ -23,7 +23,7 @@ func TestGrowRefuses(t *testing.T) {
 		}
 	}
 	if info, err := os.Stat(path); err != nil || info.Size() != 10240 {
-		t.Errorf("a refusal changed it: %v %v", info, err)
+		t.Errorf("a refused Grow changed the image: %v %v", info, err)
 	}
 	if err := Grow(durable.Files{}, path+"x", 1, 2); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("no disk: %v", err)

@@ -43,15 +43,15 @@ func TestHoldRestoresContent(t *testing.T) {
 		must(t, d.CheckHeldContent())
 		must(t, d.RestoreHeldContent())
 		if !bytes.Equal(content(t, d), held) {
-			t.Fatalf("seed %d: not what was held", seed)
+			t.Fatalf("seed %d: the disk differs from the held content", seed)
 		}
 		must(t, d.ReleaseHeldContent())
 		if d.HasHeldContent() || d.HeldContentBytes() != 0 || !errors.Is(d.RestoreHeldContent(), ErrMarker) {
-			t.Fatalf("seed %d: held after Release", seed)
+			t.Fatalf("seed %d: content is still held after the release", seed)
 		}
 		must(t, d.Rollback(1))
 		if !bytes.Equal(content(t, d), marked) {
-			t.Fatalf("seed %d: the marker's content is not what it was", seed)
+			t.Fatalf("seed %d: wrong content after rollback to the marker", seed)
 		}
 	}
 }

@@ -47,7 +47,7 @@ func TestHoldIsDurableBeforeTheWrite(t *testing.T) {
 			case isLog && c.Kind == durable.Sync:
 				synced++
 			case c.Kind == durable.Write && (logged == 0 || synced == 0):
-				t.Errorf("prepared %v: %d logged, %d syncs after it, and then the image was written", prepared, logged, synced)
+				t.Errorf("prepared %v: the image was written after %d log writes and %d syncs, want at least one of each", prepared, logged, synced)
 			}
 		}
 	}
@@ -97,7 +97,7 @@ func TestTornHold(t *testing.T) {
 				want = before
 			}
 			if !bytes.Equal(content(t, d), want) {
-				t.Error("not what was held, or what was there")
+				t.Error("wrong disk content after RestoreHeldContent")
 			}
 		})
 	}

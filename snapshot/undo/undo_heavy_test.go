@@ -60,7 +60,7 @@ func TestRollbackEqualsTheCopy(t *testing.T) {
 			for _, mark := range slices.Backward(marks) {
 				must(t, d.Rollback(mark))
 				if !bytes.Equal(content(t, d), copies[mark]) {
-					t.Fatalf("rollback to %d is not the copy", mark)
+					t.Fatalf("rollback to %d differs from the reference copy", mark)
 				}
 			}
 		})

@@ -264,7 +264,7 @@ func TestHash(t *testing.T) {
 	zero, err := d.Hash(0, ChunkSize)
 	must(t, err)
 	if zero != sumOf(make([]byte, ChunkSize)) {
-		t.Error("the known sum of zeroes is wrong")
+		t.Error("the precomputed hash of zeroes is wrong")
 	}
 	p := bytes.Repeat([]byte("abcdefg"), 20000)
 	_, err = d.WriteAt(p, 5)
@@ -320,12 +320,12 @@ func TestRollbackToCurrentStateWritesNothing(t *testing.T) {
 	changes = nil
 	must(t, d.Rollback(2))
 	if !slices.Equal(changes, []durable.FileOperation{durable.Sync}) || content(t, d)[4096] != 2 {
-		t.Errorf("%v, then it has %d", changes, content(t, d)[4096])
+		t.Errorf("file operations %v, byte value %d; want one sync and 2", changes, content(t, d)[4096])
 	}
 	_, err = d.WriteAt([]byte{3}, 4096)
 	must(t, err)
 	must(t, d.Rollback(2))
 	if got := content(t, d)[4096]; got != 2 {
-		t.Errorf("back at 2 it has %d", got)
+		t.Errorf("after rollback to 2 the byte value is %d, want 2", got)
 	}
 }

@@ -27,7 +27,7 @@ func readView(t *testing.T, v *View) []byte {
 			break
 		}
 		if err != nil || start < at || end <= start {
-			t.Fatalf("data from %d to %d, asked from %d: %v", start, end, at, err)
+			t.Fatalf("data from %d to %d, queried from %d: %v", start, end, at, err)
 		}
 		if _, err := v.ReadAt(some[start:end], start); err != nil {
 			t.Fatal(err)
@@ -35,7 +35,7 @@ func readView(t *testing.T, v *View) []byte {
 		at = end
 	}
 	if !bytes.Equal(all, some) {
-		t.Fatal("what is called a hole has data")
+		t.Fatal("a reported hole contains data")
 	}
 	return all
 }
@@ -85,7 +85,7 @@ func TestViewUnderRandomChanges(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := d.OpenView(at, ""); err == nil {
-			t.Error("there are two views")
+			t.Error("a second view was opened")
 		}
 		want, stop := was[at], make(chan struct{})
 		var writing sync.WaitGroup
@@ -104,7 +104,7 @@ func TestViewUnderRandomChanges(t *testing.T) {
 			defer close(stop)
 			for range 3 {
 				if !bytes.Equal(readView(t, v), want) {
-					t.Errorf("the view of marker %d has another content", at)
+					t.Errorf("the view of marker %d has wrong content", at)
 				}
 			}
 		}()
@@ -112,17 +112,17 @@ func TestViewUnderRandomChanges(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(readView(t, v), want) {
-			t.Errorf("the view of marker %d has another content when that is dropped", at)
+			t.Errorf("the view of marker %d has wrong content after the marker was dropped", at)
 		}
 		if spans, known := d.ChangedSinceSavedView(last); known {
 			for _, span := range spans {
 				copy(kept[span.Start:span.End], want[span.Start:span.End])
 			}
 			if !bytes.Equal(kept, want) {
-				t.Error("something has changed that is not known")
+				t.Error("ChangedSinceSavedView missed a change")
 			}
 		} else if last != "" {
-			t.Error("nobody knows what has changed")
+			t.Error("the changes since the saved view are unknown")
 		}
 		if err := v.Close(); err != nil {
 			t.Fatal(err)
@@ -134,6 +134,6 @@ func TestViewUnderRandomChanges(t *testing.T) {
 	}
 	left, err := os.ReadDir(d.undoPath())
 	if err != nil || len(left) != len(d.Markers()) {
-		t.Errorf("%d files are left of %d markers: %v", len(left), len(d.Markers()), err)
+		t.Errorf("%d files remain for %d markers: %v", len(left), len(d.Markers()), err)
 	}
 }

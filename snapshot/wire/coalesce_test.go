@@ -111,11 +111,11 @@ func TestCoalescing(t *testing.T) {
 		}
 	}
 	if fresh := NewConn(tls.Client(NewCoalescingConn(below), &tls.Config{}), Options{}); fresh.coalescing != nil {
-		t.Error("writes are held back before the handshake")
+		t.Error("writes are coalesced before the handshake")
 	}
 	below.broken.Store(true)
 	if err := near.Send(40, []byte("short")); !errors.Is(err, errBroken) {
-		t.Errorf("a Send whose bytes did not leave: %v", err)
+		t.Errorf("Send with a failing write: got %v, want errBroken", err)
 	}
 }
 

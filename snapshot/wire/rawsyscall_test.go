@@ -69,7 +69,7 @@ func TestBytesArriveInOrder(t *testing.T) {
 				t.Fatal(err)
 			}
 			if n, err := pair[1].Read(make([]byte, 1)); n != 0 || err != io.EOF {
-				t.Errorf("after the end: %d, %v", n, err)
+				t.Errorf("read after the peer closed: %d, %v; want EOF", n, err)
 			}
 		})
 	}
@@ -96,7 +96,7 @@ func TestDeadlinesAndCloseUnblock(t *testing.T) {
 				}
 			}
 			if n == 0 {
-				t.Error("nothing was written of what there was room for")
+				t.Error("nothing was written although the socket buffer had space")
 			}
 			if err := conn.SetDeadline(time.Time{}); err != nil {
 				t.Fatal(err)
@@ -107,7 +107,7 @@ func TestDeadlinesAndCloseUnblock(t *testing.T) {
 			time.AfterFunc(10*time.Millisecond, func() { conn.Close() })
 			for range 2 {
 				if err := <-ended; !errors.Is(err, net.ErrClosed) {
-					t.Errorf("closed meanwhile: %v", err)
+					t.Errorf("closed while blocked: got %v, want net.ErrClosed", err)
 				}
 			}
 		})
@@ -127,7 +127,7 @@ func TestWriteToClosedPeer(t *testing.T) {
 					return
 				}
 			}
-			t.Error("nothing failed")
+			t.Error("writes to a closed peer never failed")
 		})
 	}
 }
@@ -137,6 +137,6 @@ func TestConnWithoutDescriptorIsNotWrapped(t *testing.T) {
 	defer near.Close()
 	defer far.Close()
 	if WithRawSyscalls(near) != near {
-		t.Error("it was wrapped")
+		t.Error("a connection without a descriptor was wrapped")
 	}
 }

@@ -58,7 +58,7 @@ func TestShapesOfAllValues(t *testing.T) {
 		}
 		for cut := range min(len(body), 50) {
 			if err := checkShape(body[:cut]); !errors.Is(err, ErrMalformed) {
-				t.Errorf("%T cut after %d bytes: %v", value, cut, err)
+				t.Errorf("%T truncated to %d bytes: %v", value, cut, err)
 			}
 		}
 	}

@@ -67,7 +67,7 @@ func TestLargeFrame(t *testing.T) {
 	}
 	var n note
 	if err := Decode(body, &n); err != nil || !bytes.Equal(n.Data, want) {
-		t.Fatal("large frame did not arrive whole", err)
+		t.Fatal("the large frame did not arrive intact", err)
 	}
 }
 
@@ -111,10 +111,10 @@ func TestConnSurvivesOversizedSend(t *testing.T) {
 func TestTimeouts(t *testing.T) {
 	a, b := pair(t, Options{WriteTimeout: 20 * time.Millisecond, ReadTimeout: 20 * time.Millisecond})
 	if _, _, err := a.Receive(); !isTimeout(err) {
-		t.Fatal("receive from a silent end:", err)
+		t.Fatal("receive from a silent peer:", err)
 	}
 	if err := b.Send(16, 1); !isTimeout(err) {
-		t.Fatal("send to an end that does not read:", err)
+		t.Fatal("send to a peer that does not read:", err)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadFull(released, answer); err != nil || string(answer) != releasedWelcome {
-		t.Errorf("a released node is answered %q, %v", answer, err)
+		t.Errorf("a node of the first release got the reply %q, %v", answer, err)
 	}
 	if err := <-greeted; err != nil {
 		t.Error(err)
@@ -229,7 +229,7 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 	want := strings.Replace(releasedHello, "min_version\x01", "min_version\x02", 1)
 	sent := make([]byte, len(want))
 	if _, err := io.ReadFull(released, sent); err != nil || string(sent) != want {
-		t.Errorf("a released node hears %q, %v", sent, err)
+		t.Errorf("a node of the first release received %q, %v", sent, err)
 	}
 	if _, err := released.Write([]byte(releasedWelcome)); err != nil {
 		t.Fatal(err)
@@ -304,11 +304,11 @@ func TestFramesWithoutAConn(t *testing.T) {
 		t.Fatalf("%x instead of %x, %v", frame, stream, err)
 	}
 	if _, err := AppendFrame(nil, 10, 17, sent); !errors.Is(err, errFrameTooLarge) {
-		t.Errorf("a long frame: %v", err)
+		t.Errorf("AppendFrame of an oversized frame: %v", err)
 	}
 	for n := range stream {
 		if size, _, _, err := CutFrame(stream[:n], 1000); size != 0 || err != nil {
-			t.Errorf("%d of %d bytes are a frame: %v", n, len(stream), err)
+			t.Errorf("%d of %d bytes were parsed as a frame: %v", n, len(stream), err)
 		}
 	}
 	size, kind, body, err := CutFrame(append(stream, stream...), 1000)
@@ -320,7 +320,7 @@ func TestFramesWithoutAConn(t *testing.T) {
 		t.Errorf("%d bytes of kind %d, %+v: %v", size, kind, got, err)
 	}
 	if _, _, _, err := CutFrame(stream, 10); !errors.Is(err, errFrameTooLarge) {
-		t.Errorf("a long frame is cut: %v", err)
+		t.Errorf("CutFrame of an oversized frame: %v", err)
 	}
 	if _, _, _, err := CutFrame([]byte{0, 0, 0, 1, 17}, 10); !errors.Is(err, ErrMalformed) {
 		t.Errorf("a frame without a body: %v", err)

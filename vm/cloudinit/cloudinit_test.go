@@ -36,10 +36,10 @@ func TestNormalized(t *testing.T) {
 	typed := &CloudInit{User: "anna", Password: "$ecret: #1", SSHKeys: []string{" " + key + "\n"}}
 	normalized := typed.Normalized()
 	if !isHash(normalized.Password) || normalized.SSHKeys[0] != key || typed.SSHKeys[0] == key || !reflect.DeepEqual(normalized.Normalized(), normalized) {
-		t.Errorf("kept is %+v of %+v", normalized, typed)
+		t.Errorf("got %+v from normalizing %+v", normalized, typed)
 	}
 	if parts := strings.Split(normalized.Password, "$"); hashPassword(typed.Password, parts[2]) != normalized.Password {
-		t.Errorf("%s is not the password", normalized.Password)
+		t.Errorf("%s is not the hash of the password", normalized.Password)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestNormalized(t *testing.T) {
 func TestWithRevisionAfter(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}}
 	if same := first.Clone().WithRevisionBumpedIfChanged(first); same.Revision != 0 {
-		t.Errorf("nothing has changed, and the revision is %d", same.Revision)
+		t.Errorf("the revision is %d although nothing changed", same.Revision)
 	}
 	second := &CloudInit{User: "anna", SSHKeys: []string{key, key}}
 	if second = second.WithRevisionBumpedIfChanged(first); second.Revision != 1 || first.Clone().WithRevisionBumpedIfChanged(second).Revision != 2 {
@@ -70,7 +70,7 @@ func TestWithRevisionAfter(t *testing.T) {
 func TestForClone(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}, IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.1", DNS: []string{"10.0.0.1"}, Revision: 2}
 	if got := first.ForClonedGuest(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
-		t.Errorf("another guest is told %+v", got)
+		t.Errorf("the clone's cloud-init settings are %+v", got)
 	}
 	if got := (*CloudInit)(nil).ForClonedGuest(); got != nil {
 		t.Errorf("a guest without a seed has a clone with %+v", got)
@@ -119,7 +119,7 @@ func TestFiles(t *testing.T) {
 	}
 	c.UserData, c.IP = "#!/bin/sh\ntrue\n", nil
 	if parseSeedFile(t, c, "vendor-data")["user"] == nil || parseSeedFile(t, c, "network-config") != nil {
-		t.Error("the user's own text takes the place of all the rest")
+		t.Error("custom user data must preserve the vendor data, and no address must mean no network-config")
 	}
 }
 
@@ -223,6 +223,6 @@ func TestImage(t *testing.T) {
 	}
 	c.UserData = strings.Repeat("x", imageSize)
 	if _, err := c.BuildSeedISO(testGuest); err == nil {
-		t.Error("more than there is room for")
+		t.Error("an oversized seed was accepted")
 	}
 }

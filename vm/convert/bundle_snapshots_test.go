@@ -137,6 +137,6 @@ func TestUnpackKeepsTheReserve(t *testing.T) {
 	}
 	err = s.Unpack(t.Context(), small, []string{"a.raw"}, func(int64) {})
 	if free, _ := disk.FreeSpace(small); !errors.Is(err, disk.ErrReserve) || free == 0 {
-		t.Errorf("%v, with %d bytes free", err, free)
+		t.Errorf("got %v with %d bytes free, want ErrReserve", err, free)
 	}
 }

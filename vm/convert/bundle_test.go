@@ -182,7 +182,7 @@ func TestBundleRejectsBadInput(t *testing.T) {
 				t.Errorf("%v, want %v: %q", err, test.want, test.say)
 			}
 			if took := time.Since(began); took > 10*time.Second {
-				t.Errorf("it took %v", took)
+				t.Errorf("the rejection took %v", took)
 			}
 		})
 	}

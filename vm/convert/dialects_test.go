@@ -43,7 +43,7 @@ func TestNestedVApp(t *testing.T) {
 		t.Errorf("one nested guest: %+v, %v", g, err)
 	}
 	if g, err := ParseSelectedGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Omitted) != 1 {
-		t.Errorf("guests of one name: %+v, %v", g, err)
+		t.Errorf("guests with the same name: %+v, %v", g, err)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestParseIsLinear(t *testing.T) {
 			return after.TotalAlloc - before.TotalAlloc
 		}
 		if small, large := allocated(500), allocated(4000); large > 24*small {
-			t.Errorf("%s: %d bytes for 500, %d for 4,000", test.each, small, large)
+			t.Errorf("%s: allocated %d bytes for 500 elements, %d for 4,000", test.each, small, large)
 		}
 	}
 }

@@ -81,7 +81,7 @@ func TestParseRefuses(t *testing.T) {
 	}
 	change := func(old, new string) string {
 		if !strings.Contains(string(ovf), old) {
-			t.Fatalf("there is no %s", old)
+			t.Fatalf("the OVF does not contain %s", old)
 		}
 		return strings.Replace(string(ovf), old, new, 1)
 	}
@@ -111,7 +111,7 @@ func TestParseRefuses(t *testing.T) {
 			t.Errorf("%.60s: %v, want %q", test.text, err, test.want)
 		}
 		if took := after.TotalAlloc - before.TotalAlloc; took > 256<<20 {
-			t.Errorf("%.60s: %d MiB were taken", test.text, took>>20)
+			t.Errorf("%.60s: %d MiB were allocated", test.text, took>>20)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func TestWriteOVA(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out, err := exec.CommandContext(t.Context(), "tar", "-tf", path).CombinedOutput(); err != nil || string(out) != "web.ovf\nweb.mf\nweb-disk1.vmdk\nweb-disk2.vmdk\n" {
-		t.Errorf("tar finds %s, %v", out, err)
+		t.Errorf("tar lists %s, %v", out, err)
 	}
 	if out, err := exec.CommandContext(t.Context(), "tar", "-xOf", path, "web-disk1.vmdk").Output(); err != nil || !bytes.Equal(out, content[0]) {
 		t.Errorf("the first disk has %d bytes, %v", len(out), err)
@@ -48,6 +48,6 @@ func TestWriteOVA(t *testing.T) {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	if known, err := set.VerifyManifest(t.Context(), name, "web-disk1.vmdk", "web-disk2.vmdk"); err != nil || !known {
-		t.Errorf("its checksums: %v, %v", known, err)
+		t.Errorf("VerifyManifest: %v, %v", known, err)
 	}
 }

@@ -60,14 +60,14 @@ func TestCopyPassIsIncremental(t *testing.T) {
 			t.Fatalf("pass %d: %d bytes, want %d: %v", i, copied, want, err)
 		}
 		if got, err := os.ReadFile(to.Name()); err != nil || !bytes.Equal(got, data) {
-			t.Errorf("pass %d: the copy is another one: %v", i, err)
+			t.Errorf("pass %d: the copy differs: %v", i, err)
 		}
 	}
 	if _, err := client.CopyChangedBlocks(NewIncrementalDiskCopy(PhysicalDisk{Path: path + "x", Size: size}, to), func(int64, int64) {}); err == nil || !strings.Contains(err.Error(), "no such file") {
-		t.Errorf("a disk that is not there: %v", err)
+		t.Errorf("missing disk: %v", err)
 	}
 	if m, err := client.DescribeMachine(); err != nil || m.CPUs < 1 || m.Memory < 1<<20 || m.Name == "" {
-		t.Errorf("the machine says %+v, %v", m, err)
+		t.Errorf("DescribeMachine returned %+v, %v", m, err)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestFreeze(t *testing.T) {
 		}
 	})
 	if got := mountPoints(loop); len(got) != 1 || got[0] != at {
-		t.Errorf("mounted are %q", got)
+		t.Errorf("the mount points are %q", got)
 	}
 	written := make(chan error, 1)
 	t.Run("frozen", func(t *testing.T) {
@@ -104,7 +104,7 @@ func TestFreeze(t *testing.T) {
 		}
 		select {
 		case err := <-written:
-			t.Errorf("it was written to: %v", err)
+			t.Errorf("a write completed on the frozen file system: %v", err)
 		default:
 		}
 	})

@@ -16,13 +16,13 @@ func TestParseTuneOutput(t *testing.T) {
 func TestIsVirtioReady(t *testing.T) {
 	steps := []Step{{"drivers", "changed", ""}, {"fstab", "fine", ""}, {"root", "fine", ""}, {"network", "changed", ""}, {"agent", "failed", ""}}
 	if !IsVirtioReady(steps) {
-		t.Error("a guest boots without its agent")
+		t.Error("a failed guest agent step must not prevent virtio readiness")
 	}
 	for i := range 4 {
 		failed := slices.Clone(steps)
 		failed[i].State = "failed"
 		if IsVirtioReady(failed) || IsVirtioReady(slices.Delete(failed, i, i+1)) {
-			t.Errorf("it is ready without %s", steps[i].Name)
+			t.Errorf("the guest is virtio-ready without the step %s", steps[i].Name)
 		}
 	}
 }

@@ -33,25 +33,25 @@ func TestVMARestore(t *testing.T) {
 			return a, b, err
 		}
 		if len(backup.Disks) != 2 || backup.Disks[0].Size != int64(len(one)) || string(backup.Config) != "name: web\n" {
-			t.Errorf("it has %+v, %q", backup.Disks, backup.Config)
+			t.Errorf("the backup has disks %+v and config %q", backup.Disks, backup.Config)
 		}
 		return a, b, backup.RestoreDisks(t.Context(), func(name string) io.WriterAt {
 			return map[string]io.WriterAt{"drive-scsi0": a, "drive-virtio1": b}[name]
 		}, func(int64) {})
 	}
 	if a, b, err := restore(file); err != nil || !bytes.Equal(a, one) || !bytes.Equal(b, two) {
-		t.Errorf("the disks are not those of the backup: %v", err)
+		t.Errorf("the restored disks differ from the backup: %v", err)
 	}
 	for _, cut := range []int{9, 100, 12300, 13000, len(file) / 2, len(file) - 1, len(file) - 512*3} {
 		if _, _, err := restore(file[:cut]); !errors.Is(err, errVMADamaged) {
-			t.Errorf("cut off after %d of %d bytes: %v", cut, len(file), err)
+			t.Errorf("truncated after %d of %d bytes: %v", cut, len(file), err)
 		}
 	}
 	for _, at := range []int{20, 5000, len(file) - 600} { // the last offset may hit a header or data; neither may panic
 		bad := bytes.Clone(file)
 		bad[at] ^= 0xff
 		if _, _, err := restore(bad); at < 12288 && !errors.Is(err, errVMADamaged) {
-			t.Errorf("with another byte at %d: %v", at, err)
+			t.Errorf("corrupt byte at %d: %v", at, err)
 		}
 	}
 	if _, _, err := restore([]byte("something else, which is no backup")); !errors.Is(err, errNotVMA) {

@@ -49,7 +49,7 @@ func TestWriteVMDK(t *testing.T) {
 		progress := int64(0)
 		written, err := WriteVMDK(t.Context(), file, sparseDisk{bytes.NewReader(data), runs}, size, 7, func(done int64) { progress = done })
 		if err != nil || file.Close() != nil || progress != size {
-			t.Fatalf("%d bytes: %v, told %d", size, err, progress)
+			t.Fatalf("%d bytes: %v, progress %d", size, err, progress)
 		}
 		if info, err := os.Stat(path); err != nil || info.Size() != written || written > 2*mib {
 			t.Errorf("%d bytes: %d were written, %v", size, written, err)

@@ -62,7 +62,7 @@ func TestCheckStandalone(t *testing.T) {
 		}
 	}
 	if CheckSelfContained(dir+"/filled", "qcow2", "/run/b.sock", "disk0") == nil {
-		t.Error("it may read another guest's backup")
+		t.Error("a disk backed by another guest's backup was accepted")
 	}
 }
 

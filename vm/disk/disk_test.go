@@ -79,10 +79,10 @@ func TestCreate(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, info, err)
 		}
 		if test.request.Preallocate && info.ActualSize < test.size {
-			t.Errorf("%s: takes only %d bytes", name, info.ActualSize)
+			t.Errorf("%s: only %d bytes are allocated", name, info.ActualSize)
 		}
 		if !test.request.Preallocate && info.ActualSize > mib/2 {
-			t.Errorf("%s: takes %d bytes", name, info.ActualSize)
+			t.Errorf("%s: %d bytes are allocated", name, info.ActualSize)
 		}
 		stat, err := os.Stat(test.request.Path)
 		if err != nil || stat.Mode().Perm() != 0o600 {
@@ -180,7 +180,7 @@ func TestGrow(t *testing.T) {
 			t.Error(err)
 		}
 		if err := (QEMUImg{}).Grow(t.Context(), path, format, 4*mib, false); err != nil {
-			t.Errorf("to the present size: %v", err)
+			t.Errorf("growing to the current size: %v", err)
 		}
 		if err := (QEMUImg{}).Grow(t.Context(), path, format, mib, false); !errors.Is(err, ErrShrink) {
 			t.Errorf("shrink: %v", err)
@@ -217,13 +217,13 @@ func TestGrowPreallocates(t *testing.T) {
 		t.Errorf("reserved: %+v, %v", info, err)
 	}
 	if err := Preallocate(path, 2*mib, 1<<60); !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EFBIG) {
-		t.Errorf("more than there is: %v", err)
+		t.Errorf("preallocating more than the free space: %v", err)
 	}
 	if free, err := FreeSpace(path); err != nil || free <= 0 {
 		t.Errorf("free: %d, %v", free, err)
 	}
 	if err := Sync(path + "x"); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("sync of no disk: %v", err)
+		t.Errorf("sync of a missing disk: %v", err)
 	}
 }
 

@@ -80,7 +80,7 @@ func TestReferencedFiles(t *testing.T) {
 		imageShell(t, dir, "H="+host+"; "+test.make)
 		image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 		if err != nil || !slices.Equal(image.Chain, []string{host + "/" + test.reads}) {
-			t.Errorf("%s, local: reads %q, %v", name, image.Chain, err)
+			t.Errorf("%s, local: the chain is %q, %v", name, image.Chain, err)
 			continue
 		}
 		if data, err := copyToRaw(t, image); !bytes.HasPrefix(data, []byte("PRIVATE")) {
@@ -165,7 +165,7 @@ func TestDescriptorCodePage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if data, err := copyToRaw(t, image); len(data) != 2*imageMib || !bytes.HasPrefix(data, []byte("PRIVATE")) || data[imageMib] != 'A' {
-		t.Errorf("the copy has %d bytes, or other data: %v", len(data), err)
+		t.Errorf("the copy has the wrong size (%d bytes) or content: %v", len(data), err)
 	}
 }
 

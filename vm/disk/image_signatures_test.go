@@ -38,7 +38,7 @@ func TestInspectRejectsNonImages(t *testing.T) {
 		}
 		created, err := filepath.Glob("disk.*")
 		if err != nil || len(created) != len(before)+1 {
-			t.Fatalf("%s made %v of %v, %v", command, created, before, err)
+			t.Fatalf("%s: the files are %v, previously %v, %v", command, created, before, err)
 		}
 		for _, file := range created {
 			if file == "disk.raw" {

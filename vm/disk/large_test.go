@@ -45,11 +45,11 @@ func TestExceedsMaxFileSize(t *testing.T) {
 	}
 	writeSizedFile(t, filepath.Join(dir, "disk"), []byte("x"), mib)
 	if err := (QEMUImg{}).Grow(t.Context(), filepath.Join(dir, "disk"), "raw", 2*tib, false); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("one that grows: %v", err)
+		t.Errorf("Grow: got %v, want ErrTooLarge", err)
 	}
 	for size, want := range map[int64]error{tib: nil, 2 * tib: ErrTooLarge} { // the check made before QEMU grows a disk
 		if err := CheckMaxFileSize(filepath.Join(dir, "disk"), size); !errors.Is(err, want) {
-			t.Errorf("of %d bytes: %v, want %v", size, err, want)
+			t.Errorf("size %d: %v, want %v", size, err, want)
 		}
 	}
 	assertOnlyFiles(t, dir, "disk")

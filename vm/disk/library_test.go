@@ -121,7 +121,7 @@ func TestFetchResumesAfterDisconnects(t *testing.T) {
 	e := l.mustFetch(t, url, "", image)
 	gets := s.gets("a.raw")
 	if len(gets) != 3 || gets[0] != "GET a.raw" || gets[1] == gets[2] || !strings.HasPrefix(gets[2], "GET a.raw bytes=") {
-		t.Errorf("asked for %q", gets)
+		t.Errorf("unexpected requests: %q", gets)
 	}
 	if want := fmt.Sprintf("sha256:%x", sha256.Sum256(image)); e.Checksum != want || e.Name != "a.raw" {
 		t.Errorf("%+v", e)
@@ -129,12 +129,12 @@ func TestFetchResumesAfterDisconnects(t *testing.T) {
 	l.mustFetch(t, url, "", image)
 	l.mustFetch(t, url, e.Checksum, image)
 	if gets := s.gets("a.raw"); len(gets) != 0 {
-		t.Errorf("what is here was asked for: %q", gets)
+		t.Errorf("a cached image was requested again: %q", gets)
 	}
 	s.Close()
 	l.mustFetch(t, url, "", image) // the server is down, so the cached copy is used
 	if list, err := l.List(); err != nil || len(list) != 1 || list[0].URL != url || list[0].Bytes != int64(len(image)) {
-		t.Errorf("kept are %+v, %v", list, err)
+		t.Errorf("the library lists %+v, %v", list, err)
 	}
 	if err := errors.Join(l.Remove(t.Context(), "a.raw")); err != nil || !errors.Is(l.Remove(t.Context(), "a.raw"), ErrImageNotFound) {
 		t.Errorf("removed: %v", err)
@@ -160,7 +160,7 @@ func TestFetchResumesAfterCancel(t *testing.T) {
 		}
 		(&ImageLibrary{Dir: dir}).mustFetch(t, url, "", image)
 		if gets := s.gets("a.raw"); len(gets) != 1 || !strings.Contains(gets[0], "bytes=") {
-			t.Errorf("changed %t: asked for %q", changes, gets)
+			t.Errorf("changed %t: unexpected requests: %q", changes, gets)
 		}
 	}
 }
@@ -171,15 +171,15 @@ func TestFetchValidatesChecksumAndURL(t *testing.T) {
 	s.files["a.raw"] = append(randomBytes(1<<20-1), 0)
 	wrong := s.files["a.raw"]
 	if _, err := l.Fetch(t.Context(), url, "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "checksum mismatch") {
-		t.Errorf("another file: %v", err)
+		t.Errorf("got %v, want a checksum mismatch", err)
 	}
 	if list, _ := l.List(); len(list) != 0 {
-		t.Errorf("kept are %+v", list)
+		t.Errorf("the library lists %+v, want nothing", list)
 	}
 	l.mustFetch(t, url, fmt.Sprintf("%x", sha256.Sum256(wrong)), wrong) // an explicit checksum overrides the published one
 	s.put("b.raw", image, false)
 	if e := l.mustFetch(t, s.URL+"/d/b.raw", "", image); e.Checksum != "" {
-		t.Errorf("nothing is published, and it was compared with %s", e.Checksum)
+		t.Errorf("no checksum is published, but the image was checked against %s", e.Checksum)
 	}
 	for from, want := range map[string]string{
 		s.URL + "/d/none": "404", s.URL + "/": "give the https address", "file:///etc/passwd": "give the https address",
@@ -190,7 +190,7 @@ func TestFetchValidatesChecksumAndURL(t *testing.T) {
 		}
 	}
 	if _, err := l.Fetch(t.Context(), url, "md5:00", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "write sha256:") {
-		t.Errorf("a checksum of another kind: %v", err)
+		t.Errorf("unsupported checksum type: %v", err)
 	}
 }
 
@@ -220,7 +220,7 @@ func TestFetchDecompresses(t *testing.T) {
 		}
 		broken := "broken." + name
 		if _, err := l.Fetch(t.Context(), s.put(broken, content[:len(content)-20], false), "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "unpack it") {
-			t.Errorf("%s, cut off: %v", name, err)
+			t.Errorf("%s, truncated: %v", name, err)
 		}
 	}
 }

@@ -26,7 +26,7 @@ UUID=6 /home ext4 defaults 0 2
 		"/web-disk0.raw":              "",
 	} {
 		if got := missingMount(path, fstab, mountinfo); got != want {
-			t.Errorf("%s lacks %q, want %q", path, got, want)
+			t.Errorf("%s: the missing mount is %q, want %q", path, got, want)
 		}
 	}
 	later := mountinfo + `31 22 8:3 / /srv/fast rw - xfs /dev/sdb rw
@@ -34,7 +34,7 @@ UUID=6 /home ext4 defaults 0 2
 `
 	for _, path := range []string{"/srv/fast/web-disk0.raw", "/srv/my disks/web-disk0.raw"} {
 		if got := missingMount(path, fstab, later); got != "" {
-			t.Errorf("%s lacks %q, which is mounted", path, got)
+			t.Errorf("%s: %q is reported missing although it is mounted", path, got)
 		}
 	}
 }

@@ -45,16 +45,16 @@ func TestServeNBD(t *testing.T) {
 	}
 	cancel()
 	if <-exited == nil {
-		t.Error("it was ended, and says that a client has left")
+		t.Error("the canceled server reported a clean client disconnect")
 	}
 	if exited, err = (QEMUImg{}).ServeNBD(t.Context(), filepath.Join(dir, "none"), "raw", socket, false); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-exited; err == nil || !strings.Contains(err.Error(), "No such file") {
-		t.Errorf("a disk that is not there: %v", err)
+		t.Errorf("missing disk: %v", err)
 	}
 	if _, err := (QEMUImg{Path: filepath.Join(dir, "qemu-img")}).ServeNBD(t.Context(), image, "qcow2", socket, false); err == nil {
-		t.Error("a program that is not there shows a disk")
+		t.Error("ServeNBD succeeded with a missing program")
 	}
 }
 
@@ -65,5 +65,5 @@ func waitForFile(t *testing.T, path string) {
 			return
 		}
 	}
-	t.Fatalf("there is no %s", path)
+	t.Fatalf("timed out waiting for %s", path)
 }

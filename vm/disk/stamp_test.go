@@ -12,7 +12,7 @@ import (
 func TestChangeStamp(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	if InodeChangeStamp(path) != "" {
-		t.Error("a file that is not there has a stamp")
+		t.Error("a missing file has a stamp")
 	}
 	if err := os.WriteFile(path, []byte("some"), 0o600); err != nil {
 		t.Fatal(err)
@@ -23,12 +23,12 @@ func TestChangeStamp(t *testing.T) {
 	later := time.Now().Add(minStampAge + time.Minute)
 	was, info := changeStampAt(path, later), stat(t, path)
 	if was == "" || was != changeStampAt(path, later) {
-		t.Errorf("the stamp of a file that nobody changes is %q, then %q", was, changeStampAt(path, later))
+		t.Errorf("the stamp of an unchanged file went from %q to %q", was, changeStampAt(path, later))
 	}
 	// Kernel timestamps are coarse, so retry until the clock has ticked.
 	for began := time.Now(); changeStampAt(path, later) == was; {
 		if time.Since(began) > minStampAge {
-			t.Fatal("a file that was written, and its time set back, has the stamp that it had")
+			t.Fatal("the stamp did not change after a write with the mtime restored")
 		}
 		if err := os.WriteFile(path, []byte("more"), 0o600); err != nil {
 			t.Fatal(err)

@@ -117,7 +117,7 @@ func TestGuardFreezesWithoutAgent(t *testing.T) {
 		_ = agent.Process.Signal(contSignal)
 		b.waitForTicks()
 		if s := b.status(); s.PID != pid {
-			t.Errorf("a thawed guest has another process: %d, was %d", s.PID, pid)
+			t.Errorf("the thawed guest has PID %d, was %d", s.PID, pid)
 		}
 	})
 }

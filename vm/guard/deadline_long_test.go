@@ -123,7 +123,7 @@ func (b *fixture) pageOut(agent int) error {
 		return err
 	}
 	agentHas, guardHas := memoryKB(b.TB, agent, "RssFile"), memoryKB(b.TB, guard, "VmRSS")
-	b.Logf("paged out: of the agent's program %d kB of %d left, of the guard %d of %d", agentHas, agentHad, guardHas, guardHad)
+	b.Logf("resident after page-out: the agent's program %d kB of %d, the guard %d of %d", agentHas, agentHad, guardHas, guardHad)
 	if agentHas > agentHad/2 {
 		b.Error("the agent was not paged out")
 	}

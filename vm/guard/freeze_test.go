@@ -73,7 +73,7 @@ func TestRenewRefusals(t *testing.T) {
 		t.Errorf("unknown revoke: %v", err)
 	}
 	if err := b.client.Claim(ctx, 8, Forever); !errors.Is(err, errNotStandby) {
-		t.Errorf("claim of a guest that is no standby: %v", err)
+		t.Errorf("claim of a guest that is not a standby: %v", err)
 	}
 	// Rejected renewals must not thaw a frozen guest.
 	b.expireIn(200 * time.Millisecond)
@@ -128,7 +128,7 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 			}
 			r := b.waitForExit()
 			if isAlive(pid) {
-				t.Error("QEMU is alive after its end was reported")
+				t.Error("QEMU is alive after its exit was reported")
 			}
 			if r.PID != pid || r.Reason != c.want || r.Signal != int(c.sig) || r.Code != -1 || r.Time.IsZero() {
 				t.Errorf("record %+v, want reason %s, signal %d", r, c.want, c.sig)
@@ -138,7 +138,7 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 			}
 			<-other.Done()
 			if _, ok := other.Exit(); !ok {
-				t.Error("the other client was not told")
+				t.Error("the other client was not notified of the exit")
 			}
 			if err := b.client.Renew(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
 				t.Errorf("renewal of a guest that is gone: %v", err)
@@ -149,7 +149,7 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 				t.Errorf("attach to a guest that is gone: %v", err)
 			}
 			if _, err := os.Stat(b.launch.Socket); err == nil {
-				t.Error("the socket was left")
+				t.Error("the socket was not removed")
 			}
 		})
 	}
@@ -178,7 +178,7 @@ func TestFrozenGuestDoesNotRunWhenKilled(t *testing.T) {
 			}
 			b.waitUntil("QEMU is gone", func() bool { return !isAlive(pid) })
 			if more := b.shared.ticks() - ticks; more != 0 {
-				t.Errorf("the frozen guest ticked %d times while it was ended", more)
+				t.Errorf("the frozen guest ticked %d times while being killed", more)
 			}
 		})
 	}
@@ -193,7 +193,7 @@ func TestQEMUDiesWithGuard(t *testing.T) {
 	}
 	b.waitUntil("QEMU is gone", func() bool { return !isAlive(s.PID) })
 	if r := b.waitForExit(); r.PID != -1 {
-		t.Errorf("there is a record of a guard that was killed: %+v", r)
+		t.Errorf("a killed guard left an exit record: %+v", r)
 	}
 	if _, err := Attach(t.Context(), b.launch.ConfigPath); !errors.Is(err, ErrGone) {
 		t.Errorf("attach: %v", err)

@@ -39,7 +39,7 @@ func TestProtectionAndFootprint(t *testing.T) {
 	of := procStatus(t, "/proc/"+strconv.Itoa(s.GuardPID)+"/status", "VmRSS|VmLck|RssAnon|Threads")
 	t.Logf("guard: %v", of)
 	if !s.MemoryLocked || !s.RealTime {
-		t.Errorf("the guard was not granted what it asks for; run the tests as root: %+v", s)
+		t.Errorf("the guard did not get locked memory and real-time priority; run the tests as root: %+v", s)
 	}
 	if of["VmLck"] == "0 kB" {
 		t.Error("the guard's memory is not locked")
@@ -83,7 +83,7 @@ func TestReleaseStartupMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if after := memoryKB(t, os.Getpid(), "RssFile"); after > before/2 {
-		t.Errorf("%d kB of the program are in memory, %d were before", after, before)
+		t.Errorf("%d kB of the program are resident, %d before", after, before)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestEveryThreadGetsSIGSTOP(t *testing.T) {
 		}
 	}
 	if sent < len(threads)/2 { // threads that handled the signal no longer have it pending
-		t.Errorf("the stop is pending for %d of %d threads", sent, len(threads))
+		t.Errorf("SIGSTOP is pending for only %d of %d threads", sent, len(threads))
 	}
 }
 

@@ -181,7 +181,7 @@ func (b *fixture) waitUntil(what string, ok func() bool) {
 	b.Helper()
 	for end := time.Now().Add(15 * time.Second); !ok(); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			b.Fatalf("never happened: %s", what)
+			b.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
@@ -218,7 +218,7 @@ func (b *fixture) waitForExit() ExitRecord {
 	select {
 	case <-b.client.Done():
 	case <-time.After(15 * time.Second):
-		b.Fatal("QEMU does not end")
+		b.Fatal("QEMU did not exit")
 	}
 	r, ok := b.client.Exit()
 	if !ok {

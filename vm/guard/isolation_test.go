@@ -45,10 +45,10 @@ func TestIsolation(t *testing.T) {
 				t.Errorf("record %+v", r)
 			}
 			if at := r.Time.Sub(time.Now().Add(time.Duration(deadline - BoottimeNS()))); at < -time.Millisecond {
-				t.Errorf("ended %v before the deadline", -at)
+				t.Errorf("QEMU was killed %v before the deadline", -at)
 			}
 			if err := b.client.Renew(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
-				t.Errorf("a renewal after the end: %v", err)
+				t.Errorf("renewal after QEMU exited: got %v, want ErrGone", err)
 			}
 		})
 	}
@@ -58,14 +58,14 @@ func TestIsolationRefused(t *testing.T) {
 	t.Parallel()
 	b := startFixture(t)
 	if err := b.client.SetIsolation(t.Context(), "thaw"); !errors.Is(err, errMalformed) {
-		t.Errorf("unknown word: %v", err)
+		t.Errorf("unknown isolation name: %v", err)
 	}
 	if _, err := b.client.call(t.Context(), verbIsolation, 2); !errors.Is(err, errMalformed) {
-		t.Errorf("unknown number: %v", err)
+		t.Errorf("unknown isolation number: %v", err)
 	}
 	l := b.launch
 	l.ID, l.Isolation = "x", "thaw"
 	if err := l.Validate(); err == nil {
-		t.Error("a launch with an unknown isolation is taken")
+		t.Error("a launch with an unknown isolation was accepted")
 	}
 }

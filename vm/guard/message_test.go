@@ -84,7 +84,7 @@ func TestStatusRoundTrip(t *testing.T) {
 		FreezeNS: Forever, Pause: math.MaxUint64, LastPause: math.MaxUint64,
 	}
 	if n := len(largest.append(appendOK(nil, math.MaxUint64))); n > maxMessage {
-		t.Errorf("a status can take %d bytes", n)
+		t.Errorf("a status can be %d bytes, more than maxMessage", n)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestGoldenFiles(t *testing.T) {
 	}
 	again, _ := json.MarshalIndent(l, "", "  ")
 	if strings.TrimSpace(string(data)) != string(again) {
-		t.Errorf("launch file changed its form:\n%s", again)
+		t.Errorf("the launch file format changed:\n%s", again)
 	}
 	r, err := readExitRecord("testdata/exit.json")
 	if err != nil {
@@ -145,7 +145,7 @@ func FuzzRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		r, err := decodeRequest(packet)
 		if err == nil && string(appendRequest(nil, r)) != string(packet) {
-			t.Errorf("%q has a second form: %+v", packet, r)
+			t.Errorf("%q does not round-trip: %+v", packet, r)
 		}
 		if err != nil && !errors.Is(err, errMalformed) && !errors.Is(err, errVersion) {
 			t.Errorf("%q: %v", packet, err)

@@ -32,7 +32,7 @@ func TestPauseEndedInTime(t *testing.T) {
 	_ = b.client.Close()
 	b.client = second
 	if s := b.status(); s.Resuming || s.Pause != 0 || b.shared.Conts.Load() != 0 {
-		t.Errorf("the guard touched a guest that was stopped on purpose: %+v", s)
+		t.Errorf("the guard interfered with a deliberately paused guest: %+v", s)
 	}
 }
 
@@ -47,7 +47,7 @@ func TestPauseAbortedByGuard(t *testing.T) {
 		stopGuest(t, b.launch.QMPSocket)
 		b.waitForTicks()
 		if s := b.status(); !s.PauseEnded {
-			t.Errorf("the guest runs, but its pause does not count as ended: %+v", s)
+			t.Errorf("the guest runs, but PauseEnded is not set: %+v", s)
 		}
 		// A QMP `stop` that arrives after the guard has aborted the pause must not leave the guest
 		// paused.
@@ -57,7 +57,7 @@ func TestPauseAbortedByGuard(t *testing.T) {
 			t.Errorf("ended %v, %v", aborted, err)
 		}
 		if aborted, err := b.client.EndPause(ctx, 1); !aborted || err != nil {
-			t.Errorf("asked again: ended %v, %v", aborted, err)
+			t.Errorf("repeated EndPause: aborted %v, %v", aborted, err)
 		}
 		if err := b.client.BeginPause(ctx, 2, time.Minute); err != nil {
 			t.Errorf("next pause: %v", err)
@@ -103,7 +103,7 @@ func TestHungMonitor(t *testing.T) {
 		t.Errorf("ended %v, %v", aborted, err)
 	}
 	if err := b.client.BeginPause(ctx, 2, time.Minute); !errors.Is(err, errPauseBusy) {
-		t.Errorf("pause while a cont is on its way: %v", err)
+		t.Errorf("pause while a cont is in flight: %v", err)
 	}
 	b.expireIn(200 * time.Millisecond)
 	b.waitStopped()
@@ -113,7 +113,7 @@ func TestHungMonitor(t *testing.T) {
 	b.waitForTicks()
 	b.waitUntil("settled", func() bool { return !b.status().Resuming })
 	if err := b.client.BeginPause(ctx, 2, time.Minute); err != nil {
-		t.Errorf("pause after it: %v", err)
+		t.Errorf("pause after the cont completed: %v", err)
 	}
 }
 
@@ -140,6 +140,6 @@ func TestIOErrorStopIsNotResumed(t *testing.T) {
 		t.Fatalf("ended %v, %v", aborted, err)
 	}
 	if n := b.shared.Conts.Load(); n != 0 {
-		t.Errorf("a guest with an I/O error was continued %d times", n)
+		t.Errorf("a guest with an I/O error was resumed %d times", n)
 	}
 }

@@ -73,13 +73,13 @@ func TestRealQEMU(t *testing.T) {
 		t.Error("QEMU does not run after the thaw")
 	}
 	if s := b.status(); s.PID != pid {
-		t.Error("another process")
+		t.Error("QEMU's PID changed")
 	}
 	if err := b.client.Terminate(t.Context(), 20*time.Second); err != nil {
 		t.Fatal(err)
 	}
 	if r := b.waitForExit(); r.Reason != ReasonTerminated || r.Code != 0 || r.Signal != 0 {
-		t.Errorf("QEMU did not end in order: %+v", r)
+		t.Errorf("QEMU did not exit cleanly: %+v", r)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 	}
 	time.Sleep(2 * qmpRecheckDelay)
 	if s := b.status(); !is("paused") || s.Resuming || s.LastPause != 0 || !s.Standby {
-		t.Errorf("it was touched: %+v", s)
+		t.Errorf("the guard interfered with the standby: %+v", s)
 	}
 	if err := b.client.Claim(t.Context(), 8, Forever); err != nil {
 		t.Fatal(err)

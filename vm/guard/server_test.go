@@ -36,7 +36,7 @@ func TestBrokenClientsDoNoHarm(t *testing.T) {
 	_, _ = future.Write([]byte("2 5 status"))
 	var buf [100]byte
 	if n, err := future.Read(buf[:]); err != nil || string(buf[:n]) != "1 5 error version" {
-		t.Errorf("answer to a later version: %q, %v", buf[:n], err)
+		t.Errorf("reply to a newer protocol version: %q, %v", buf[:n], err)
 	}
 	deaf := rawConn(t, b.launch.Socket) // never reads its replies
 	_ = deaf.SetWriteDeadline(time.Now().Add(5 * time.Second))
@@ -70,10 +70,10 @@ func TestLateCallKeepsConnection(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	if _, err := b.client.Status(overdueContext{ctx}); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrDetached) {
-		t.Errorf("sent too late: %v", err)
+		t.Errorf("call past its deadline: %v", err)
 	}
 	if _, err := b.client.Status(t.Context()); err != nil {
-		t.Errorf("after it: %v", err)
+		t.Errorf("call after the late one: %v", err)
 	}
 }
 

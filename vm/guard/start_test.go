@@ -106,7 +106,7 @@ func TestLimitsAndEnvironment(t *testing.T) {
 		t.Errorf("nice %d", 20-got)
 	}
 	if env, _ := os.ReadFile(dir + "/environ"); strings.Contains(string(env), "NOTIFY_SOCKET") {
-		t.Error("QEMU could speak for its service")
+		t.Error("QEMU inherited NOTIFY_SOCKET")
 	}
 	if info, err := os.Stat(b.launch.ConfigPath); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("configuration: %v, %v", info.Mode(), err)
@@ -234,7 +234,7 @@ func TestCanceledStartKillsQEMU(t *testing.T) {
 	}()
 	if c, err := Start(ctx, os.Args[0], b.launch, &b.launcher); err == nil {
 		b.clients = []*Client{c}
-		t.Fatal("it started")
+		t.Fatal("Start succeeded although it was canceled")
 	}
 	b.waitUntil("QEMU is gone", func() bool { return fileSize(b.launch.ExitPath) > 0 })
 	b.launcher.WaitForChildren()

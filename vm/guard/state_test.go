@@ -62,7 +62,7 @@ func TestClaim(t *testing.T) {
 			t.Errorf("%+v: %+v", c, l)
 		}
 		if err != nil && (l.epoch != 7 || l.deadline != Forever) {
-			t.Errorf("refused, but changed: %+v", l)
+			t.Errorf("a refused claim changed the lease: %+v", l)
 		}
 	}
 }

@@ -25,15 +25,15 @@ func TestKillUnresponsive(t *testing.T) {
 		t.Fatal(err)
 	}
 	if isAlive(status.PID) {
-		t.Error("QEMU runs on")
+		t.Error("QEMU is still running")
 	}
 	if _, err := Attach(t.Context(), b.launch.ConfigPath); !errors.Is(err, ErrGone) {
 		t.Errorf("attach afterwards: %v", err)
 	}
 	if err := KillUnresponsive(t.Context(), b.launch.ConfigPath); !errors.Is(err, ErrGone) {
-		t.Errorf("end it again: %v", err)
+		t.Errorf("second kill: got %v, want ErrGone", err)
 	}
 	if err := KillUnresponsive(t.Context(), b.launch.ConfigPath+".none"); !errors.Is(err, ErrNoGuard) {
-		t.Errorf("end what never was: %v", err)
+		t.Errorf("kill of a nonexistent guard: got %v, want ErrNoGuard", err)
 	}
 }

@@ -46,7 +46,7 @@ func TestAccelResultIsCached(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "accel.json")
 	s := currentAccelCacheKey(t.Context(), realQEMU, firmware)
 	if s.BootID == "" || s.Kernel == "" || len(s.Modules) == 0 || !strings.Contains(s.QEMU, "version") || s.Firmware == firmware {
-		t.Fatalf("the subject has gaps: %+v", s)
+		t.Fatalf("the cache key is incomplete: %+v", s)
 	}
 	verdict, fault := AccelResult{Accel: TCG, Reason: "first"}, error(nil)
 	var calls int
@@ -59,7 +59,7 @@ func TestAccelResultIsCached(t *testing.T) {
 		calls = 0
 		r, err := ask(s)
 		if !errors.Is(err, fault) || r.Reason != reason || calls != probes {
-			t.Errorf("%s: got %+v, %v after %d trials, want %q after %d", what, r, err, calls, reason, probes)
+			t.Errorf("%s: got %+v, %v after %d probes, want %q after %d", what, r, err, calls, reason, probes)
 		}
 	}
 	want("nothing known", s, "first", 1)
@@ -114,7 +114,7 @@ func TestAccelResultIsNotCached(t *testing.T) {
 			calls := 0
 			f, err := detectAccel(t.Context(), test.path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) { calls++; return test.result, test.err })
 			if r := f.LatestResult(); calls != 1 || !errors.Is(err, test.err) || r != test.result {
-				t.Errorf("%s: got %+v, %v after %d trials", test.name, r, err, calls)
+				t.Errorf("%s: got %+v, %v after %d probes", test.name, r, err, calls)
 			}
 		}
 		if left, _ := filepath.Glob(test.path + "*"); len(left) != 0 {
@@ -146,14 +146,14 @@ func TestDetectorRetriesUntilConclusive(t *testing.T) {
 			t.Errorf("after a second: got %+v", r)
 		}
 		if r := f.WaitForResult(t.Context(), time.Hour); r.Accel != KVM || r.Pending {
-			t.Errorf("after all: got %+v", r)
+			t.Errorf("final result: got %+v, want KVM", r)
 		}
 		if want := []time.Duration{quickProbeTimeout, 3 * quickProbeTimeout, 9 * quickProbeTimeout}; !slices.Equal(timeouts, want) {
-			t.Errorf("tried for %v, want %v", timeouts, want)
+			t.Errorf("the probe timeouts are %v, want %v", timeouts, want)
 		}
 		synctest.Wait()
 		if r, ok := readAccelCache(path, s); !ok || r.Accel != KVM {
-			t.Errorf("kept is %+v, %v", r, ok)
+			t.Errorf("the cached result is %+v, %v", r, ok)
 		}
 	})
 }
@@ -178,7 +178,7 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 			time.Sleep(time.Hour)
 			began := time.Now()
 			if r := f.WaitForResult(t.Context(), time.Minute); r.Accel != TCG || time.Since(began) > 0 {
-				t.Errorf("busy: %+v after %v", r, time.Since(began))
+				t.Errorf("KVM busy: %+v after %v", r, time.Since(began))
 			}
 			free.Store(true)
 			var r AccelResult
@@ -189,7 +189,7 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 				r = f.LatestResult()
 			}
 			if r.Accel != KVM {
-				t.Errorf("free, asked %v: %+v", asked, r)
+				t.Errorf("KVM available again, on demand %v: %+v", asked, r)
 			}
 			time.Sleep(11 * time.Minute) // let ProbeUntilConclusive finish
 		})
@@ -216,7 +216,7 @@ func TestWaitStopsBlockingAfterLongestProbe(t *testing.T) {
 		go f.ProbeUntilConclusive(ctx)
 		time.Sleep(time.Hour)
 		if n := probes.Load(); n < 8 || n > 12 {
-			t.Errorf("%d trials in an hour", n)
+			t.Errorf("%d probes in an hour, want 8 to 12", n)
 		}
 		asked := time.Now()
 		if r := f.WaitForResult(t.Context(), time.Minute); !r.Pending || time.Since(asked) > 0 {

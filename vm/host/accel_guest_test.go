@@ -27,9 +27,9 @@ func TestGuestEndsUnderTCG(t *testing.T) {
 		t.Fatal(err)
 	}
 	if fault := o.failureReason(testTimeout); fault != "" || !o.finished || o.chunks != 64 {
-		t.Errorf("got %+v, %q; want an end after 64 chunks", o, fault)
+		t.Errorf("got %+v, %q; want completion after 64 chunks", o, fault)
 	}
-	t.Logf("64 chunks in %v, CPU time in all %v", o.chunkTime, o.cpuTime)
+	t.Logf("64 chunks in %v, total CPU time %v", o.chunkTime, o.cpuTime)
 }
 
 // The test guest detects each missing machine feature at the expected stage.
@@ -80,6 +80,6 @@ func TestGuestMatchesSource(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(built, guestImage) {
-		t.Error("guest.bin is not what guest.S assembles to: build it anew as guest.S says")
+		t.Error("guest.bin does not match guest.S: rebuild it as described in guest.S")
 	}
 }

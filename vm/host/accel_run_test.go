@@ -114,7 +114,7 @@ func TestProbeResult(t *testing.T) {
 				t.Errorf("pending is %v: %+v", r.Pending, r)
 			}
 			if passing := test.end == "1"; r.Passing != passing {
-				t.Errorf("passing is %v: %+v", r.Passing, r)
+				t.Errorf("transient failure is %v: %+v", r.Passing, r)
 			}
 			for _, part := range test.reason {
 				if !strings.Contains(r.Reason, part) {
@@ -156,7 +156,7 @@ func assertProcessesExited(t *testing.T, pids string) {
 			t.Fatal(err)
 		}
 		if err := syscall.Kill(pid, 0); !errors.Is(err, syscall.ESRCH) {
-			t.Errorf("process %d is still there: %v", pid, err)
+			t.Errorf("process %d still exists: %v", pid, err)
 		}
 	}
 }

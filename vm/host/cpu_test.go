@@ -70,7 +70,7 @@ func TestWithHyperV(t *testing.T) {
 		t.Errorf("a peer that may not restore SynIC pages gets %q", got)
 	}
 	if got := known.AddHyperVFlags("Haswell,hv_relaxed=off"); got != "Haswell,hv_relaxed=off" {
-		t.Errorf("the user's choice became %q", got)
+		t.Errorf("the user's explicit flags were changed to %q", got)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestCheckCPUCompatibility(t *testing.T) {
 		}
 	}
 	if err := CheckCPUCompatibility(CPUID{Words: saved.Words}, saved); err != nil {
-		t.Errorf("74ae0454 sends no vendor: %v", err)
+		t.Errorf("a CPUID without a vendor, as release 74ae0454 sends, was refused: %v", err)
 	}
 }
 
@@ -121,6 +121,6 @@ func TestWithPhysBits(t *testing.T) {
 		}
 	}
 	if bits := PhysBits(); bits < 32 || bits > 57 {
-		t.Errorf("this host has %d bits", bits)
+		t.Errorf("this host reports %d physical address bits", bits)
 	}
 }

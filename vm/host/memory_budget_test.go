@@ -16,19 +16,19 @@ func TestMemoryBudget(t *testing.T) {
 	update := func(available int64, want string) {
 		t.Helper()
 		if victim, short := b.UpdateAndPickVictim(now, available, copies); victim.Guest != want || short != (want != "") {
-			t.Errorf("%d available: %q, short %t; want %q", available, victim.Guest, short, want)
+			t.Errorf("%d available: victim %q, low on memory %t; want %q", available, victim.Guest, short, want)
 		}
 	}
 	wantNewAllowance := func(guest string, want int64) {
 		t.Helper()
 		if got := b.BytesAllowed(guest, false, now); got != want {
-			t.Errorf("room for %s: %d, want %d", guest, got, want)
+			t.Errorf("bytes allowed for %s: %d, want %d", guest, got, want)
 		}
 	}
 	wantGrowAllowance := func(guest string, want int64) {
 		t.Helper()
 		if got := b.BytesAllowed(guest, true, now); got != want {
-			t.Errorf("room for %s, which has a copy: %d, want %d", guest, got, want)
+			t.Errorf("bytes allowed for %s, which has a copy: %d, want %d", guest, got, want)
 		}
 	}
 	update(5000, "")
@@ -62,12 +62,12 @@ func TestMemoryBudget(t *testing.T) {
 		now = now.Add(maxEvictionBackoff)
 	}
 	if duration := b.backoffs["large"].duration; duration != maxEvictionBackoff {
-		t.Errorf("it rests for %v at most", duration)
+		t.Errorf("the backoff is capped at %v, want maxEvictionBackoff", duration)
 	}
 	now = now.Add(evictionBackoffReset + time.Second)
 	update(5000, "")
 	if len(b.backoffs) != 0 {
-		t.Errorf("nothing is forgiven: %v", b.backoffs)
+		t.Errorf("the backoffs were not cleared: %v", b.backoffs)
 	}
 }
 

@@ -51,6 +51,6 @@ func TestFeatureNames(t *testing.T) {
 		}
 	}
 	if want := slices.Sorted(slices.Values(trackedFeatures())); !slices.Equal(slices.Sorted(slices.Values(all)), want) {
-		t.Errorf("the bits name %q, and the levels %q", all, want)
+		t.Errorf("the CPUID bits define the features %q, but the levels use %q", all, want)
 	}
 }

@@ -74,7 +74,7 @@ func TestBreakDetectorVerdicts(t *testing.T) {
 				j.observe(now, s)
 			}
 			if got := j.conns[testConn4.flow].verdict; got != test.want || j.resets != map[connVerdict]int{connBroken: 1}[got] {
-				t.Errorf("the verdict is %d, and %d were ended", got, j.resets)
+				t.Errorf("the verdict is %d, and %d connections were reset", got, j.resets)
 			}
 		})
 	}
@@ -94,7 +94,7 @@ func TestBrokenConnectionIsResetAtBothEnds(t *testing.T) {
 	for _, f := range sent {
 		s, ok := parseSegment(f.data, len(f.data), !f.toGuest)
 		if !ok || s.flow != testConn4.flow || s.macPair != testConn4.macPair {
-			t.Fatalf("%+v is no segment of the connection", s)
+			t.Fatalf("segment %+v does not belong to the connection", s)
 		}
 		got = append(got, s)
 	}
@@ -116,7 +116,7 @@ func TestIntactConnectionsAreNotReset(t *testing.T) {
 	for seed := range uint64(2000) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		if !simulateIntactConn(r) {
-			t.Fatalf("with seed %d a connection was ended that could go on", seed)
+			t.Fatalf("seed %d: an intact connection was reset", seed)
 		}
 	}
 }

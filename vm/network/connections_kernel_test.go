@@ -261,7 +261,7 @@ func (c *kernelConn) expectRead(to io.Reader, text string) {
 	c.t.Helper()
 	got := make([]byte, len(text))
 	if _, err := io.ReadFull(to, got); err != nil || string(got) != text {
-		c.t.Fatalf("heard %q, %v, instead of %q", got, err, text)
+		c.t.Fatalf("read %q, %v; want %q", got, err, text)
 	}
 }
 
@@ -311,7 +311,7 @@ func (w *ConnTracker) waitForConns(t *testing.T, number int) []byte {
 			return list
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("it knows %d connections, %v", len(open[1]), err)
+			t.Fatalf("timed out with %d tracked connections, %v", len(open[1]), err)
 		}
 	}
 }
@@ -370,7 +370,7 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 			var ended atomic.Int64
 			t.Cleanup(func() { // runs after the tracker has stopped
 				if n := ended.Load(); n < 3 {
-					t.Errorf("it is told that %d connections were ended", n)
+					t.Errorf("%d connection resets were reported, want at least 3", n)
 				}
 			})
 			resumed := time.Now()
@@ -379,24 +379,24 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 			for _, c := range []*kernelConn{answered, busy, asked} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
 				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {
-					t.Errorf("the client reads %v", err)
+					t.Errorf("the client's read returned %v, want a reset", err)
 				}
 				if _, err := c.guest.Read(make([]byte, 1)); !isReset(err) {
-					t.Errorf("the guest reads %v", err)
+					t.Errorf("the guest's read returned %v, want a reset", err)
 				}
-				t.Logf("at an end after %v", time.Since(resumed))
+				t.Logf("reset after %v", time.Since(resumed))
 			}
 			for _, c := range []*kernelConn{unknown, refused} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
 				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {
-					t.Errorf("a client that the guest has forgotten reads %v", err)
+					t.Errorf("the read of a client unknown to the guest returned %v, want a reset", err)
 				}
 			}
 			if took := time.Since(resumed); took > 3*time.Second { // allows for a busy machine
-				t.Errorf("it took %v", took)
+				t.Errorf("the resets took %v", took)
 			}
 			if _, err := closed.guest.Read(make([]byte, 1)); err != nil && !isReset(err) {
-				t.Errorf("the client has closed, and the guest reads %v", err)
+				t.Errorf("after the client closed, the guest's read returned %v", err)
 			}
 			for _, c := range []*kernelConn{idle, late} {
 				c.transfer(c.client, c.guest, "request")
@@ -453,14 +453,14 @@ func TestPacketSocketCapture(t *testing.T) {
 		for toGuest, from := range map[bool]*packetSocket{true: client, false: guest} {
 			send(from, k, toGuest)
 			if n := receive(everything, k, toGuest); n != bare+1 {
-				t.Errorf("of %d segments %d are heard", bare+1, n)
+				t.Errorf("sent %d segments, captured %d", bare+1, n)
 			}
 			if n := receive(selection, k, toGuest); k.tags == testConn4.tags && n > 8*bare/sampleRate {
-				t.Errorf("a selection has %d segments", n)
+				t.Errorf("the sampling socket captured %d segments", n)
 			}
 		}
 	}
 	if everything.hasDropped() || selection.hasDropped() {
-		t.Error("segments were missed")
+		t.Error("the capture dropped segments")
 	}
 }

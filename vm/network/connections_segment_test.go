@@ -25,7 +25,7 @@ func TestBuildSegmentRoundTrip(t *testing.T) {
 			}
 		}
 		if _, ok := parseSegment(buildUnreachable(k.flow, k.macPair, 1).data, 0, true); ok {
-			t.Error("a message of ICMP is taken for a segment")
+			t.Error("an ICMP message was parsed as a TCP segment")
 		}
 	}
 }
@@ -81,7 +81,7 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		if back, ok := parseSegment(buildSegment(s.flow, s.macPair, false, s.flags, s.seq, s.ack).data, 0, true); !ok || back.flow != s.flow || back.macPair != s.macPair {
-			t.Errorf("%+v cannot be answered", s)
+			t.Errorf("no valid reply can be built for %+v", s)
 		}
 	})
 }
@@ -95,18 +95,18 @@ func TestConnTable(t *testing.T) {
 	observe(testConn4, true, flagSYN|flagACK)
 	observe(testConn6, true, flagACK)
 	if got := table.list(); !reflect.DeepEqual(got, []connInfo{testConn6, testConn4}) {
-		t.Fatalf("open are %+v", got)
+		t.Fatalf("the open connections are %+v", got)
 	}
 	observe(testConn4, true, flagFIN|flagACK)
 	observe(testConn4, true, flagFIN|flagACK) // retransmitted
 	observe(testConn6, false, flagRST)
 	if got := table.list(); !reflect.DeepEqual(got, []connInfo{testConn4}) {
-		t.Errorf("half open is %+v", got)
+		t.Errorf("with a half-open connection the list is %+v", got)
 	}
 	observe(testConn4, false, flagFIN|flagACK)
 	observe(testConn4, true, flagFIN|flagACK) // the last ACK was lost
 	if got := table.list(); len(got) > 0 {
-		t.Errorf("closed is %+v", got)
+		t.Errorf("a closed connection is still listed: %+v", got)
 	}
 	for port := range uint16(maxTrackedConns + 1) {
 		k := testConn4
@@ -114,7 +114,7 @@ func TestConnTable(t *testing.T) {
 		observe(k, true, flagACK)
 	}
 	if got := table.list(); len(got) != maxTrackedConns || got[0].client.Port() != maxTrackedConns || got[maxTrackedConns-1].client.Port() != 1 {
-		t.Errorf("of too many %d are kept, from %v to %v", len(got), got[0].client, got[len(got)-1].client)
+		t.Errorf("the overfull table retains %d connections, from %v to %v", len(got), got[0].client, got[len(got)-1].client)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestConnListEncoding(t *testing.T) {
 	}
 	for cut := 1; cut < len(data); cut++ {
 		if got, err := decodeConns(data[:cut]); err == nil && len(got[0])+len(got[7]) > 2 {
-			t.Errorf("cut after %d bytes: %+v", cut, got)
+			t.Errorf("truncated after %d bytes: %+v", cut, got)
 		}
 	}
 	learned := newConnTable()

@@ -93,6 +93,6 @@ func TestBlockedBridges(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := BridgesBlockedByFirewall(); err != nil || len(got) > 0 {
-		t.Errorf("the firewall does not see it: %q, %v", got, err)
+		t.Errorf("bridges that bypass the firewall are reported as blocked: %q, %v", got, err)
 	}
 }

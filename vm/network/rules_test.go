@@ -92,6 +92,6 @@ func TestInvalidRules(t *testing.T) {
 		}
 	}
 	if (NICRules{VLAN: 20}).Validate(false) == nil {
-		t.Error("a card without a tap has a VLAN")
+		t.Error("a VLAN was accepted for a NIC without a tap")
 	}
 }

@@ -73,17 +73,17 @@ func TestReadyOnSpanningTree(t *testing.T) {
 		}
 	}
 	if receives("early") {
-		t.Error("the guest is kept what was sent before it came")
+		t.Error("the guest received a frame sent before its link was up")
 	}
 	if err := SetTapLinkState(tap, LinkUp); err != nil {
 		t.Fatal(err)
 	}
 	if !forwards() {
-		t.Error("the bridge waits again: ", ip(t, "-d link show dev "+tap))
+		t.Error("the bridge port stopped forwarding after link-up: ", ip(t, "-d link show dev "+tap))
 	}
 	for deadline := time.Now().Add(10 * time.Second); !receives("hello"); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatal("the guest hears nothing")
+			t.Fatal("the guest receives nothing")
 		}
 	}
 }

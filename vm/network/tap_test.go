@@ -88,7 +88,7 @@ func TestAttachAndRemove(t *testing.T) {
 		}
 	}
 	if _, err := netlink.LinkByName(tap); err == nil {
-		t.Error("the tap is still there")
+		t.Error("the tap was not removed")
 	}
 }
 
@@ -161,10 +161,10 @@ func testReattachTap(t *testing.T, link TapLinkState) {
 	before := mustLink(t, "br0").Attrs().HardwareAddr.String()
 	try("with a new bridge", true, nil)
 	if a := mustLink(t, tap).Attrs(); a.MasterIndex != mustLink(t, "br0").Attrs().Index || a.MTU != 1300 || (a.Flags&net.FlagUp != 0) != (link == LinkReady) || link == LinkReady && a.TxQLen != 0 {
-		t.Errorf("the tap: %+v", a)
+		t.Errorf("wrong tap attributes: %+v", a)
 	}
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != before {
-		t.Errorf("the bridge had %s, and took %s", before, now)
+		t.Errorf("the bridge's address changed from %s to %s", before, now)
 	}
 	if err := netlink.LinkSetMaster(mustLink(t, tap), mustLink(t, "br1")); err != nil {
 		t.Fatal(err)
@@ -175,7 +175,7 @@ func testReattachTap(t *testing.T, link TapLinkState) {
 	}
 	try("without a tap", false, nil)
 	if _, err := ReattachTap("eth0", "br0"); err == nil {
-		t.Error("moved an interface of somebody else")
+		t.Error("reattached an interface that is not a tap")
 	}
 }
 
@@ -192,7 +192,7 @@ func TestBridgeKeepsItsAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != before {
-		t.Errorf("the bridge had %s, and took %s", before, now)
+		t.Errorf("the bridge's address changed from %s to %s", before, now)
 	}
 }
 
@@ -221,17 +221,17 @@ func TestAttachFails(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if _, err := netlink.LinkByName(tap); err == nil {
-			t.Errorf("%s: the tap is left", name)
+			t.Errorf("%s: the tap was left behind", name)
 		}
 	}
 	if err := RemoveTap("br0"); err == nil {
-		t.Error("removed an interface of somebody else")
+		t.Error("removed an interface that is not a tap")
 	}
 	if SetTapLinkState("br0", LinkDown) == nil || SetTapLinkState(tap, LinkUp) == nil {
-		t.Error("set the link of an interface of somebody else, or of none")
+		t.Error("set the link state of a non-tap or missing interface")
 	}
 	if err := CheckTapExists("br0"); !errors.Is(err, errNoTap) {
-		t.Errorf("a bridge taken for a tap: %v", err)
+		t.Errorf("CheckTapExists of a bridge: got %v, want errNoTap", err)
 	}
 	if err := CheckTapExists("tap7"); !errors.Is(err, errNoTap) {
 		t.Errorf("a missing tap: %v", err)
@@ -268,9 +268,9 @@ func TestQEMUOpensTap(t *testing.T) {
 	}
 	_ = qemu.Wait()
 	if _, err := netlink.LinkByName(tap); err != nil {
-		t.Errorf("the tap went with QEMU: %v", err)
+		t.Errorf("the tap disappeared when QEMU exited: %v", err)
 	}
 	if err := AttachTap(tap, "br0", testMAC, 1); err != nil {
-		t.Errorf("attach of a tap that was left: %v", err)
+		t.Errorf("attach of a leftover tap: %v", err)
 	}
 }

@@ -37,7 +37,7 @@ func TestExactlyOneHostClaimsVIP(t *testing.T) {
 				}
 			}
 			if !a.held && !b.held {
-				t.Errorf("%v is %d rounds ahead: nobody has it", a.mac, ahead)
+				t.Errorf("%v is %d rounds ahead: no host holds the VIP", a.mac, ahead)
 			}
 		}
 	}
@@ -63,7 +63,7 @@ func TestStalledRoundsDoNotClaimVIP(t *testing.T) {
 	c := vipClaim{mac: lowMAC}
 	for range 2 * claimAfterRounds {
 		if c.step(probeResult{stalled: true}); c.held {
-			t.Fatal("a process that stood still takes the address")
+			t.Fatal("a stalled process claimed the VIP")
 		}
 	}
 }
@@ -71,6 +71,6 @@ func TestStalledRoundsDoNotClaimVIP(t *testing.T) {
 func TestVIPYieldsToOtherMachine(t *testing.T) {
 	c := vipClaim{mac: lowMAC, held: true}
 	if c.step(probeResult{holder: net.HardwareAddr{0xf0, 0, 0, 0, 0, 1}}); c.held {
-		t.Error("it keeps the address of another machine")
+		t.Error("the VIP was not released to another machine that holds it")
 	}
 }

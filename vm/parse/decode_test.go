@@ -105,7 +105,7 @@ func TestNormalizeText(t *testing.T) {
 	half := encodeUTF16(binary.LittleEndian, "\ufeffa: \U0001F600")
 	for _, data := range []string{"", "a", "\xff\xfe\x00", string(half[:len(half)-1]), string(half[:len(half)-2]), "\x1f\x8b\x08\x00\x00\x00"} {
 		if got := string(NormalizeText([]byte(data))); got != data {
-			t.Errorf("what is no text has changed: %q, it was %q", got, data)
+			t.Errorf("non-text input was changed to %q from %q", got, data)
 		}
 	}
 	var w whole

@@ -35,7 +35,7 @@ func FuzzDecodeIsBounded(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_ = UnmarshalUntrustedYAML(data, new(sample)) // must not panic
 		if err := DecodeYAML(data, new(sample), ErrorHints{}); err != nil && len(err.Error()) > 10_000 {
-			t.Errorf("an error of %d bytes", len(err.Error()))
+			t.Errorf("the error message is %d bytes long", len(err.Error()))
 		}
 	})
 }

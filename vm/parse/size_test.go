@@ -39,7 +39,7 @@ func TestSizeRoundTrip(t *testing.T) {
 	}
 	var s Size
 	if err := json.Unmarshal([]byte("1048576"), &s); err != nil || s != MiB {
-		t.Errorf("a JSON number is bytes: got %v, %v", s, err)
+		t.Errorf("a JSON number must be read as bytes: got %v, %v", s, err)
 	}
 }
 

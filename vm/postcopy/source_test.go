@@ -49,23 +49,23 @@ func TestPagesAreSentOnce(t *testing.T) {
 		t.Errorf("%d bytes for two pages and a zero one", n)
 	}
 	if n := size(func() error { return f.SendPages(2*PageSize, data) }); n != 0 {
-		t.Errorf("%d bytes for pages that are there", n)
+		t.Errorf("%d bytes for pages already sent", n)
 	}
 	if n := size(func() error { return f.SendPages(PageSize, data[:2*PageSize]) }); n != section+8+PageSize {
 		t.Errorf("%d bytes for one more page", n)
 	}
 	if !f.HasSent(4*PageSize) || f.HasSent(5*PageSize) {
-		t.Error("it does not know what it has sent")
+		t.Error("HasSent does not match the pages sent")
 	}
 	if n := size(f.Finish); n != section+1 {
-		t.Errorf("%d bytes for the end", n)
+		t.Errorf("%d bytes for Finish", n)
 	}
 	if n := size(func() error { return f.SendPages(8*PageSize, data) }); n != 0 {
-		t.Errorf("%d bytes after the end", n)
+		t.Errorf("%d bytes after Finish", n)
 	}
 	for _, offset := range []int64{1, -PageSize, 14 * PageSize} {
 		if f.SendPages(offset, data) == nil {
-			t.Errorf("memory at %d was taken", offset)
+			t.Errorf("SendPages accepted the invalid offset %d", offset)
 		}
 	}
 }

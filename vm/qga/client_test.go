@@ -188,12 +188,12 @@ func TestDialFailures(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := Dial(ctx, a.socket); !errors.Is(err, errTimeout) {
-		t.Errorf("an agent that is silent: %v", err)
+		t.Errorf("unresponsive agent: got %v, want errTimeout", err)
 	}
 	gone, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(20*time.Millisecond, cancel)
 	if _, err := Dial(gone, a.socket); !errors.Is(err, context.Canceled) {
-		t.Errorf("a caller that gives up: %v", err)
+		t.Errorf("canceled context: got %v, want context.Canceled", err)
 	}
 	if _, err := Dial(t.Context(), a.socket+"-not"); err == nil || errors.Is(err, errTimeout) {
 		t.Errorf("no socket: %v", err)
@@ -248,6 +248,6 @@ func TestConcurrentCommands(t *testing.T) {
 		got[ns] = true
 	}
 	if len(got) != 50 {
-		t.Errorf("%d of 50 answers reached who had asked", len(got))
+		t.Errorf("%d of 50 replies reached their caller", len(got))
 	}
 }

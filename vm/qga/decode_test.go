@@ -19,7 +19,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := newReader(bytes.NewReader(data))
 		if r.skipTo(77) == nil && !bytes.ContainsRune(data, '7') {
-			t.Fatal("in step with nothing")
+			t.Fatal("skipTo succeeded on input without the sync id")
 		}
 		for range 100 {
 			line, err := r.line()
@@ -32,9 +32,9 @@ func FuzzDecode(f *testing.F) {
 			var ns int64
 			var refused *Error
 			if err := decodeReply(line, &ns); err != nil && !errors.As(err, &refused) && !errors.Is(err, errProtocol) {
-				t.Fatalf("an error of no kind: %v", err)
+				t.Fatalf("unclassified error: %v", err)
 			} else if err == nil && !json.Valid(line) {
-				t.Fatalf("an answer that is no JSON: %q", line)
+				t.Fatalf("a reply with invalid JSON was accepted: %q", line)
 			}
 		}
 	})

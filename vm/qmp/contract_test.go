@@ -142,7 +142,7 @@ func TestDeadlines(t *testing.T) {
 		}
 		wantError(t, err, context.DeadlineExceeded)
 		if errors.Is(err, qmp.ErrNotSent) || !strings.Contains(err.Error(), "query-version") {
-			t.Errorf("error of the command QEMU has: %v", err)
+			t.Errorf("wrong error for a command that QEMU received: %v", err)
 		}
 		// The next command is never sent.
 		err = qmp.Cont(timeoutContext(t, 50*time.Millisecond), c)
@@ -158,7 +158,7 @@ func TestDeadlines(t *testing.T) {
 			s, err := qmp.QueryStatus(ctx, c)
 			check(t, err)
 			if s.Status != "prelaunch" {
-				t.Fatalf("status is %+v: a reply was mixed up, or a given up command was carried out", s)
+				t.Fatalf("status is %+v: a reply was mismatched, or an abandoned command was executed", s)
 			}
 		}
 	})

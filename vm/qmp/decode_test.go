@@ -24,7 +24,7 @@ func TestMessageTooLong(t *testing.T) {
 			}
 		}
 		if _, err := d.next(); err != io.EOF {
-			t.Fatalf("at the end: %v", err)
+			t.Fatalf("at the end of input: got %v, want EOF", err)
 		}
 		endless := io.MultiReader(strings.NewReader(whole), strings.NewReader(`{"return": "`+strings.Repeat("x", 20000)))
 		d = newDecoder(read(endless), 4096)

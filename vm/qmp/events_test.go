@@ -81,7 +81,7 @@ func TestUnreadSubscriber(t *testing.T) {
 				seen++
 			}
 			if dropped == 0 || seen == 0 {
-				t.Errorf("%d seen, %d dropped: the queue has no bound", seen, dropped)
+				t.Errorf("%d seen, %d dropped: the queue has no limit", seen, dropped)
 			}
 		})
 	}
@@ -131,7 +131,7 @@ func TestEventsAfterDisconnect(t *testing.T) {
 	}
 	late, cancelLate := c.Events()
 	if e, open := <-late; open {
-		t.Errorf("event after the end: %+v", e)
+		t.Errorf("event after the disconnect: %+v", e)
 	}
 	cancelLate()
 	check(t, c.Close())

@@ -107,7 +107,7 @@ func TestHangingCommandBlocksQueue(t *testing.T) {
 	close(free)
 	check(t, <-stopped)
 	if n := len(s.Calls("query-version")); n != 0 {
-		t.Errorf("%d commands that were given up were carried out", n)
+		t.Errorf("%d abandoned commands were executed", n)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestHugeReplyAndExactNumbers(t *testing.T) {
 	}
 	var wrong struct{ A string }
 	if err := c.Execute(ctx, "numbers", nil, &wrong); err == nil || errors.Is(err, qmp.ErrClosed) {
-		t.Errorf("a reply of another form: %v", err)
+		t.Errorf("reply of the wrong type: %v", err)
 	}
 	check(t, c.Execute(ctx, "numbers", nil, nil))
 	wantError(t, c.Execute(ctx, "numbers", make(chan int), nil), qmp.ErrNotSent)

@@ -37,7 +37,7 @@ func TestStateFileLeaksNothing(t *testing.T) {
 				first = bytes.Clone(state)
 			}
 			if i < saves/2 && !bytes.Equal(state, first) {
-				t.Fatalf("save %d of a machine that never ran has other %d bytes than the first (%d)", i, len(state), len(first))
+				t.Fatalf("save %d of a machine that never ran (%d bytes) differs from the first (%d)", i, len(state), len(first))
 			}
 			if len(state) < len(first)/2 || len(state) > len(first)*2 {
 				t.Fatalf("save %d has %d bytes, the first %d", i, len(state), len(first))
@@ -83,7 +83,7 @@ func TestRemoveStaleFDs(t *testing.T) {
 		removed, err := qmp.RemoveStaleFDSets(ctx, c)
 		check(t, err)
 		if now := q.files(); now != before+1 {
-			t.Errorf("%d files open with one foreign, %d before; %d removed", now, before, removed)
+			t.Errorf("%d files open with one unrelated fd, %d before; %d removed", now, before, removed)
 		}
 	})
 }

@@ -164,7 +164,7 @@ func waitFor(t *testing.T, what string, ready func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ready(); {
 		if time.Now().After(end) {
-			t.Fatalf("no %s in 20 s", what)
+			t.Fatalf("timed out after 20 s waiting for %s", what)
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
@@ -187,7 +187,7 @@ func wantError(t *testing.T, err error, targets ...error) {
 	t.Helper()
 	for _, target := range targets {
 		if !errors.Is(err, target) {
-			t.Fatalf("error is %v, want one that is %v", err, target)
+			t.Fatalf("error is %v, want it to wrap %v", err, target)
 		}
 	}
 }

@@ -67,7 +67,7 @@ func TestInjectLeavesNoTrace(t *testing.T) {
 		descriptors, _ := filepath.Glob(proc + "fd/*")
 		for _, path := range descriptors {
 			if target, _ := os.Readlink(path); strings.Contains(target, "[userfaultfd]") {
-				t.Errorf("the process has kept %s", target)
+				t.Errorf("the process still has %s open", target)
 			}
 		}
 		status, err := os.ReadFile(proc + "status")
@@ -116,7 +116,7 @@ func TestInjectDoesNotReap(t *testing.T) {
 		}
 		var exit *exec.ExitError
 		if err := e.Wait(); !errors.As(err, &exit) {
-			t.Fatalf("the parent does not learn how the process ended: %v", err)
+			t.Fatalf("the parent did not receive the exit status: %v", err)
 		}
 	}
 }

@@ -190,7 +190,7 @@ func TestOpenRejectsNonWatchdog(t *testing.T) {
 	}
 	for _, bad := range []string{path, path + "/none", os.DevNull} {
 		if d, err := OpenAndArm(bad); err == nil {
-			t.Errorf("%s is taken for a watchdog: %+v", bad, d)
+			t.Errorf("%s was accepted as a watchdog: %+v", bad, d)
 		}
 	}
 	if s := InspectDevice(path + "/none"); s != (DeviceInfo{MinTimeout: time.Second}) {

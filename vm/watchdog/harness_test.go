@@ -192,7 +192,7 @@ func (b *fixture) waitForExit() {
 			b.Error(err)
 		}
 	case <-time.After(10 * time.Second):
-		b.Error("the keeper does not end")
+		b.Error("the watchdog daemon did not exit")
 	}
 }
 
@@ -243,7 +243,7 @@ func (b *fixture) waitUntil(what string, done func() bool) {
 	b.Helper()
 	for end := time.Now().Add(10 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			b.Fatalf("never happened: %s", what)
+			b.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestShortestLease(t *testing.T) {
 			t.Errorf("%s resets %v late with its shortest lease", c.identity, time.Duration(late))
 		}
 		if timeout > time.Second && computeTiming(timeout, stop, c.lease-time.Millisecond).late == 0 {
-			t.Errorf("%s is in time with a lease below its shortest", c.identity)
+			t.Errorf("%s resets in time with a lease below its minimum", c.identity)
 		}
 	}
 }

@@ -104,7 +104,7 @@ func TestNeverFiresWhenFrozen(t *testing.T) {
 		now += step
 	}
 	if worst == 0 || worst > tm.timeout-second/10 {
-		t.Errorf("%v without food, of %v", time.Duration(worst), time.Duration(tm.timeout))
+		t.Errorf("the longest keepalive gap is %v, the timeout is %v", time.Duration(worst), time.Duration(tm.timeout))
 	}
 }
 

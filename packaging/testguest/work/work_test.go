@@ -46,7 +46,7 @@ func runSteps(t *testing.T, w *Worker, n int) {
 		w.Step(3, 5)
 	}
 	if w.Err() != nil {
-		t.Fatalf("broken without a cause: %v", w.Err())
+		t.Fatalf("the workload failed unexpectedly: %v", w.Err())
 	}
 }
 
@@ -156,18 +156,18 @@ func TestInconsistentStateIsDetected(t *testing.T) {
 				w.Step(3, 5)
 			}
 			if w.Err() == nil && name != "chain older" {
-				t.Fatal("not noticed")
+				t.Fatal("the inconsistency was not detected")
 			}
 			if name == "chain older" { // only the on-disk log reveals this
 				if _, err := ValidateLog(a.content); err == nil || !strings.Contains(err.Error(), "chain is broken") {
-					t.Fatalf("not noticed: %v", err)
+					t.Fatalf("the broken chain was not detected: %v", err)
 				}
 				return
 			}
 			reason, counter := w.Status().Reason, w.Status().Counter
 			w.Step(3, 5)
 			if s := w.Status(); !s.Broken || s.Reason != reason || s.Counter != counter+1 {
-				t.Errorf("must stay broken and count on: %+v", s)
+				t.Errorf("the workload must stay broken and continue counting: %+v", s)
 			}
 		})
 	}
@@ -213,7 +213,7 @@ func TestCorruptLogIsRejected(t *testing.T) {
 				t.Errorf("got %v, want an error with %q", err, test.wantErr)
 			}
 			if _, _, err := OpenRecordLog("disk", d, testSlots, PageAlignedBuffer(PageSize)); err == nil {
-				t.Error("a guest would boot from it")
+				t.Error("OpenRecordLog accepted the corrupt log")
 			}
 		})
 	}
@@ -290,7 +290,7 @@ func FuzzParseRecord(f *testing.F) {
 		_ = r.CheckConsistent()
 		again, err := parseRecord(r.AppendEncoded(nil))
 		if err != nil || again != r {
-			t.Fatalf("%+v came back as %+v, %v", r, again, err)
+			t.Fatalf("%+v round-tripped to %+v, %v", r, again, err)
 		}
 	})
 }
