@@ -66,13 +66,13 @@ func TestConvergence(t *testing.T) {
 	} {
 		verdict, rounds, c := test.guest.migrate(test.goal)
 		if verdict != test.verdict || rounds > test.rounds || (c.SlowdownFraction() > 0) != test.slowed || (c.AllowedDowntime() > test.goal.Downtime) != test.relaxed {
-			t.Errorf("%s: %s after %d rounds, slowed by %v, %v of %v allowed", test.name, verdict, rounds, c.SlowdownFraction(), c.ExpectedDowntime(), c.AllowedDowntime())
+			t.Errorf("%s: %s after %d rounds, throttled by %v, expected downtime %v, allowed %v", test.name, verdict, rounds, c.SlowdownFraction(), c.ExpectedDowntime(), c.AllowedDowntime())
 		}
 		if verdict == SwitchOver && c.ExpectedDowntime() > c.AllowedDowntime() {
-			t.Errorf("%s: stands still for %v, not %v", test.name, c.ExpectedDowntime(), c.AllowedDowntime())
+			t.Errorf("%s: the expected downtime is %v, want at most %v", test.name, c.ExpectedDowntime(), c.AllowedDowntime())
 		}
 		if link := float64(c.LinkRate()); link < 0.7*test.guest.link || link > 1.3*test.guest.link {
-			t.Errorf("%s: the link takes %.1f MB/s, measured are %.1f", test.name, test.guest.link/mb, link/mb)
+			t.Errorf("%s: the link rate is %.1f MB/s, but %.1f was measured", test.name, test.guest.link/mb, link/mb)
 		}
 		why := map[bool]string{true: "the link carries 11", false: "a fixed overhead of 3s to every round"}[test.slowed]
 		if verdict == GiveUp && !strings.Contains(c.GiveUpError().Error(), why) {

@@ -98,7 +98,7 @@ func TestRenamedHost(t *testing.T) {
 	config.Name = ""
 	a = runAgent(t, config)
 	if status, err := a.Status(t.Context()); err != nil || status.Node.Name != "a" {
-		t.Errorf("it is %q, %v", status.Node.Name, err)
+		t.Errorf("the node name is %q, want a: %v", status.Node.Name, err)
 	}
 }
 
@@ -120,7 +120,7 @@ func TestClonedHostsWithSameName(t *testing.T) {
 	b.stop()
 	b.config.Name = "c"
 	if err := startError(t, b.config); err.Code != api.Conflict {
-		t.Errorf("a member takes another name: %v", err)
+		t.Errorf("renaming a member: got %v, want a conflict", err)
 	}
 	b.config.Name = "b"
 	runAgent(t, b.config)

@@ -85,10 +85,10 @@ func runAgentWith(t *testing.T, config node.Config, start func(context.Context, 
 		select {
 		case err := <-done:
 			if err != nil {
-				t.Errorf("agent %s ended: %v", config.Name, err)
+				t.Errorf("agent %s exited: %v", config.Name, err)
 			}
 		case <-time.After(20 * time.Second):
-			t.Errorf("agent %s does not end", config.Name)
+			t.Errorf("agent %s did not exit", config.Name)
 		}
 	}
 	t.Cleanup(a.stop)
@@ -106,7 +106,7 @@ func startError(t *testing.T, config node.Config) *api.Error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	err := node.Run(ctx, config, func(*node.Node) { t.Error("an agent runs that must not"); cancel() })
+	err := node.Run(ctx, config, func(*node.Node) { t.Error("the agent started, want an error"); cancel() })
 	if err == nil {
 		return &api.Error{}
 	}
@@ -178,7 +178,7 @@ func eventually(t *testing.T, what string, test func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(15 * time.Second); !test(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -187,7 +187,7 @@ func eventually(t *testing.T, what string, test func() bool) {
 func wantError(t *testing.T, what string, err error, code api.Code, substr string) {
 	t.Helper()
 	if err == nil {
-		t.Errorf("%s: done, not refused as %s", what, code)
+		t.Errorf("%s: succeeded, want error code %s", what, code)
 		return
 	}
 	e := api.AsError(err)
@@ -195,7 +195,7 @@ func wantError(t *testing.T, what string, err error, code api.Code, substr strin
 		t.Errorf("%s: %s %q, hint %q; want %s and %q", what, e.Code, e.Message, e.Hint, code, substr)
 	}
 	if strings.Contains(e.Message, "goroutine ") || strings.Contains(e.Message, "0x") {
-		t.Errorf("%s: not for people: %q", what, e.Message)
+		t.Errorf("%s: the message exposes internals: %q", what, e.Message)
 	}
 }
 

@@ -27,7 +27,7 @@ func TestDelayedAlarms(t *testing.T) {
 	want := func(expected ...string) {
 		t.Helper()
 		if !slices.Equal(raised, expected) {
-			t.Errorf("told was %q, not %q", raised, expected)
+			t.Errorf("notified %q, want %q", raised, expected)
 		}
 		raised = nil
 	}
@@ -57,7 +57,7 @@ func TestDelayedAlarms(t *testing.T) {
 func TestIsInitialSync(t *testing.T) {
 	moved := statetest.StateFields{Phase: state.Synced, Record: records.Guest{Move: &records.Migration{}}}.State()
 	if !isInitialSync(moved) {
-		t.Error("the replica of a guest that is moved is made anew")
+		t.Error("the sync of a migrating guest does not count as an initial sync")
 	}
 	for _, test := range []struct {
 		phase  state.ReplicationPhase

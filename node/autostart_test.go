@@ -48,7 +48,7 @@ func TestAutostart(t *testing.T) {
 	restartAgent("boot-1")
 	time.Sleep(200 * time.Millisecond)
 	if names := wanted(); len(names) > 0 {
-		t.Errorf("a start of the agent starts %v", names)
+		t.Errorf("an agent restart started %v", names)
 	}
 	if _, err := a.Maintenance(t.Context(), true); err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func TestAutostart(t *testing.T) {
 	restartAgent("boot-2")
 	time.Sleep(200 * time.Millisecond)
 	if names := wanted(); len(names) > 0 {
-		t.Errorf("in maintenance start %v", names)
+		t.Errorf("autostart during maintenance started %v", names)
 	}
 	if _, err := a.Maintenance(t.Context(), false); err != nil {
 		t.Fatal(err)
@@ -66,7 +66,7 @@ func TestAutostart(t *testing.T) {
 		return err == nil && app.State == "running"
 	})
 	if names := wanted(); !slices.Equal(names, []string{"app", "db"}) {
-		t.Errorf("the start of the host starts %v", names)
+		t.Errorf("a host boot started %v, want app and db", names)
 	}
 	if db, err := a.VM(t.Context(), "db"); err != nil || db.State != "running" {
 		t.Errorf("app did not wait for db, which is %s, %v", db.State, err)
@@ -77,6 +77,6 @@ func TestAutostart(t *testing.T) {
 	restartAgent("boot-2")
 	time.Sleep(200 * time.Millisecond)
 	if names := wanted(); !slices.Equal(names, []string{"app"}) {
-		t.Errorf("wanted after the user has stopped db: %v", names)
+		t.Errorf("guests set to run after the user stopped db: %v", names)
 	}
 }

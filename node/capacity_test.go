@@ -42,7 +42,7 @@ func TestWouldNotFit(t *testing.T) {
 		return func() bool { return slices.Contains(n.alarmKinds(t), "would-not-fit") }
 	}
 	if raised(a)() || raised(b)() {
-		t.Errorf("what fits is alarmed of: %q, %q", a.alarmKinds(t), b.alarmKinds(t))
+		t.Errorf("alarms although the guests fit: %q, %q", a.alarmKinds(t), b.alarmKinds(t))
 	}
 	a.Force = true
 	if v, err := a.Change(ctx, "two", protect); err != nil || len(v.Warnings) == 0 {

@@ -32,7 +32,7 @@ func TestInvalidConfigFallsBack(t *testing.T) {
 	} {
 		w.write(t, text)
 		if err := node.CheckConfigFile(w.path, w.complete); text != "name: b\n" && (err == nil || !strings.Contains(err.Error(), wantText)) {
-			t.Errorf("%q: the check says %v", text, err)
+			t.Errorf("%q: the check returned %v", text, err)
 		}
 		a := w.run(t)
 		status, err := a.Status(t.Context())
@@ -50,6 +50,6 @@ func TestInvalidConfigFallsBack(t *testing.T) {
 	}
 	a := w.run(t)
 	if got := a.alarmKinds(t); len(got) != 0 || !slices.Contains(a.eventKinds(t), "configuration-over") {
-		t.Errorf("alarms %q after the file was mended", got)
+		t.Errorf("alarms %q after the file was fixed", got)
 	}
 }

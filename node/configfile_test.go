@@ -51,7 +51,7 @@ func TestInvalidConfigWithoutFallback(t *testing.T) {
 	refused := func(text, wantText string) {
 		t.Helper()
 		w.write(t, text)
-		err := node.RunWithConfigFile(t.Context(), w.path, w.complete, func(*node.Node) { t.Errorf("%q: an agent runs", text) })
+		err := node.RunWithConfigFile(t.Context(), w.path, w.complete, func(*node.Node) { t.Errorf("%q: the agent started", text) })
 		wantError(t, text, err, api.Usage, wantText)
 	}
 	refused("nmae: a\n", "line 1")

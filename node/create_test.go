@@ -132,12 +132,12 @@ func TestCreateFromJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left := a.files(t); len(left) != 0 {
-		t.Errorf("a removed guest leaves %v", left)
+		t.Errorf("the removed guest left %v", left)
 	}
 	wantError(t, "a removed guest", errOf(a.VM(t.Context(), "web")), api.NotFound, "vm ls")
 	made, err := a.Create(t.Context(), fmt.Appendf(nil, "{name: web, memory: 64M, uuid: %s}", v.UUID))
 	if err != nil || made.UUID != v.UUID || len(made.Warnings) > 0 || made.Epoch <= v.Epoch {
-		t.Errorf("made again by its spec: %+v, %v", made, err)
+		t.Errorf("recreated from its spec: %+v, %v", made, err)
 	}
 	wantError(t, "another with its UUID", errOf(a.Create(t.Context(), fmt.Appendf(nil, "{name: db, memory: 64M, uuid: %s}", made.UUID))), api.Conflict, "Leave out the `uuid`")
 }
@@ -169,7 +169,7 @@ func TestNamesAreUniqueInCluster(t *testing.T) {
 		})
 	}
 	if _, err := b.Create(ctx, []byte("{name: web, memory: 64M}")); err != nil {
-		t.Errorf("the name of a removed guest: %v", err)
+		t.Errorf("reusing the name of a removed guest: %v", err)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestConcurrentCreateWithSameName(t *testing.T) {
 		wantError(t, "a second one", err, api.Conflict, "web")
 	}
 	if done != 1 {
-		t.Errorf("%d guests got the name", done)
+		t.Errorf("%d guests were created with the same name", done)
 	}
 }
 
@@ -219,7 +219,7 @@ func TestDiskExceedsMaxFileSize(t *testing.T) {
 	wantError(t, "a disk that no file can be", err, api.Usage, "cannot hold so large a file")
 	wantError(t, "a disk that no file can be", err, api.Usage, "XFS")
 	if after := a.files(t); !slices.Equal(before, after) {
-		t.Errorf("left are %q", after)
+		t.Errorf("leftover files: %q", after)
 	}
 }
 

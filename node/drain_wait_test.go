@@ -31,6 +31,6 @@ func TestPollMigratedGuests(t *testing.T) {
 	defer cancel()
 	got := pollMigratedGuests(ctx, []string{"web", "off", "slow"}, ask)
 	if want := map[string]string{"off": api.MovedStopped, "slow": api.MovedStarting}; !maps.Equal(got, want) || asked["web"] != 3 {
-		t.Errorf("%v after %v, want %v", got, asked, want)
+		t.Errorf("got %v after the polls %v, want %v", got, asked, want)
 	}
 }

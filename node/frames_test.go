@@ -52,7 +52,7 @@ func TestBadFramesFromUnauthenticatedClient(t *testing.T) {
 		wantHangup(t, what, conn, frame)
 	}
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
-		t.Errorf("after all that a peer cannot join: %v", err)
+		t.Errorf("a peer cannot join after the bad frames: %v", err)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestBadFramesFromMember(t *testing.T) {
 		}
 	}
 	if again, err := a.VM(ctx, "web"); err != nil || again.UUID != v.UUID || again.Owner != "a" || again.Epoch != v.Epoch {
-		t.Errorf("after all that: %+v, %v", again, err)
+		t.Errorf("after the bad frames: %+v, %v", again, err)
 	}
 }
 
@@ -116,7 +116,7 @@ func wantHangup(t *testing.T, what string, conn *tls.Conn, frame []byte) {
 	_ = conn.CloseWrite() // the agent may have closed already
 	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("a frame %s: the agent keeps the connection", what)
+		t.Errorf("a frame %s: the agent did not close the connection", what)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestBadFramesInJoinReply(t *testing.T) {
 		}
 	}
 	if _, err := a.Init(t.Context(), "shop"); err != nil {
-		t.Errorf("after all that no cluster can be made: %v", err)
+		t.Errorf("cannot create a cluster after the bad frames: %v", err)
 	}
 }
 

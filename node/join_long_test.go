@@ -47,10 +47,10 @@ func TestJoinRefused(t *testing.T) {
 	wantError(t, "a node of the same name", errOf(same.Join(ctx, a.addr, good)), api.Conflict, "--name")
 	joined, err := b.Join(ctx, a.addr, good)
 	if err != nil {
-		t.Fatalf("after all the refusals the token is good: %v", err)
+		t.Fatalf("joining with the valid token after the refusals: %v", err)
 	}
 	if them := joined.Members[0]; !them.Reachable || them.SeenAgo == nil || them.Fits == nil {
-		t.Errorf("who has just joined sees its peer as %+v", them)
+		t.Errorf("the joined node sees its peer as %+v", them)
 	}
 	third := startAgent(t, "c")
 	wantError(t, "a used token, a third node", errOf(third.Join(ctx, a.addr, good)), api.Conflict, "already has two nodes")
@@ -83,7 +83,7 @@ func TestForeignNodeIsNotPeer(t *testing.T) {
 		return err == nil && events != ""
 	})
 	if cluster, err := a.Cluster(t.Context()); err != nil || cluster.Members[1].Reachable {
-		t.Errorf("a stranger is taken for the peer: %+v, %v", cluster, err)
+		t.Errorf("an unknown node was accepted as the peer: %+v, %v", cluster, err)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestReplacedHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	if joined.Mode != "bias" || joined.Bias != "a" {
-		t.Errorf("who has just joined is told of the third vote %q %q", joined.Mode, joined.Bias)
+		t.Errorf("the joined node reports tiebreaker mode %q and bias %q", joined.Mode, joined.Bias)
 	}
 	createAndWaitForOwner("new")
 }

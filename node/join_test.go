@@ -50,7 +50,7 @@ func TestUsedAndForeignTokens(t *testing.T) {
 	}
 	wantError(t, "a used token", errOf(b.Join(ctx, a.addr, token)), api.Unsafe, "used already, by b")
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
-		t.Errorf("a node that comes back: %v", err)
+		t.Errorf("a rejoining node: %v", err)
 	}
 	witnessToken := "vmctl-g6FrpHdpdG5lc3M" // a witness token, and a truncated one
 	wantError(t, "a token of the wrong kind", errOf(startAgent(t, "c").Join(ctx, a.addr, witnessToken)), api.Usage, "token")
@@ -74,7 +74,7 @@ func TestStartRefused(t *testing.T) {
 	second.Listen = a.addr
 	wantError(t, "a second agent on an address", startError(t, second), api.Conflict, "--listen")
 	if _, err := a.Status(t.Context()); err != nil {
-		t.Errorf("the first agent after all that: %v", err)
+		t.Errorf("the first agent after the refused starts: %v", err)
 	}
 
 	if _, err := a.Init(t.Context(), "shop"); err != nil { // only a cluster member refuses a change of its name

@@ -29,7 +29,7 @@ func TestDuplicateMACIsRefused(t *testing.T) {
 	b.Force = true
 	v, err := b.Change(ctx, "copy", change)
 	if err != nil || len(v.Warnings) != 1 {
-		t.Fatalf("by force: %q, %v", v.Warnings, err)
+		t.Fatalf("with force: %q, %v", v.Warnings, err)
 	}
 	b.Force = false
 	if v, err := b.Change(ctx, "copy", []byte("memory: 32M")); err != nil || len(v.Warnings) > 0 {

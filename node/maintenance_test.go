@@ -50,7 +50,7 @@ func TestMaintenanceDuringResync(t *testing.T) {
 		t.Fatal(err)
 	}
 	if now, err := a.VM(t.Context(), "web"); err != nil || now.Replica != nil && now.Replica.State == "synced" {
-		t.Fatalf("its replica is complete already: %+v, %v", now.Replica, err)
+		t.Fatalf("the replica is already in sync: %+v, %v", now.Replica, err)
 	}
 	report, err := a.Maintenance(t.Context(), true)
 	if err != nil || len(report.Moved) != 1 {
@@ -137,6 +137,6 @@ func TestMaintenanceLiveMigrates(t *testing.T) {
 	// The guest named "plain" is protected only for its migration, so it must not raise an
 	// "unprotected" alarm.
 	if kinds := slices.Concat(a.guestEventKinds(t, "plain"), b.guestEventKinds(t, "plain")); slices.Contains(kinds, "unprotected") || !slices.Contains(kinds, "guest-migrated") {
-		t.Errorf("of the move of an unprotected guest is told: %v", kinds)
+		t.Errorf("events for the migration of an unprotected guest: %v", kinds)
 	}
 }

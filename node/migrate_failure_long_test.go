@@ -40,7 +40,7 @@ func (a *agent) startSlowMigration(t *testing.T) (v api.VM, moved <-chan error) 
 	select {
 	case <-copied:
 	case err := <-ended:
-		t.Fatalf("moved before it was copied: %v", err)
+		t.Fatalf("the migration ended before any copy progress: %v", err)
 	}
 	return v, ended
 }
@@ -87,7 +87,7 @@ func TestChangeMigratedGuestThatFailsToStart(t *testing.T) {
 	a.stop()
 	disks, err := filepath.Glob(filepath.Join(a.diskDir(v.UUID), "*"))
 	if err != nil || len(disks) != 1 {
-		t.Fatalf("its disks are %v, %v", disks, err)
+		t.Fatalf("the guest's disks are %v, %v", disks, err)
 	}
 	if err := os.WriteFile(disks[0], []byte("no image"), 0o600); err != nil {
 		t.Fatal(err)
@@ -150,10 +150,10 @@ func TestReplicaStaysInRelocatedDirectory(t *testing.T) {
 		return err == nil && now.Replica != nil && now.Replica.State == "synced"
 	})
 	if has, err := filepath.Glob(filepath.Join(dir, "web-[qr].raw.undo")); err != nil || len(has) != 2 {
-		t.Errorf("the replica is not in the directory, there are %v, %v", has, err)
+		t.Errorf("the replica is not in the relocation directory, which has %v, %v", has, err)
 	}
 	if has, _ := filepath.Glob(filepath.Join(b.diskDir(v.UUID), "*.raw")); len(has) != 0 {
-		t.Errorf("it is in %v", has)
+		t.Errorf("the replica is in the default directory: %v", has)
 	}
 }
 
@@ -168,7 +168,7 @@ func TestKillDuringMigration(t *testing.T) {
 	}
 	wantError(t, "a move of a guest that is stopped", <-moved, api.Failed, "it stays on node a: it has stopped")
 	if now, err := a.Act(t.Context(), "web", api.Start, 0); err != nil || now.State != string(vm.StateRunning) || now.Protection.Level != vm.ProtectNone {
-		t.Errorf("started again it is %s, protected by %s, %v", now.State, now.Protection.Level, err)
+		t.Errorf("after the restart the guest is %s with protection %s, %v", now.State, now.Protection.Level, err)
 	}
 	b.wantNoDisks(t, v)
 }

@@ -45,10 +45,10 @@ func (a *agent) wantDisks(t *testing.T, v api.VM, image string) {
 			t.Fatal(err)
 		}
 		if info.ActualSize > 4<<20 {
-			t.Errorf("%s takes %d bytes on %s, 2 MiB of it are data", path, info.ActualSize, a.config.Name)
+			t.Errorf("%s uses %d bytes on %s for 2 MiB of data", path, info.ActualSize, a.config.Name)
 		}
 		if got := diskContent(t, path, info.Format); !bytes.Equal(got, want) {
-			t.Errorf("%s on %s differs from what it was", path, a.config.Name)
+			t.Errorf("%s on %s differs from the original", path, a.config.Name)
 		}
 	}
 }
@@ -114,7 +114,7 @@ func TestOfflineMigration(t *testing.T) {
 	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil { // the replica is outdated, but node a's disks need only be compared, not sent in full
 		t.Fatal(err)
 	}
-	t.Logf("back in %v", time.Since(began))
+	t.Logf("migrated back in %v", time.Since(began))
 	a.wantDisks(t, v, image)
 	b.wantDisksRetained(t, v)
 	if kinds := strings.Join(a.eventKinds(t), " "); strings.Contains(kinds, "guest-started") || strings.Contains(kinds, "disks-kept") {
@@ -126,7 +126,7 @@ func TestOfflineMigration(t *testing.T) {
 func (a *agent) wantDisksRetained(t *testing.T, v api.VM) {
 	t.Helper()
 	if left, err := os.ReadDir(a.diskDir(v.UUID)); err != nil || len(left) < 2 {
-		t.Errorf("%s has left %v of a protected guest, %v", a.config.Name, left, err)
+		t.Errorf("%s retained only %v of a protected guest, %v", a.config.Name, left, err)
 	}
 }
 
@@ -156,7 +156,7 @@ func TestOfflineMigrationInProgress(t *testing.T) {
 	select {
 	case <-copied:
 	case err := <-moved:
-		t.Fatalf("moved before it was copied: %v", err)
+		t.Fatalf("the migration ended before any copy progress: %v", err)
 	}
 	wantError(t, "start", errOf(a.Act(ctx, "web", api.Start, 0)), api.Conflict, "it is being migrated to the other node")
 	wantError(t, "resize", errOf(a.ResizeDisk(ctx, "web", "r", "+1M")), api.Conflict, "being migrated")
@@ -165,7 +165,7 @@ func TestOfflineMigrationInProgress(t *testing.T) {
 	wantError(t, "a second move", errOf(a.migrate(ctx, "web", api.MigrationOptions{})), api.Conflict, "already being migrated")
 	cancel()
 	if err := <-moved; err == nil {
-		t.Error("it was moved although that was broken off")
+		t.Error("the migration succeeded although it was cancelled")
 	}
 	eventually(t, "it to have all it had", func() bool {
 		return errOf(a.Change(ctx, "web", []byte("{protection: {level: none, resync_rate: 0}}"))) == nil
@@ -174,7 +174,7 @@ func TestOfflineMigrationInProgress(t *testing.T) {
 	_, err := a.migrate(ctx, "web", api.MigrationOptions{TimeoutSeconds: 0.05})
 	wantError(t, "a move without time", err, api.Failed, "it stays on node a")
 	if kinds := a.guestEventKinds(t, "web"); count(kinds, "migration-failed") != 2 {
-		t.Errorf("one move was cancelled and one timed out: %v", kinds)
+		t.Errorf("want two migration-failed events (one cancelled, one timed out), got %v", kinds)
 	}
 	a.wantDisks(t, v, image)
 	b.wantNoDisks(t, v)

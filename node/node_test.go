@@ -59,7 +59,7 @@ func TestFailedStartIsReported(t *testing.T) {
 		t.Errorf("after a failed start: %+v, %v", v, err)
 	}
 	if got := a.alarmKinds(t); len(got) != 0 || !slices.Contains(a.eventKinds(t), "guest-failed-over") {
-		t.Errorf("it is not to run any more, and these are raised: %q", got)
+		t.Errorf("the guest is set to stopped, and the active alarms are %q", got)
 	}
 	if err := a.Remove(ctx, "web", false); err != nil {
 		t.Error(err)
@@ -80,7 +80,7 @@ func TestAddAndRemoveWitness(t *testing.T) {
 	case addr = <-ready:
 	case err := <-done:
 		cancel()
-		t.Fatal("the witness ended: ", err)
+		t.Fatal("the witness exited: ", err)
 	}
 	defer func() {
 		cancel()

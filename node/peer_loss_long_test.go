@@ -39,7 +39,7 @@ func TestUnreachablePeer(t *testing.T) {
 	})
 	v, err := a.VM(ctx, "theirs")
 	if err != nil || v.State != "unknown" || v.Owner != "b" || v.Node != "a" {
-		t.Errorf("the guest of a peer that is gone: %+v, %v", v, err)
+		t.Errorf("the guest of an unreachable peer: %+v, %v", v, err)
 	}
 	if vms, err := a.VMs(ctx); err != nil || len(vms) != 3 {
 		t.Errorf("%d guests, %v", len(vms), err)
@@ -107,10 +107,10 @@ func TestLeave(t *testing.T) {
 	eventually(t, "b to leave", func() bool { err := b.Leave(ctx); t.Log(err); return err == nil })
 	waitForGuests(b, "theirs of b")
 	if _, err := os.Stat(left); err != nil || !slices.Contains(b.eventKinds(t), "guest-left") {
-		t.Errorf("what was here of the other's guest: %v, %q", err, b.eventKinds(t))
+		t.Errorf("the local files of the former peer's guest: %v, %q", err, b.eventKinds(t))
 	}
 	if list, err := b.Unregistered(ctx); err != nil || len(list) != 1 || !list[0].Left {
-		t.Errorf("who looks for guests here finds %+v, %v", list, err)
+		t.Errorf("the unregistered guests are %+v, %v", list, err)
 	}
 	wantError(t, "a second leave", b.Leave(ctx), api.Conflict, "not in a cluster")
 	b.stop()
@@ -120,12 +120,12 @@ func TestLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
-		t.Fatalf("a node that comes back: %v", err)
+		t.Fatalf("a rejoining node: %v", err)
 	}
 	waitForGuests(b, "theirs of b", "web of a")
 	for _, n := range []*agent{a, b} {
 		if accounts, err := (api.Gate{Client: n.Client}).Accounts(ctx); err != nil || len(accounts) > 0 {
-			t.Errorf("%s has the accounts of a node that has joined: %v, %v", n.config.Name, accounts, err)
+			t.Errorf("%s has the accounts of the joining node: %v, %v", n.config.Name, accounts, err)
 		}
 	}
 
@@ -135,14 +135,14 @@ func TestLeave(t *testing.T) {
 		return err == nil && !cluster.Members[1].Reachable
 	})
 	if err := a.Leave(ctx); err != nil {
-		t.Fatalf("a leave when the peer is lost: %v", err)
+		t.Fatalf("leaving with the peer unreachable: %v", err)
 	}
 	waitForGuests(a, "web of a")
 	if !slices.Contains(a.eventKinds(t), "peer-lost-over") {
-		t.Errorf("the alarm that the peer is silent stands: %q", a.eventKinds(t))
+		t.Errorf("the alarm for the unreachable peer is still active: %q", a.eventKinds(t))
 	}
 	if v, err := a.Act(ctx, "web", api.Start, 0); err != nil || v.State != "running" {
-		t.Errorf("a start alone: %+v, %v", v, err)
+		t.Errorf("starting a guest without a peer: %+v, %v", v, err)
 	}
 	if err := a.Remove(ctx, "web", true); err != nil {
 		t.Error(err)

@@ -60,7 +60,7 @@ func TestQuorumModes(t *testing.T) {
 	waitForPeers(t, a, b)
 	cluster, err := a.SetMode(ctx, api.ModeChange{Mode: "fence", DelaySeconds: 3})
 	if err != nil || cluster.Mode != "fence" || cluster.FenceDelaySeconds != 3 {
-		t.Errorf("the mode fence: %+v, %v", cluster, err)
+		t.Errorf("fence mode: %+v, %v", cluster, err)
 	}
 	eventually(t, "the other node to have it too", func() bool {
 		cluster, err := b.Cluster(ctx)

@@ -56,7 +56,7 @@ func TestRAMDirInUse(t *testing.T) {
 			}
 		}
 		if err := checkRAMDir(dir, slog.New(slog.DiscardHandler)); (err == nil) != used {
-			t.Errorf("with a guest's memory in it %t: %v", used, err)
+			t.Errorf("directory holds guest memory: %t, got %v", used, err)
 		}
 	}
 }

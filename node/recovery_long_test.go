@@ -46,7 +46,7 @@ func TestRecoveryGivesUpAfterAttempts(t *testing.T) {
 	}
 	eventually(t, "the guest to be given up", givenUp)
 	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || v.State != "stopped" {
-		t.Errorf("given up: %+v, %v", v, err)
+		t.Errorf("after recovery gave up: %+v, %v", v, err)
 	}
 	if kinds := a.guestEventKinds(t, "web"); !slices.Contains(kinds, "recovery-retry") || kinds[len(kinds)-1] != "recovery-failed" {
 		t.Errorf("events %v", kinds)
@@ -64,7 +64,7 @@ func TestRecoveryGivesUpAfterAttempts(t *testing.T) {
 		t.Errorf("a start by the user: %+v, %v", v, err)
 	}
 	if status, err := a.Status(ctx); err != nil || slices.ContainsFunc(status.Node.Alarms, func(x api.Alarm) bool { return x.Kind == "recovery-failed" }) {
-		t.Errorf("the alarm stays: %+v, %v", status.Node.Alarms, err)
+		t.Errorf("the alarm is still active: %+v, %v", status.Node.Alarms, err)
 	}
 	if _, err := a.Act(ctx, "web", api.Kill, time.Second); err != nil {
 		t.Error(err)
@@ -93,7 +93,7 @@ func TestRecoveryWaitsForMissingDisk(t *testing.T) {
 	a = runAgent(t, a.config)
 	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarmKinds(t), "guest-failed") })
 	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // the guest has a single start attempt, which must not be used up
-		t.Errorf("it does not wait: %+v, %v", v, err)
+		t.Errorf("recovery does not wait for the disk: %+v, %v", v, err)
 	}
 	if err := os.Rename(disk+".away", disk); err != nil {
 		t.Fatal(err)

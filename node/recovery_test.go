@@ -33,17 +33,17 @@ func TestAdmissionChecksPeerCapacity(t *testing.T) {
 	wantError(t, "a guest that b cannot hold", errOf(a.Create(ctx, []byte(web))), api.Unsafe, "b must run guests with 641MiB of memory, but has only 600MiB")
 	wantError(t, "its hint", errOf(a.Create(ctx, []byte(web))), api.Unsafe, "--force")
 	if vms, err := a.VMs(ctx); err != nil || len(vms) != 0 {
-		t.Errorf("the refused guest was made: %+v, %v", vms, err)
+		t.Errorf("the refused guest was created: %+v, %v", vms, err)
 	}
 	if v := a.createGuest(t, "{name: plain, memory: 256M}"); len(v.Warnings) != 0 {
-		t.Errorf("a guest that stays here is warned of: %q", v.Warnings)
+		t.Errorf("warnings for an unprotected guest: %q", v.Warnings)
 	}
 	forced := api.NewClient(a.config.APISocketPath())
 	defer forced.Close()
 	forced.Force = true
 	v, err := forced.Create(ctx, []byte(web))
 	if err != nil || len(v.Warnings) != 1 || !strings.Contains(v.Warnings[0], "641MiB") {
-		t.Errorf("by force: %q, %v", v.Warnings, err)
+		t.Errorf("with force: %q, %v", v.Warnings, err)
 	}
 	wantError(t, "a start of it", errOf(a.Act(ctx, "web", api.Start, 0)), api.Unsafe, "start web: if the other node fails, b must run")
 	if v, err := a.VM(ctx, "web"); err != nil || v.Run || v.State != "stopped" {
@@ -69,7 +69,7 @@ func TestRecoverySettingsAreValidated(t *testing.T) {
 	}
 	// A dependency that was valid when it was set must not block other changes.
 	if _, err := a.Change(ctx, "web", []byte("recovery: {priority: 8}")); err != nil {
-		t.Errorf("a change of something else: %v", err)
+		t.Errorf("an unrelated change: %v", err)
 	}
 }
 

@@ -34,7 +34,7 @@ func TestRegister(t *testing.T) {
 		t.Fatalf("%+v, %v", v, err)
 	}
 	if now, err := a.VM(ctx, "web2"); err != nil || firstMAC(now) != firstMAC(spec) {
-		t.Errorf("its card was %s, and is %s, %v", firstMAC(spec), firstMAC(now), err)
+		t.Errorf("the NIC's MAC changed from %s to %s, %v", firstMAC(spec), firstMAC(now), err)
 	}
 	wantDiskData(t, disk)
 	eventually(t, "the alarm to end", func() bool { return !alarm() })
@@ -43,6 +43,6 @@ func TestRegister(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := os.Stat(disk); err == nil {
-		t.Error("a guest that was registered and removed has left its disk")
+		t.Error("removing a registered guest left its disk behind")
 	}
 }

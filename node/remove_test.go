@@ -59,10 +59,10 @@ func TestInterruptedRemoval(t *testing.T) {
 func wantFullyRemoved(t *testing.T, a *agent, uuid string) {
 	t.Helper()
 	if left := qemuPIDs(t, uuid, 0); len(left) > 0 {
-		t.Errorf("processes %v are left", left)
+		t.Errorf("leftover processes: %v", left)
 	}
 	if left := a.files(t); len(left) > 0 {
-		t.Errorf("files %v are left", left)
+		t.Errorf("leftover files: %v", left)
 	}
 	if list, err := a.VMs(t.Context()); err != nil || len(list) > 0 {
 		t.Errorf("listed: %v, %v", list, err)

@@ -62,16 +62,16 @@ func TestResizeStopped(t *testing.T) {
 		}
 		info, err := (disk.QEMUImg{}).Info(ctx, paths[step.disk])
 		if err != nil || info.VirtualSize != int64(step.is) {
-			t.Errorf("%s: it has %d bytes, want %d, %v", what, info.VirtualSize, step.is, err)
+			t.Errorf("%s: the disk has %d bytes, want %d, %v", what, info.VirtualSize, step.is, err)
 		}
 		for _, n := range []*agent{a, b} {
 			if got := n.specSize(t, "web", step.disk); got != step.spec {
-				t.Errorf("%s: on %s the spec says %v, want %v", what, n.config.Name, got, step.spec)
+				t.Errorf("%s: on %s the spec has %v, want %v", what, n.config.Name, got, step.spec)
 			}
 		}
 	}
 	if info, err := (disk.QEMUImg{}).Info(ctx, paths["p"]); err != nil || info.ActualSize < 4<<20 {
-		t.Errorf("the preallocated one takes %d bytes, %v", info.ActualSize, err)
+		t.Errorf("the preallocated disk uses %d bytes, %v", info.ActualSize, err)
 	}
 	wantError(t, "no such disk", errOf(a.ResizeDisk(ctx, "web", "x", "1G")), api.NotFound, "r, q, o, p")
 	wantError(t, "no such guest", errOf(a.ResizeDisk(ctx, "db", "r", "1G")), api.NotFound, "vm ls")

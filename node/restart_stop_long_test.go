@@ -31,13 +31,13 @@ func TestStopWhileRestarting(t *testing.T) {
 	}
 	eventually(t, "a new QEMU", func() bool { return len(qemuPIDs(t, v.UUID, v.PID)) > 0 })
 	if v, err = a.Act(ctx, "web", api.Stop, 100*time.Millisecond); err != nil || v.State != "stopped" || v.Run {
-		t.Errorf("stopped: %s, wanted %v, %v", v.State, v.Run, err)
+		t.Errorf("after the stop: state %s, run %v, %v", v.State, v.Run, err)
 	}
 	if warnings := strings.Join(v.Warnings, "; "); warnings != "web did not shut down within 100ms and was killed" {
 		t.Errorf("a guest that ignores its power button: %q", warnings)
 	}
 	if left := qemuPIDs(t, v.UUID, 0); len(left) > 0 {
-		t.Errorf("it runs: processes %v", left)
+		t.Errorf("the guest is still running: processes %v", left)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestCanceledRequests(t *testing.T) {
 			break
 		}
 		if rounds == 30 {
-			t.Fatal("no start could be broken off")
+			t.Fatal("no start could be cancelled")
 		}
 		if rounds == 3 { // cancel earlier from now on: on a busy host the guest is up before the test finds its process
 			begun = wanted
@@ -115,7 +115,7 @@ func TestCanceledRequests(t *testing.T) {
 	}
 	_ = actAndCancel(api.Stop, unwanted) // the guest has no OS to handle the power button
 	if v, err = a.Act(ctx, "web", api.Start, 0); err != nil || !v.Run || v.State != "running" {
-		t.Errorf("a stop that was taken back: %s, wanted %t, %v", v.State, v.Run, err)
+		t.Errorf("a start after a cancelled stop: state %s, run %t, %v", v.State, v.Run, err)
 	}
 }
 
@@ -163,6 +163,6 @@ func TestShutdownWhileGuestStarts(t *testing.T) {
 	}
 	a.stop()
 	if left := qemuPIDs(t, v.UUID, 0); len(left) > 0 {
-		t.Errorf("processes %v are left", left)
+		t.Errorf("leftover processes: %v", left)
 	}
 }

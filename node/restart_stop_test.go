@@ -35,7 +35,7 @@ func TestKillDuringStop(t *testing.T) {
 		t.Fatalf("killed: %s, %v", v.State, err)
 	}
 	if err := <-stopped; err != nil {
-		t.Errorf("who has stopped it is told: %v", err)
+		t.Errorf("the pending stop returned %v", err)
 	}
 }
 

@@ -156,7 +156,7 @@ func serveUntilStopped(b *testing.B, serve func(ctx context.Context, ready func(
 	select {
 	case <-ready:
 	case err := <-done:
-		b.Fatal("it did not start: ", err)
+		b.Fatal("the agent did not start: ", err)
 	}
 	return stop
 }
@@ -185,7 +185,7 @@ func await(b *testing.B, what string, test func() bool) {
 	b.Helper()
 	for deadline := time.Now().Add(3 * time.Minute); !test(); <-time.After(time.Second) {
 		if time.Now().After(deadline) {
-			b.Fatal("waited in vain for ", what)
+			b.Fatal("timed out waiting for ", what)
 		}
 	}
 }

@@ -191,16 +191,16 @@ func TestAllMemoryArrives(t *testing.T) {
 			p.Close()
 			link.serves.Wait()
 			if !bytes.Equal(guest.memory, content) || p.Err() != nil {
-				t.Error("the guest has another memory than before", p.Err())
+				t.Error("the guest's memory differs from the source:", p.Err())
 			}
 			if received, total := p.Progress(); received != total || total == 0 || total >= size {
-				t.Errorf("%d of %d bytes have come, of %d", received, total, size)
+				t.Errorf("received %d of %d bytes; the memory size is %d", received, total, size)
 			}
 			if sent := link.sent.Load(); sent < 1<<20 || name == "whole" && sent > 2*size {
 				t.Errorf("%d bytes were sent", sent)
 			}
 			if name == "cut" && link.dials < 4 {
-				t.Errorf("dialled %d times only", link.dials)
+				t.Errorf("dialled only %d times", link.dials)
 			}
 		})
 	}
@@ -220,7 +220,7 @@ func TestSourceLost(t *testing.T) {
 			})
 			p.StartBackgroundFetch()
 			if err := p.Err(); !errors.Is(err, test.want) {
-				t.Errorf("%v instead of %v", err, test.want)
+				t.Errorf("got %v, want %v", err, test.want)
 			}
 			p.Close()
 			<-guest.closed

@@ -24,7 +24,7 @@ func TestStore(t *testing.T) {
 		}
 	}
 	if left, _ := filepath.Glob(filepath.Join(dir, "a.*-*")); len(left) != 1 {
-		t.Errorf("not only the last: %v", left)
+		t.Errorf("want only the latest memory file, got %v", left)
 	}
 	want := func(what string, committedOnly, exists bool) {
 		t.Helper()
@@ -43,13 +43,13 @@ func TestStore(t *testing.T) {
 	}
 	want("given", true, true)
 	if !s.InUse() || !s.HasCommittedMemory(guest) || s.HasCommittedMemory("b") {
-		t.Error("nobody waits for memory that was just given")
+		t.Error("the store does not report the committed memory correctly")
 	}
 	if err := os.Chtimes(s.path(guest, token, stageCommitted), time.Time{}, time.Now().Add(-retention)); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.PruneExpired(); err != nil || s.InUse() {
-		t.Fatal("still kept", err)
+		t.Fatal("the store is still in use after pruning:", err)
 	}
 	want("forgotten", false, false)
 	for _, bad := range []string{"", "../../etc", "0123456789abcdeg"} {

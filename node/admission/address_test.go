@@ -41,7 +41,7 @@ func TestCheckMACs(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if a, err := p.CheckMACs("create", spec, c.before, true); err != nil || (len(a.Forced) > 0) != c.refused {
-			t.Errorf("%s by force: %+v, %v", name, a, err)
+			t.Errorf("%s with force: %+v, %v", name, a, err)
 		}
 	}
 }

@@ -30,7 +30,7 @@ func TestCheckNewDisks(t *testing.T) {
 			t.Errorf("%s: %q", name, text)
 		}
 		if a, err := CheckNewDisks("web", c.needs, true); err != nil || (len(a.Forced) > 0) != (c.refused != "") {
-			t.Errorf("%s by force: %+v, %v", name, a, err)
+			t.Errorf("%s with force: %+v, %v", name, a, err)
 		}
 	}
 }

@@ -99,7 +99,7 @@ func TestCodesAndStatus(t *testing.T) {
 		_, err := newTestClient(t, socket).VM(t.Context(), "web")
 		var e *Error
 		if !errors.As(err, &e) || *e != (Error{Code: code, Message: "it is so", Hint: "do that"}) {
-			t.Errorf("%s came back as %+v", code, err)
+			t.Errorf("%s was returned as %+v", code, err)
 		}
 	}
 	for _, plain := range []struct {
@@ -109,7 +109,7 @@ func TestCodesAndStatus(t *testing.T) {
 		f.err = plain.err
 		_, err := newTestClient(t, socket).VM(t.Context(), "web")
 		if AsError(err).Code != plain.code {
-			t.Errorf("%v came back as %+v", plain.err, err)
+			t.Errorf("%v was returned as %+v", plain.err, err)
 		}
 	}
 }
@@ -155,7 +155,7 @@ func TestBadRequests(t *testing.T) {
 		response, body := rawRequest(t, socket, test.method, test.path, test.body)
 		var failure struct{ Error *Error }
 		if err := json.Unmarshal([]byte(body), &failure); err != nil || failure.Error == nil {
-			t.Errorf("%s %s: not an error in JSON: %q", test.method, test.path, body)
+			t.Errorf("%s %s: the body is not a JSON error: %q", test.method, test.path, body)
 			continue
 		}
 		if response.StatusCode != test.status || !strings.Contains(failure.Error.Message, test.say) {
@@ -163,7 +163,7 @@ func TestBadRequests(t *testing.T) {
 		}
 	}
 	if got := f.recorded(); len(got) != 0 {
-		t.Errorf("the backend was asked: %q", got)
+		t.Errorf("the backend was called: %q", got)
 	}
 }
 
@@ -186,10 +186,10 @@ func TestDotSegmentNamesAreRejected(t *testing.T) {
 		}
 	}
 	if err := c.call(t.Context(), http.MethodPost, "/v1/vms//start", nil, nil); err == nil {
-		t.Error("a redirect was taken for a success")
+		t.Error("a redirect was treated as success")
 	}
 	if got := f.recorded(); len(got) != 0 {
-		t.Errorf("the backend was asked: %q", got)
+		t.Errorf("the backend was called: %q", got)
 	}
 }
 
@@ -258,7 +258,7 @@ func TestHandlerBugFailsOnlyOneCall(t *testing.T) {
 	socket := serve(t, f)
 	c := newTestClient(t, socket)
 	if _, err := c.VM(t.Context(), "web"); asErrorOrZero(err).Code != Failed {
-		t.Errorf("a value that has no JSON: %v", err)
+		t.Errorf("a value that cannot be encoded as JSON: %v", err)
 	}
 	f.console = nil // makes the console handler panic, because it calls this nil function
 	if _, err := c.Console(t.Context(), "web"); asErrorOrZero(err).Code != Failed || strings.Contains(err.Error(), "goroutine") {

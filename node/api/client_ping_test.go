@@ -30,6 +30,6 @@ func TestStuckAgent(t *testing.T) {
 	c.pingInterval = 200 * time.Millisecond
 	time.AfterFunc(5*c.pingInterval, func() { close(f.block) })
 	if _, err := c.Act(t.Context(), "web", Stop, 0); err != nil {
-		t.Errorf("an agent that takes its time: %v", err)
+		t.Errorf("a slow agent: %v", err)
 	}
 }

@@ -33,6 +33,6 @@ func TestCallsShareAConnection(t *testing.T) {
 	}
 	client.Close()
 	if _, err := client.VM(t.Context(), "web"); err != nil || dials != 2 {
-		t.Errorf("after the end of the connection: %v, %d connections", err, dials)
+		t.Errorf("after the connection was closed: %v, %d connections", err, dials)
 	}
 }

@@ -28,10 +28,10 @@ func TestMoveDiskIsForwardedToOwner(t *testing.T) {
 	onProgress := func(DiskMove) error { updates++; return nil }
 	last, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Directory: "/srv", Format: "raw"}, onProgress)
 	if err != nil || last.State != DiskMoved || last.Disk != "my disk" || last.To != "/srv" || last.Format != "raw" || updates != 2 {
-		t.Errorf("%+v after %d words: %v", last, updates, err)
+		t.Errorf("%+v after %d progress updates: %v", last, updates, err)
 	}
 	if _, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Force: true}, onProgress); err == nil || AsError(err).Message != "in the middle" {
-		t.Errorf("a move that fails: %v", err)
+		t.Errorf("a failing disk relocation: %v", err)
 	}
 	for _, disk := range []string{"other", "", "..", "a/../b"} {
 		if _, err := c.MoveDisk(t.Context(), "web", disk, DiskMoveOptions{}, onProgress); err == nil || AsError(err).Code != NotFound {

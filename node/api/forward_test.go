@@ -45,16 +45,16 @@ func TestForwardedToOwnerOnce(t *testing.T) {
 	}
 	want := "show web;stop web 2s;change web cpus: 2;remove web true"
 	if got := strings.Join(second.recorded(), ";"); got != want {
-		t.Errorf("the owner was asked %q", got)
+		t.Errorf("the owner received %q", got)
 	}
 	if got := first.recorded(); len(got) != 0 {
-		t.Errorf("the other one was asked %q", got)
+		t.Errorf("the other node received %q", got)
 	}
 	second.err = Errorf(Conflict, "it is running").WithHint("stop it")
 	_, err = c.Act(t.Context(), "web", Start, 0)
 	var e *Error
 	if !errors.As(err, &e) || *e != (Error{Code: Conflict, Message: "it is running", Hint: "stop it"}) {
-		t.Errorf("the owner's refusal came as %v", err)
+		t.Errorf("the owner's refusal was returned as %v", err)
 	}
 }
 
@@ -63,17 +63,17 @@ func TestOwnerUnreachable(t *testing.T) {
 	stop()
 	v, err := c.VM(t.Context(), "web")
 	if err != nil || v.Node != "a" || v.State != "unknown" {
-		t.Errorf("a show when the peer's connection fails: %+v, %v", v, err)
+		t.Errorf("show with a failing peer connection: %+v, %v", v, err)
 	}
 	if _, err := c.Act(t.Context(), "web", Stop, 0); asErrorOrZero(err).Code != Unreachable {
-		t.Errorf("a stop when the peer's connection fails: %v", err)
+		t.Errorf("stop with a failing peer connection: %v", err)
 	}
 	first.route = func(string) (http.RoundTripper, error) { return nil, Errorf(Unreachable, "b is gone") }
 	if v, err := c.VM(t.Context(), "web"); err != nil || v.Node != "a" {
-		t.Errorf("a show when the peer is known to be gone: %+v, %v", v, err)
+		t.Errorf("show with the peer known to be unreachable: %+v, %v", v, err)
 	}
 	if _, err := c.Logs(t.Context(), "web", false); asErrorOrZero(err).Message != "b is gone" {
-		t.Errorf("logs when the peer is known to be gone: %v", err)
+		t.Errorf("logs with the peer known to be unreachable: %v", err)
 	}
 	if got := second.recorded(); len(got) != 0 {
 		t.Errorf("%q", got)
@@ -117,7 +117,7 @@ func TestOwnerFailsInMidFlight(t *testing.T) {
 		first.route = func(string) (http.RoundTripper, error) { return peer, nil }
 		v, err := c.VM(t.Context(), "web")
 		if err != nil || v.Node != "a" {
-			t.Errorf("%s: show gives %+v, %v", name, v, err)
+			t.Errorf("%s: show returned %+v, %v", name, v, err)
 		}
 	}
 	first.route = func(string) (http.RoundTripper, error) {
@@ -126,7 +126,7 @@ func TestOwnerFailsInMidFlight(t *testing.T) {
 		}), nil
 	}
 	if _, err := c.Act(t.Context(), "web", Stop, 0); asErrorOrZero(err).Code != Unreachable {
-		t.Errorf("a stop whose answer is cut: %v", err)
+		t.Errorf("stop with a truncated response: %v", err)
 	}
 
 	// A call is aborted if the peer becomes unreachable while serving it.
@@ -138,7 +138,7 @@ func TestOwnerFailsInMidFlight(t *testing.T) {
 		return roundTripFunc(silent), nil
 	}
 	if _, err := c.Act(t.Context(), "web", Stop, 0); asErrorOrZero(err).Code != Unreachable || !strings.Contains(err.Error(), "b was not heard") {
-		t.Errorf("a stop by a peer that falls silent: %v", err)
+		t.Errorf("stop with a peer that stops responding: %v", err)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestConsole(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n, err := line.Read(buffer); !errors.Is(err, io.EOF) && !errors.Is(err, net.ErrClosed) {
-			t.Errorf("%s: the guest's end gives %d, %v", name, n, err)
+			t.Errorf("%s: reading the guest's end returned %d, %v; want it closed", name, n, err)
 		}
 		line.Close()
 	}
@@ -212,7 +212,7 @@ func TestConsoleEnds(t *testing.T) {
 	}
 	line.Close()
 	if _, err := guest.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("after the user left: %v", err)
+		t.Errorf("after the user disconnected: %v", err)
 	}
 	here, guest = net.Pipe()
 	if line, err = newTestClient(t, socket).Console(t.Context(), "web"); err != nil {
@@ -255,7 +255,7 @@ func TestEventStreamErrors(t *testing.T) {
 	seen := 0
 	err := c.Events(t.Context(), EventFilter{}, func(Event) error { seen++; return nil })
 	if asErrorOrZero(err).Message != "the log is damaged" || seen != 1 {
-		t.Errorf("an error behind %d events: %v", seen, err)
+		t.Errorf("an error after %d events: %v", seen, err)
 	}
 	f.failAt = 0
 	err = c.Events(t.Context(), EventFilter{Follow: true}, func(e Event) error {
@@ -265,6 +265,6 @@ func TestEventStreamErrors(t *testing.T) {
 		return nil
 	})
 	if asErrorOrZero(err).Code != Unreachable {
-		t.Errorf("an agent that stops under a follower: %v", err)
+		t.Errorf("the agent stopped while a client followed events: %v", err)
 	}
 }

@@ -60,7 +60,7 @@ func TestLogs(t *testing.T) {
 	}
 	cancel()
 	if _, err := io.ReadAll(followed); err == nil {
-		t.Error("it goes on without its reader")
+		t.Error("the log stream did not fail after cancellation")
 	}
 }
 

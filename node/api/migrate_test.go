@@ -31,7 +31,7 @@ func TestMigrateIsForwardedToOwner(t *testing.T) {
 	updates := 0
 	last, err := c.Migrate(t.Context(), "web", MigrationOptions{Protect: true}, func(Migration) error { updates++; return nil })
 	if err != nil || last.Phase != MigrationDone || updates != 6 || !migrator.options.Protect {
-		t.Errorf("%+v after %d words, with %+v: %v", last, updates, migrator.options, err)
+		t.Errorf("%+v after %d progress updates, with %+v: %v", last, updates, migrator.options, err)
 	}
 }
 

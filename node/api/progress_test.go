@@ -34,7 +34,7 @@ func TestSuspendedClient(t *testing.T) {
 			return -1, nil
 		})
 		if got := client.Body.String(); !strings.HasSuffix(got, "\n998\n999\n-1\n") || strings.Count(got, "\n") > 500 {
-			t.Errorf("it read %q", got)
+			t.Errorf("the client read %q", got)
 		}
 	})
 }

@@ -105,7 +105,7 @@ func TestTime(t *testing.T) {
 	for _, text := range []string{`5`, `null`, `""`, `"now"`, `{}`} {
 		var got Time
 		if err := json.Unmarshal([]byte(text), &got); err == nil {
-			t.Errorf("%s was taken for %v", text, got)
+			t.Errorf("%s was accepted as %v", text, got)
 		}
 	}
 }

@@ -89,10 +89,10 @@ func TestEveryRoute(t *testing.T) {
 			trail, j := newTrail()
 			forwardCall(trail, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if got, _ := io.ReadAll(r.Body); string(got) != string(body) {
-					t.Errorf("%s: the handler reads %s", call, got)
+					t.Errorf("%s: the handler read %s", call, got)
 				}
 				if r.Method != http.MethodGet && len(j.events) == 0 {
-					t.Errorf("%s is carried out before it is recorded", call)
+					t.Errorf("%s was executed before it was recorded", call)
 				}
 				respondWith(status, map[int]string{409: `{"error": {"code": "conflict", "message": "https://anna:hunter2@host is busy"}}`}[status])(w, r)
 			}), call, string(body))
@@ -180,7 +180,7 @@ func TestFlood(t *testing.T) {
 		lasting := len(slices.DeleteFunc(slices.Clone(j.events), func(e event) bool { return e.expendable }))
 		recorded := len(j.events) - lasting
 		if lasting != failureRate.burst || recorded != classRate.burst+topicRate.burst {
-			t.Errorf("%d lasting events, %d expendable ones", lasting, recorded)
+			t.Errorf("%d retained events, %d expendable events", lasting, recorded)
 		}
 		j.events = nil
 		forwardCall(trail, respondWith(200, "{}"), "POST /v1/vms/web/kill", "")

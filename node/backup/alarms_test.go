@@ -32,7 +32,7 @@ func TestAlarms(t *testing.T) {
 		b.desk.Journal.Flush()
 		got := b.desk.ActiveAlarmKinds()
 		if len(got) != len(raised) || len(got) > 0 && got[0] != raised[0] {
-			t.Errorf("%s: raised are %q, not %q", step, got, raised)
+			t.Errorf("%s: the alarms are %q, want %q", step, got, raised)
 		}
 	}
 	expectAlarms("another node's", 5*time.Hour)
@@ -40,7 +40,7 @@ func TestAlarms(t *testing.T) {
 	expectAlarms("new", time.Hour)
 	expectAlarms("missed", 5*time.Hour, "web/backup-late")
 	if node, guests := b.Alarms.MigrationBlockers(); node != "" || len(guests) > 0 {
-		t.Errorf("a late backup hinders moves: %q, %v", node, guests)
+		t.Errorf("a late backup blocks migrations: %q, %v", node, guests)
 	}
 	updateStatus(func(r *records.BackupStatus) { r.Last = began.Add(5 * time.Hour) })
 	expectAlarms("made", 5*time.Hour)

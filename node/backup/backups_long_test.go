@@ -29,10 +29,10 @@ func TestConcurrentInit(t *testing.T) {
 	_, err = repository.Init(t.Context(), backend, repository.Options{Key: []byte(p.Key)})
 	b.must(err)
 	if _, err := b.repos.add(t.Context(), p, backend, mine); errorCode(err) != api.Conflict {
-		t.Errorf("backups are sealed by a key that is lost: %v", err)
+		t.Errorf("adding a repository whose header was replaced concurrently: got %v, want a conflict", err)
 	}
 	if _, err := b.repositories().get(t.Context(), p); err != nil {
-		t.Errorf("the next time: %v", err)
+		t.Errorf("reopening the repository: %v", err)
 	}
 }
 
@@ -53,7 +53,7 @@ func TestFullTarget(t *testing.T) {
 	b.must(err)
 	_, err = b.copyAndRecord(t.Context(), b.target("small"), second, ignoreProgress)
 	if !errors.Is(err, repository.ErrFull) || errorCode(targetError("x", err)) != api.Conflict {
-		t.Errorf("40 MiB into what is left of 24: %v", err)
+		t.Errorf("copying 40 MiB to a 24 MiB target: got %v, want ErrFull", err)
 	}
 	b.expectBackup("small", first, small)
 	if list, err := b.listTarget(t.Context(), b.target("small")); err != nil || len(list) != 1 {

@@ -167,7 +167,7 @@ func (b *fixture) expectBackup(target string, snap snapshot.Snapshot, disk []byt
 		read := make(memFile, len(disk))
 		b.must(t.store.RestoreDisk(b.t.Context(), t.Key, "disk0", read, func(int) {}))
 		if !bytes.Equal(read, disk) {
-			b.t.Errorf("%s has another disk in %s", snap.ID, target)
+			b.t.Errorf("the disk content of %s differs in %s", snap.ID, target)
 		}
 		return
 	}
@@ -194,7 +194,7 @@ func TestDirectoryTarget(t *testing.T) {
 	added, err := add(b, "nas", "dir:"+dir, "")
 	b.must(err)
 	if !added.New || added.Key == "" || !added.Sealed || added.Reason != "" {
-		t.Errorf("a new place: %+v", added)
+		t.Errorf("adding a new target returned %+v", added)
 	}
 	disk := randomBytes(1, 3<<20)
 	snap := b.snapshot("web", "first", disk)
@@ -223,7 +223,7 @@ func TestDirectoryTarget(t *testing.T) {
 	again, err := add(other, "nas", "dir:"+dir, added.Key+"\n")
 	b.must(err)
 	if again.New || again.Key != "" || again.Backups != 1 {
-		t.Errorf("a place that has backups: %+v", again)
+		t.Errorf("adding a target with existing backups returned %+v", again)
 	}
 	list, err := other.Manager.Backups(t.Context(), "web")
 	b.must(err)
@@ -232,7 +232,7 @@ func TestDirectoryTarget(t *testing.T) {
 	}
 	b.must(other.RemovePlace(t.Context(), "nas"))
 	if places, err := other.Places(t.Context()); err != nil || len(places) > 0 {
-		t.Errorf("removed, and there is %+v: %v", places, err)
+		t.Errorf("targets after the removal: %+v, %v", places, err)
 	}
 	b.expectBackup("nas", snap, disk)
 }
@@ -302,21 +302,21 @@ func TestDiskUnpluggedDuringCopy(t *testing.T) {
 		t.Fatalf("the copy reported no progress before its commit: %v", err)
 	}
 	if !errors.Is(err, repository.ErrUnreachable) {
-		t.Fatalf("the disk is gone, and: %v", err)
+		t.Fatalf("with the disk unplugged: got %v, want ErrUnreachable", err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("written into the empty directory: %v, %v", left, err)
+		t.Errorf("files were written to the empty mount point: %v, %v", left, err)
 	}
 	waiting := func() records.BackupStatus {
 		list, err := b.Catalog.guestStatuses(snap.VM)
 		b.must(err)
 		if len(list) != 1 {
-			t.Fatalf("on record are %+v", list)
+			t.Fatalf("the catalog has %+v", list)
 		}
 		return list[0]
 	}
 	if r := waiting(); r.Waiting != snap.ID || !strings.Contains(r.Failure, "away") || !r.Last.IsZero() {
-		t.Errorf("while it is away: %+v", r)
+		t.Errorf("while the disk is unplugged: %+v", r)
 	}
 	b.must(os.Remove(dir))
 	b.must(os.Rename(dir+"-pulled", dir))
@@ -324,7 +324,7 @@ func TestDiskUnpluggedDuringCopy(t *testing.T) {
 	b.must(err)
 	b.expectBackup("usb", snap, disk)
 	if r := waiting(); r.Waiting != "" || r.Failure != "" || r.LastID != snap.ID {
-		t.Errorf("when it is back: %+v", r)
+		t.Errorf("after the disk is plugged in again: %+v", r)
 	}
 }
 
@@ -343,7 +343,7 @@ func TestRotatingDisks(t *testing.T) {
 	b.must(os.Rename(dir, dir+"-monday"))
 	b.must(os.Mkdir(dir, 0o700))
 	if _, err := b.listTarget(t.Context(), b.target("usb")); !errors.Is(err, repository.ErrUnreachable) {
-		t.Errorf("no disk is there: %v", err)
+		t.Errorf("with no disk plugged in: %v", err)
 	}
 	if added, err := b.AddPlace(t.Context(), options); err != nil || !added.New {
 		t.Errorf("the second disk: %+v, %v", added, err)
@@ -402,6 +402,6 @@ func TestStaleBackupSnapshotsAreRemoved(t *testing.T) {
 		left = append(left, snap.Name)
 	}
 	if got := strings.Join(left, " "); got != userSnapshotName+" backup-1 backup-4" {
-		t.Errorf("left are %s", got)
+		t.Errorf("remaining snapshots: %s", got)
 	}
 }

@@ -19,24 +19,24 @@ func TestDamagedRecord(t *testing.T) {
 	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{}, ignoreWork)
 	b.must(err)
 	if len(work.Check.Broken) != 1 || !strings.Contains(work.Check.Broken[0], command) {
-		t.Errorf("the check: %+v", work.Check)
+		t.Errorf("the check returned %+v", work.Check)
 	}
 	b.backup("nas", b.snapshot("web", "first", randomBytes(2, 1<<16)))
 	last := b.backup("nas", b.snapshot("web", "second", randomBytes(3, 1<<16)))
 	_, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, ignoreWork)
 	if list, _ := b.listTarget(t.Context(), b.target("nas")); len(list) != 1 || err == nil || !strings.Contains(api.AsError(err).Hint, command) {
-		t.Errorf("the prune leaves %d: %v", len(list), err)
+		t.Errorf("%d backups remain after the prune: %v", len(list), err)
 	}
 	if _, err := b.RemoveBackup(t.Context(), "damaged", last.Key, api.BackupRemoveOptions{}); err == nil {
-		t.Error("a whole record is removed as damaged")
+		t.Error("an intact record was removed as damaged")
 	}
 	_, err = b.RemoveBackup(t.Context(), "damaged", bad.Key, api.BackupRemoveOptions{})
 	b.must(err)
 	if r, err := b.Catalog.guestStatus(bad.VM, "nas"); err != nil || r.LastID != "" {
-		t.Errorf("on record: %+v, %v", r, err)
+		t.Errorf("the catalog has %+v, %v", r, err)
 	}
 	if work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, ignoreWork); err != nil || work.Pruned.FreedBytes < 2<<16 {
-		t.Errorf("without it: %+v, %v", work.Pruned, err)
+		t.Errorf("prune without the damaged record: %+v, %v", work.Pruned, err)
 	}
 	b.expectBackup("nas", last.Snapshot, randomBytes(3, 1<<16))
 }

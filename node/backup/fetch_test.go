@@ -34,7 +34,7 @@ func TestDamagedLocalCopy(t *testing.T) {
 			read := make(memFile, len(disk))
 			b.must(here.Store.RestoreDisk(t.Context(), snap.Key, "disk0", read, func(int) {}))
 			if !bytes.Equal(read, disk) {
-				t.Error("it has another disk")
+				t.Error("the restored disk differs from the original")
 			}
 		})
 	}

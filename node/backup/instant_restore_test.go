@@ -41,14 +41,14 @@ func TestBackupInUseIsRetained(t *testing.T) {
 		return removed
 	}
 	if removed := prune(); len(removed) != 1 || removed[0] != ids[1] {
-		t.Errorf("removed are %q of %q", removed, ids)
+		t.Errorf("removed %q of %q", removed, ids)
 	}
 	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again is still streaming its disks from there") {
-		t.Errorf("its place is removed: %v", err)
+		t.Errorf("removing the target of a backup in use: got %v, want a refusal", err)
 	}
 	statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Filling = nil })
 	if removed := prune(); len(removed) != 1 || removed[0] != ids[0] {
-		t.Errorf("afterwards removed are %q of %q", removed, ids)
+		t.Errorf("after the backup was released, removed %q of %q", removed, ids)
 	}
 	b.must(b.RemovePlace(t.Context(), "nas"))
 }

@@ -18,7 +18,7 @@ func TestOpenWithRetypedKey(t *testing.T) {
 			if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: url, Key: key}); err != nil {
 				t.Errorf("%q: %v", key, err)
 			} else if stored := b.target("nas").Key; stored != keys[0] {
-				t.Errorf("%q is kept as %q", key, stored)
+				t.Errorf("%q was stored as %q", key, stored)
 			}
 		}
 	}

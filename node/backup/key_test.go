@@ -16,12 +16,12 @@ func TestNormalizeKey(t *testing.T) {
 		strings.Join(strings.Split(key, ""), "\x00"), strings.ReplaceAll(strings.ReplaceAll(key, "O", "0"), "B", "8"),
 	} {
 		if read := normalizeKey(saved); read != key {
-			t.Errorf("%q is read as %q", saved, read)
+			t.Errorf("%q was normalized to %q", saved, read)
 		}
 	}
 	for _, other := range []string{"", "the key", key[:len(key)-2], key + "A"} {
 		if read := normalizeKey(other); read != "" {
-			t.Errorf("%q is read as %q", other, read)
+			t.Errorf("%q was normalized to %q", other, read)
 		}
 	}
 }

@@ -44,6 +44,6 @@ func TestMissingRecordsAreReported(t *testing.T) {
 	b.must(err)
 	work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, ignoreWork)
 	if b.must(err); work.Pruned.FreedBytes < int64(len(disk)) {
-		t.Errorf("%d bytes were left to free", work.Pruned.FreedBytes)
+		t.Errorf("the prune freed only %d bytes", work.Pruned.FreedBytes)
 	}
 }

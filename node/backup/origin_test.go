@@ -45,28 +45,28 @@ func TestSitesShareRepository(t *testing.T) {
 	}
 	found, warnings, err := prod.selectWithWarnings(t.Context(), "db", api.BackupRestoreOptions{})
 	if err != nil || found.ID != "DBP2" || len(warnings) != 1 || !strings.Contains(warnings[0], "drill") {
-		t.Errorf("production chooses %s, %q: %v", found.ID, warnings, err)
+		t.Errorf("production selected %s, %q: %v", found.ID, warnings, err)
 	}
 	if _, err := third.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.Conflict {
-		t.Errorf("a third site is not told to choose: %v", err)
+		t.Errorf("a third site was not asked to choose an origin: %v", err)
 	}
 	if found, err := third.selectBackup(t.Context(), "db", api.BackupRestoreOptions{Origin: "a"}); err != nil || found.ID != "DBP2" || !found.view().Foreign {
-		t.Errorf("with an origin it chooses %+v: %v", found.view(), err)
+		t.Errorf("with an explicit origin, selected %+v: %v", found.view(), err)
 	}
 
 	drill.addGuest("db")
 	_, err = drill.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "daily", Keep: schedule.Policy{Last: 1}})
 	drill.must(err)
 	if drill.must(drill.pruneAfterBackup(t.Context(), drill.target("nas"), "db-uuid")); drill.ids() != "DBP1 DBP2 DBD2" {
-		t.Errorf("the drill's schedule has left %s", drill.ids())
+		t.Errorf("the drill site's retention left %s", drill.ids())
 	}
 	if _, err := prod.RemoveBackup(t.Context(), "db", "DBD2", api.BackupRemoveOptions{}); errorCode(err) != api.Unsafe {
-		t.Errorf("the last backup of another origin is removed without force: %v", err)
+		t.Errorf("removing the last backup of another origin without force: %v", err)
 	}
 	for _, step := range [][2]string{{"", "DBP1 DBP2 DBD2"}, {"drill", "DBP1 DBP2 DBD2"}, {"all", "DBP2 DBD2"}} {
 		_, err := third.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, Origin: step[0]}, ignoreWork)
 		if third.must(err); third.ids() != step[1] {
-			t.Errorf("a prune of origin %q has left %s", step[0], third.ids())
+			t.Errorf("pruning origin %q left %s", step[0], third.ids())
 		}
 	}
 
@@ -74,7 +74,7 @@ func TestSitesShareRepository(t *testing.T) {
 	prod.must(err)
 	prod.must(os.Remove(filepath.Join(dir, "snapshots", found.Key)))
 	if found, err := prod.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.Conflict {
-		t.Errorf("without a backup of its own production chooses %s: %v", found.ID, err)
+		t.Errorf("without its own backup, production selected %s: %v", found.ID, err)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestBackupsWithoutOrigin(t *testing.T) {
 		s := site{nodes: []string{"a", "b"}, marks: map[string]bool{c.mark: true}}
 		stored := storedBackup{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: "ID", VM: "vm", Node: c.node, Time: takenAt}}}
 		if got := s.owns(stored, c.known, c.created); got != c.want {
-			t.Errorf("a backup %s is the cluster's own: %v", c.what, got)
+			t.Errorf("backup %s: owns returned %v", c.what, got)
 		}
 	}
 }
@@ -121,21 +121,21 @@ func TestMissingRecordStopsRetention(t *testing.T) {
 	}
 	b.must(os.Remove(filepath.Join(dir, "snapshots", newest.Key)))
 	if b.must(b.pruneAfterBackup(t.Context(), b.target("nas"), "db-uuid")); b.ids() != "DB1 DB2" {
-		t.Errorf("the schedule has left %s", b.ids())
+		t.Errorf("retention left %s", b.ids())
 	}
 	other := otherSite(t, "new", dir)
 	if _, err := other.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.Conflict {
-		t.Errorf("another host takes an older backup for the newest: %v", err)
+		t.Errorf("another host treats an older backup as the newest: %v", err)
 	}
 	if list, err := other.Manager.Backups(t.Context(), ""); err != nil || len(list.Warnings) != 1 {
-		t.Errorf("its list warns %q: %v", list.Warnings, err)
+		t.Errorf("the other host's list has the warnings %q: %v", list.Warnings, err)
 	}
 	work, err := other.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{AcceptLoss: true}, ignoreWork)
 	if b.must(err); len(work.Check.Broken) > 0 || len(work.Check.Accepted) != 1 || !strings.Contains(work.Check.Accepted[0], "DB3") {
-		t.Errorf("the loss is accepted: %+v", work.Check)
+		t.Errorf("the check with AcceptLoss returned %+v", work.Check)
 	}
 	if b.must(b.pruneAfterBackup(t.Context(), b.target("nas"), "db-uuid")); b.ids() != "DB2" {
-		t.Errorf("then the schedule has left %s", b.ids())
+		t.Errorf("after the loss was accepted, retention left %s", b.ids())
 	}
 }
 

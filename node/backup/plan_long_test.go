@@ -45,7 +45,7 @@ func TestCheckAndPrune(t *testing.T) {
 	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, progress)
 	b.must(err)
 	if c := work.Check; c.Backups != 3 || c.Damaged == 0 || c.Healed != c.Damaged || len(c.Broken) > 0 {
-		t.Errorf("a damaged pack, and this host has all: %+v", c)
+		t.Errorf("checking a damaged pack that this host can repair returned %+v", c)
 	}
 	for i, snap := range snapshots {
 		b.expectBackup("nas", snap, disks[i])
@@ -54,7 +54,7 @@ func TestCheckAndPrune(t *testing.T) {
 	dry, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true}, progress)
 	b.must(err)
 	if len(dry.Pruned.Removed) != 2 || usedBytes(t, dir) != before {
-		t.Errorf("only asked: %+v", dry.Pruned)
+		t.Errorf("dry run: %+v", dry.Pruned)
 	}
 	if work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, progress); err != nil || len(work.Pruned.Removed) > 0 {
 		t.Errorf("without a policy: %+v, %v", work.Pruned, err)
@@ -62,7 +62,7 @@ func TestCheckAndPrune(t *testing.T) {
 	work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{VM: "web", Keep: schedule.Policy{Last: 1}}, progress)
 	b.must(err)
 	if after := usedBytes(t, dir); len(work.Pruned.Removed) != 2 || work.Pruned.Kept != 1 || after > before-9<<20 {
-		t.Errorf("%d bytes are used, %d were: %+v", after, before, work.Pruned)
+		t.Errorf("%d bytes used after the prune, %d before: %+v", after, before, work.Pruned)
 	}
 	b.expectBackup("nas", snapshots[2], disks[2])
 }
@@ -90,7 +90,7 @@ func TestDamagedIsNotGood(t *testing.T) {
 	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, progress)
 	b.must(err)
 	if len(work.Check.Broken) != 1 {
-		t.Errorf("the check: %+v", work.Check)
+		t.Errorf("the check returned %+v", work.Check)
 	}
 	_, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, progress)
 	b.must(err)
@@ -124,12 +124,12 @@ func TestFullTargetIsPruned(t *testing.T) {
 	r, err := b.Catalog.guestStatus(third.VM, "small")
 	b.must(err)
 	if err := b.copyPending(t.Context(), b.target("small"), r); err == nil {
-		t.Error("20 MiB more have room in 40 with 24 used, and nothing may go")
+		t.Error("copied 20 MiB to a 40 MiB target with 24 MiB used and nothing to prune")
 	}
 	now, err := b.Catalog.guestStatus(third.VM, "small")
 	b.must(err)
 	if !now.Full || now.Waiting != third.ID {
-		t.Errorf("on record: %+v", now)
+		t.Errorf("the catalog has %+v", now)
 	}
 	b.Commands.Guests.Add(b.Commands.Guests.NewGuest(vm.Spec{Name: "web", UUID: third.VM}))
 	b.must(b.Catalog.update(records.BackupPlanKey("small", ""), func(r *records.BackupCatalogEntry) error {

@@ -81,7 +81,7 @@ func TestQuiesceFallback(t *testing.T) {
 			return snap, nil
 		})
 		if (err == nil) != test.works || snap.Quiesced != (test.wanted && test.freeze) || fmt.Sprint(tries) != test.tries {
-			t.Errorf("%s: tried are %v: %+v, %v", test.name, tries, snap, err)
+			t.Errorf("%s: attempts %v: %+v, %v", test.name, tries, snap, err)
 		}
 	}
 }
@@ -95,7 +95,7 @@ func TestMatchPlan(t *testing.T) {
 		}
 	}
 	if p := matchPlan([]records.BackupPlan{own}, "db"); p != nil {
-		t.Errorf("of nobody: %+v", p)
+		t.Errorf("a guest without a plan matched %+v", p)
 	}
 }
 
@@ -112,7 +112,7 @@ func TestEffectivePlan(t *testing.T) {
 		return g
 	}
 	if plan := effectivePlan(plans, add("web", true)); plan == nil || time.Since(plan.Since) > time.Hour {
-		t.Errorf("of a new guest: %+v", plan)
+		t.Errorf("the plan of a new guest is %+v", plan)
 	}
 	testGuest := b.Commands.Guests.NewGuest(vm.Spec{
 		Name: testGuestPrefix + "4kqx7zpa", UUID: "of-test", CPUs: 1, Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
@@ -136,11 +136,11 @@ func TestUserGuestWithTestPrefix(t *testing.T) {
 	g.SetOwner("a", 1)
 	b.Commands.Guests.Add(g)
 	if effectivePlan([]records.BackupPlan{{Schedule: "daily"}}, g) == nil {
-		t.Error("it is not backed up")
+		t.Error("the user's guest has no backup plan")
 	}
 	b.removeStaleTestGuests(t.Context())
 	if b.Commands.Guests.Get(g.ID) == nil || g.State().Removed() {
-		t.Error("it was removed")
+		t.Error("the user's guest was removed as a stale test guest")
 	}
 }
 
@@ -173,7 +173,7 @@ func TestExpiredBackups(t *testing.T) {
 			expired = append(expired, t.ID)
 		}
 		if got := strings.Join(expired, " "); got != test.expired {
-			t.Errorf("%s: gone are %q, not %q", test.name, got, test.expired)
+			t.Errorf("%s: expired %q, want %q", test.name, got, test.expired)
 		}
 	}
 }
@@ -192,17 +192,17 @@ func TestFutureDatedBackup(t *testing.T) {
 	}
 	slices.SortFunc(backups, func(x, y storedBackup) int { return x.Time.Compare(y.Time) })
 	if newest := newestBackup(backups); newest.ID != "third" {
-		t.Errorf("the newest is %s", newest.ID)
+		t.Errorf("the newest backup is %s", newest.ID)
 	}
 	var expired []string
 	for _, t := range expiredBackups(schedule.Policy{Last: 1}, true, backups, nil, testTime(3, 1)) {
 		expired = append(expired, t.ID)
 	}
 	if got := strings.Join(expired, " "); got != "second first" {
-		t.Errorf("gone are %q", got)
+		t.Errorf("expired %q", got)
 	}
 	if expired := expiredBackups(schedule.Policy{Last: 1}, true, backups, nil, testTime(-3650, 0)); len(expired) > 0 {
-		t.Errorf("while the clock is behind, gone are %+v", expired)
+		t.Errorf("with the clock behind, expired %+v", expired)
 	}
 }
 
@@ -232,7 +232,7 @@ func TestDueForTest(t *testing.T) {
 			got = append(got, r.VM+"/"+r.Place)
 		}
 		if strings.Join(got, " ") != want {
-			t.Errorf("on day %d: %q, not %q", day, got, want)
+			t.Errorf("day %d: got %q, want %q", day, got, want)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestDamagedDoNotCount(t *testing.T) {
 			expired += t.ID
 		}
 		if expired != "10" {
-			t.Errorf("%+v: gone are days %q", policy, expired)
+			t.Errorf("%+v: expired days %q", policy, expired)
 		}
 	}
 }

@@ -47,17 +47,17 @@ func TestRemoveBackup(t *testing.T) {
 	}
 	b.must(remove("WEBTHIRD", "nas", false))
 	if r, err := b.Catalog.guestStatus("web-uuid", "nas"); err != nil || r.LastID != "WEBSECOND" {
-		t.Errorf("on record: %+v, %v", r, err)
+		t.Errorf("the catalog has %+v, %v", r, err)
 	}
 	b.must(remove("webfir", "", false))
 	b.must(b.Catalog.recordTest(records.RestoreTest{VM: "web-uuid", Place: "nas", ID: "WEBSECOND", Failed: "silent"}))
 	if err := remove("WEBTHIRD", "", false); errorCode(err) != api.Unsafe || !strings.Contains(err.Error(), "last good one") {
-		t.Errorf("the last one that works: %v", err)
+		t.Errorf("removing the last good backup: got %v, want a refusal", err)
 	}
 	b.must(remove("WEBSECOND", "", false))
 	b.must(remove("WEBTHIRD", "", true))
 	if list, err := b.Manager.Backups(t.Context(), ""); err != nil || len(list.Backups) > 0 {
-		t.Errorf("left are %+v, %v", list, err)
+		t.Errorf("remaining backups: %+v, %v", list, err)
 	}
 }
 
@@ -75,11 +75,11 @@ func TestDamageSurvivesRestart(t *testing.T) {
 	next := &Manager{Commands: b.Commands, Snapshots: b.Snapshots, Catalog: &Catalog{DB: b.Catalog.DB, SyncSoon: func() {}}, Alarms: b.Alarms}
 	done, err := next.applyRetention(t.Context(), b.target("nas"), api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true})
 	if err != nil || len(done.Removed) != 1 || done.Removed[0].ID != "WEBFIRST" {
-		t.Errorf("removed would be %+v, %v", done.Removed, err)
+		t.Errorf("the prune would remove %+v, %v", done.Removed, err)
 	}
 	b.must(b.Catalog.setDamaged("nas", nil))
 	if known, err := testResults(next, "nas"); err != nil || len(known) != 1 {
-		t.Errorf("mended, and known is %+v, %v", known, err)
+		t.Errorf("test results after the repair: %+v, %v", known, err)
 	}
 }
 

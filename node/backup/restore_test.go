@@ -21,11 +21,11 @@ func TestNameIsCheckedBeforeDownload(t *testing.T) {
 	b.must(err)
 	_, err = other.RestoreBackup(t.Context(), "web", api.BackupRestoreOptions{As: "Web 2"}, func(api.BackupWork) {})
 	if errorCode(err) != api.Usage || !strings.Contains(fmt.Sprint(err), `name "Web 2"`) {
-		t.Errorf("a name that no guest can have: %v", err)
+		t.Errorf("an invalid guest name: %v", err)
 	}
 	store, err := other.Snapshots.Local.Open(t.Context())
 	b.must(err)
 	if list, err := store.List(t.Context()); err != nil || len(list) > 0 {
-		t.Errorf("the backup was brought all the same: %+v, %v", list, err)
+		t.Errorf("the backup was downloaded despite the invalid name: %+v, %v", list, err)
 	}
 }

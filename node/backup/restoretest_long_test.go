@@ -38,7 +38,7 @@ func TestWeeklyRestoreTestPerTarget(t *testing.T) {
 			}
 		}
 		if got := strings.Join(tested, " "); got != want {
-			t.Errorf("tried are %q, not %q", got, want)
+			t.Errorf("tested %q, want %q", got, want)
 		}
 	}
 	b.must(os.Rename(dirs["disk"], dirs["disk"]+".away"))

@@ -28,7 +28,7 @@ func TestRestoreTestReadsTarget(t *testing.T) {
 		t.Fatalf("%+v, %v", work.Trial, err)
 	}
 	if left, err := goodBackups(b.Manager, both); err != nil || len(left) != 1 || left[0].target.Name != "usb" {
-		t.Errorf("good are %+v, %v", left, err)
+		t.Errorf("good backups: %+v, %v", left, err)
 	}
 }
 
@@ -64,7 +64,7 @@ func TestWeeklyRestoreTest(t *testing.T) {
 			}
 		}
 		if tested != round.tested {
-			t.Errorf("after %v: tried is %q, not %q", round.after, tested, round.tested)
+			t.Errorf("after %v: tested %q, want %q", round.after, tested, round.tested)
 		}
 	}
 }

@@ -33,6 +33,6 @@ func TestSnapshotReuseAcrossTargets(t *testing.T) {
 func TestQuiescedSnapshotSatisfiesAnyPlan(t *testing.T) {
 	plain, frozen, quiescePlan := snapshot.Record{Memory: true}, snapshot.Record{Memory: true, Quiesced: true}, records.BackupPlan{Quiesce: true}
 	if satisfiesPlan(plain, quiescePlan) || !satisfiesPlan(frozen, quiescePlan) || !satisfiesPlan(frozen, records.BackupPlan{}) {
-		t.Error("a plan gets what it has not asked for, or a second snapshot for nothing")
+		t.Error("a quiesced snapshot must satisfy any plan, and an unquiesced snapshot no plan that quiesces")
 	}
 }

@@ -21,6 +21,6 @@ func TestFormerGuestWithSameName(t *testing.T) {
 		}
 	}
 	if _, err := b.RestoreBackup(t.Context(), "web", api.BackupRestoreOptions{ID: former.ID}, ignoreWork); errorCode(err) != api.Conflict {
-		t.Errorf("restore over the present guest: %v", err)
+		t.Errorf("restore over the existing guest: %v", err)
 	}
 }

@@ -29,10 +29,10 @@ func TestNewestBackupUnreachable(t *testing.T) {
 	_, err = b.copyAndRecord(t.Context(), b.target("usb"), later, ignoreProgress)
 	b.must(err)
 	if found, err := b.selectBackup(t.Context(), "web", api.BackupRestoreOptions{}); err != nil || found.ID != later.ID {
-		t.Errorf("with both: %s, %v", found.ID, err)
+		t.Errorf("with both targets: %s, %v", found.ID, err)
 	}
 	if _, err := b.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.NotFound || !strings.Contains(api.AsError(err).Hint, "target add") {
-		t.Errorf("a guest without any: %v", err)
+		t.Errorf("a guest without backups: %v", err)
 	}
 	b.must(os.Rename(usb, usb+"-pulled"))
 	_, err = b.selectBackup(t.Context(), "web", api.BackupRestoreOptions{})

@@ -35,6 +35,6 @@ func TestClockStep(t *testing.T) {
 	now := boot.Add(years)
 	booted.observe(now, time.Minute)
 	if booted.hasExpired(taken, ends, now, time.Minute) {
-		t.Error("over a minute after the boot")
+		t.Error("the snapshot expired one minute after boot")
 	}
 }

@@ -54,20 +54,20 @@ func withDamage(t *testing.T) (s *SnapshotManager, goodKey string) {
 func TestRemoveDamagedRecord(t *testing.T) {
 	s, good := withDamage(t)
 	if err := s.prune(t.Context()); len(snapshot.UnreadableSnapshotKeys(err)) != 1 {
-		t.Errorf("prune with it: %v", err)
+		t.Errorf("prune with the damaged record: %v", err)
 	}
 	work, err := s.VerifySnapshots(t.Context(), "web", "", func(api.SnapshotWork) {})
 	if err != nil || !strings.Contains(strings.Join(work.Warnings, ""), "rm damaged "+damagedKey) {
 		t.Errorf("verify: %q, %v", work.Warnings, err)
 	}
 	if s.RemoveSnapshot(t.Context(), "damaged", good) == nil {
-		t.Error("a good record was removed as a damaged one")
+		t.Error("an intact record was removed as damaged")
 	}
 	if err := s.RemoveSnapshot(t.Context(), "damaged", damagedKey); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.prune(t.Context()); err != nil || !s.needsPrune.Load() {
-		t.Errorf("prune without it: %v, due %t", err, s.needsPrune.Load())
+		t.Errorf("prune without the damaged record: %v, due %t", err, s.needsPrune.Load())
 	}
 }
 

@@ -29,6 +29,6 @@ func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 	var after records.LocalState
 	to.plan.ApplyDisks(&after)
 	if f, ok := after.UserDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Moved) > 0 {
-		t.Errorf("the user's files are %v, and vmctl's are %v", after.UserFiles, after.Moved)
+		t.Errorf("the user's files are %v, the relocated files are %v", after.UserFiles, after.Moved)
 	}
 }

@@ -21,7 +21,7 @@ func TestRestoredSpec(t *testing.T) {
 		t.Errorf("the hardware is %+v", got)
 	}
 	if got.Name != "new" || got.Protection != now.Protection || got.Restart != now.Restart || got.Isolation != vm.IsolationStop || got.Recovery.Home != "a" || !got.Autostart || got.Standby == nil {
-		t.Errorf("how it is looked after has changed: %+v", got)
+		t.Errorf("the restore changed the management settings: %+v", got)
 	}
 }
 
@@ -33,6 +33,6 @@ func TestNotStartedError(t *testing.T) {
 		t.Errorf("%+v", apiErr)
 	}
 	if startErr.Hint != "Make it." {
-		t.Error("the error that it was made of has changed")
+		t.Error("the original error was modified")
 	}
 }

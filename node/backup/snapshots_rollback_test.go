@@ -38,7 +38,7 @@ func TestCrashAfterRestore(t *testing.T) {
 	}
 	for want, ancestors := range map[string][]string{"good": {"good"}, "before-restore-of-mine": nil} {
 		if id, err := s.rollbackSnapshot(t.Context(), "web", ancestors, time.Time{}); err != nil || id != want {
-			t.Errorf("a guest that comes from %v goes back to %s: %v", ancestors, id, err)
+			t.Errorf("a guest with ancestors %v rolls back to %s: %v", ancestors, id, err)
 		}
 	}
 }

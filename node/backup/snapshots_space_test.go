@@ -73,11 +73,11 @@ func TestSnapshotSpaceAlarm(t *testing.T) {
 		left -= 5 << 20
 		// At least one more snapshot must fit when the alarm is raised.
 		if got, want := raised(), left <= 10<<20 && n > 0; got != want {
-			t.Errorf("after %d snapshots, with %d MiB left: raised %t", n+1, left>>20, got)
+			t.Errorf("after %d snapshots, with %d MiB free: alarm raised %t", n+1, left>>20, got)
 		}
 	}
 	if left = 30 << 20; raised() {
-		t.Error("there is room again, and the alarm stands")
+		t.Error("the alarm is still active after space was freed")
 	}
 }
 
@@ -115,7 +115,7 @@ func TestCloneRespectsSpaceReserve(t *testing.T) {
 	s := &SnapshotManager{Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{StateDir: dir}}}
 	fill := s.diskWriter(snap, spec, &api.SnapshotWork{}, func(api.SnapshotWork) {})
 	if err := fill(t.Context(), layout); err != nil {
-		t.Errorf("with room: %v", err)
+		t.Errorf("with enough free space: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "guests"), make([]byte, 1<<20-4<<10), 0o600); err != nil {
 		t.Fatal(err)

@@ -39,20 +39,20 @@ func TestTargetLowAlarm(t *testing.T) {
 			warned++
 		}
 		if n > 20 {
-			t.Fatal("the place takes more than it may")
+			t.Fatal("the target accepts backups beyond its size limit")
 		}
 	}
 	if !errors.Is(err, repository.ErrFull) || warned == 0 || warned > 3 {
-		t.Errorf("the alarm stood for %d backups, then: %v", warned, err)
+		t.Errorf("the alarm was active for %d backups, then: %v", warned, err)
 	}
 	targets, err := b.Places(t.Context())
 	if err != nil || targets[0].LeftBytes == nil || *targets[0].LeftBytes > 1<<20 || targets[0].LimitBytes != 10<<20 {
-		t.Errorf("the place: %+v, %v", targets, err)
+		t.Errorf("targets: %+v, %v", targets, err)
 	}
 	options.LimitBytes = 100 << 20
 	_, err = b.AddPlace(t.Context(), options)
 	b.must(err)
 	if raised() {
-		t.Error("the limit is higher, and the alarm stands")
+		t.Error("the alarm is still active after the limit was raised")
 	}
 }

@@ -89,7 +89,7 @@ func TestCreateAndStartWarnsOnce(t *testing.T) {
 func TestMaxSlowdownAcceptsZero(t *testing.T) {
 	a := startFakeAgent(t, exampleVM)
 	if code, _, stderr := run("", "vm", "set", "web", "--max-slowdown", "0"); code != 0 || !strings.Contains(a.body, "max_slowdown: 0") {
-		t.Errorf("exit code %d, %s; sent was %s", code, stderr, a.body)
+		t.Errorf("exit code %d, %s; sent %s", code, stderr, a.body)
 	}
 }
 
@@ -220,10 +220,10 @@ func TestWait(t *testing.T) {
 		t.Errorf("exit code %d, %s", code, stderr)
 	}
 	if n := a.connections.Load(); n != 1 {
-		t.Errorf("%d connections were made to wait", n)
+		t.Errorf("wait opened %d connections", n)
 	}
 	if code, _, stderr := run("", "vm", "wait", "web", "--timeout", "0s"); code != 1 {
-		t.Errorf("no time to wait: exit code %d, %s", code, stderr)
+		t.Errorf("zero timeout: exit code %d, %s", code, stderr)
 	}
 }
 
@@ -280,7 +280,7 @@ func TestSingularAndPlural(t *testing.T) {
 	} {
 		startFakeAgent(t, c.answer)
 		if _, stdout, stderr := run("", splitArgs(c.line)...); !strings.Contains(stdout+stderr, c.say) || strings.Contains(stdout, "never ago") {
-			t.Errorf("vmctl %s says\n%s%s\nand not %q", c.line, stdout, stderr, c.say)
+			t.Errorf("vmctl %s printed\n%s%s\nwant %q", c.line, stdout, stderr, c.say)
 		}
 	}
 }

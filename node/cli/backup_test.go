@@ -33,7 +33,7 @@ func TestBucketNeedsAnAccessKey(t *testing.T) {
 		}
 	}
 	if code, _, stderr := run("", "backup", "target", "add", "cloud", "s3:https://s3.example.com/site"); code != 2 || !strings.Contains(stderr, "AWS_ACCESS_KEY_ID") {
-		t.Errorf("without any: exit code %d, %s", code, stderr)
+		t.Errorf("without an access key: exit code %d, %s", code, stderr)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestKeyFile(t *testing.T) {
 		t.Errorf("%v, %v", info.Mode(), err)
 	}
 	if err := writeKeyFile(path, "other"); err == nil {
-		t.Error("a key was written over")
+		t.Error("an existing key was overwritten")
 	}
 }
 
@@ -82,10 +82,10 @@ func TestBackupInit(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "key")
 	code, stdout, stderr := run("", "backup", "init", "nas", "dir:/mnt/nas", "--key-file", file)
 	if code != 0 || !strings.Contains(stdout, "ABCD-EFGH") || !strings.Contains(a.body, `"dir:/mnt/nas"`) {
-		t.Errorf("exit code %d, %s%s; sent was %s", code, stdout, stderr, a.body)
+		t.Errorf("exit code %d, %s%s; sent %s", code, stdout, stderr, a.body)
 	}
 	if key, err := os.ReadFile(file); string(key) != "ABCD-EFGH\n" {
-		t.Errorf("stored is %q, %v", key, err)
+		t.Errorf("the stored key is %q, %v", key, err)
 	}
 }
 

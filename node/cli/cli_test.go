@@ -89,14 +89,14 @@ func TestReorderArgs(t *testing.T) {
 			t.Errorf("%q: %v", line, err)
 		}
 		if strings.Join(got, " ") != strings.TrimSpace("vmctl "+want) {
-			t.Errorf("%q becomes %q, not %q", line, got[1:], want)
+			t.Errorf("%q: got %q, want %q", line, got[1:], want)
 		}
 		if !slices.Equal(args, given) {
-			t.Errorf("%q: the words given were changed to %q", line, args)
+			t.Errorf("%q: the input arguments were modified to %q", line, args)
 		}
 	}
 	if got, err := reorderArgs(newApp(nil, nil, nil), nil); got != nil || err != nil {
-		t.Errorf("no words become %q, %v", got, err)
+		t.Errorf("no arguments: got %q, %v", got, err)
 	}
 }
 
@@ -181,11 +181,11 @@ func TestExitCodes(t *testing.T) {
 	var stderr bytes.Buffer
 	for _, err := range []error{api.Errorf("refused", "x"), api.Errorf("", ""), &api.Error{}} {
 		if code := reportError(err, &stderr); code != 1 {
-			t.Errorf("a class that is not known: exit code %d", code)
+			t.Errorf("an unknown error class: exit code %d", code)
 		}
 	}
 	if strings.Count(stderr.String(), "vmctl: ") != 3 {
-		t.Errorf("a failure without a word: %q", &stderr)
+		t.Errorf("want one message per failure, got %q", &stderr)
 	}
 }
 

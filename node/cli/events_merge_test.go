@@ -69,7 +69,7 @@ func TestEventsOfBothNodes(t *testing.T) {
 		}
 
 		if err := merger.Events(t.Context(), api.EventFilter{}, record); err != nil || reportedErr != peerErr {
-			t.Errorf("%v; it is said that %v", err, reportedErr)
+			t.Errorf("got %v, reported error %v", err, reportedErr)
 		}
 		want("a1", "a2")
 

@@ -20,6 +20,6 @@ func TestDiskImageNodes(t *testing.T) {
 		t.Errorf("found %s", got)
 	}
 	if isHTTPURL("/c") || isHTTPURL("ftp://x/y") || !isHTTPURL("https://a/b") {
-		t.Error("what has to be fetched is not known")
+		t.Error("isHTTPURL misclassifies a path or URL")
 	}
 }

@@ -20,7 +20,7 @@ func openPTY(t *testing.T) (userEnd, programEnd *os.File) {
 	t.Helper()
 	userEnd, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
-		t.Fatal("no terminals here:", err)
+		t.Fatal("cannot open a pseudo-terminal:", err)
 	}
 	t.Cleanup(func() { userEnd.Close() })
 	if err := unix.IoctlSetPointerInt(int(userEnd.Fd()), unix.TIOCSPTLCK, 0); err != nil {
@@ -65,7 +65,7 @@ func TestCtrlCAsksForConfirmation(t *testing.T) {
 		until("[y/N] ")
 		select {
 		case <-ended:
-			t.Fatal("the move was cancelled before its user had answered")
+			t.Fatal("the migration was cancelled before the user answered")
 		case <-time.After(50 * time.Millisecond):
 		}
 		if _, err := userEnd.WriteString(answer + "\n"); err != nil {
@@ -113,7 +113,7 @@ func TestProgressDoesNotErasePrompt(t *testing.T) {
 	readUntil(t, from, "[y/N] ")
 	close(asked)
 	if output := readUntil(t, from, "runs on"); strings.Contains(output, "commitment") || !strings.Contains(output, "slowed") {
-		t.Errorf("after the question: %q", output)
+		t.Errorf("output after the prompt: %q", output)
 	}
 	<-done
 }

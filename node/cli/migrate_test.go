@@ -30,7 +30,7 @@ func TestMigrateOptions(t *testing.T) {
 		want.Mode = api.MovePrecopy
 		code, stdout, stderr := run("", splitArgs("migrate web "+line)...)
 		if code != 0 || received != want || !strings.HasPrefix(stdout, "web runs on node node-b") {
-			t.Errorf("migrate web %s: %d, %q, %q; it asked for %+v", line, code, stdout, stderr, received)
+			t.Errorf("migrate web %s: %d, %q, %q; requested %+v", line, code, stdout, stderr, received)
 		}
 	}
 }

@@ -20,22 +20,22 @@ func TestStatusShowsPromotionAdvice(t *testing.T) {
 	}
 	for _, want := range []string{"Is host node-a switched off?", "\n    " + promotion.Command + "\n", "till boots."} {
 		if strings.Count(out.String(), want) != 1 {
-			t.Errorf("it does not say %q once:\n%s", want, out.String())
+			t.Errorf("want %q exactly once in:\n%s", want, out.String())
 		}
 	}
 	if strings.Contains(out.String(), "cable") {
-		t.Errorf("it blames this host's network:\n%s", out.String())
+		t.Errorf("the status blames this host's network:\n%s", out.String())
 	}
 	out.Reset()
 	promotion.CutOff = "node-b hears nobody"
 	printStatus(w, api.Status{VMs: []api.VM{{Name: "till", Promote: promotion}}})
 	if err := w.Flush(); err != nil || !strings.Contains(out.String(), "node-b hears nobody. Check its cable") ||
 		strings.Index(out.String(), "cable") > strings.Index(out.String(), "Is host node-a switched off?") {
-		t.Errorf("whose own network has failed is not told to look there first: %v\n%s", err, out.String())
+		t.Errorf("the status does not first advise checking the isolated host's network: %v\n%s", err, out.String())
 	}
 	out.Reset()
 	printStatus(w, api.Status{VMs: []api.VM{{Name: "web"}}})
 	if err := w.Flush(); err != nil || strings.Contains(out.String(), "switched off") {
-		t.Errorf("nobody has to decide anything: %v\n%s", err, out.String())
+		t.Errorf("the status gives promotion advice although none is needed: %v\n%s", err, out.String())
 	}
 }

@@ -48,6 +48,6 @@ func TestDescriptionIsSanitized(t *testing.T) {
 	a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": "no \x1b[2J", "hint": "\a"}})
 	a.status = 400
 	if _, _, stderr := run("", "snapshot", "ls"); stderr != "vmctl: no \ufffd[2J\n  \ufffd\n" {
-		t.Errorf("an error is %q", stderr)
+		t.Errorf("the error output is %q", stderr)
 	}
 }

@@ -31,10 +31,10 @@ func TestStatusReportsProblemsOnce(t *testing.T) {
 	for phrase, times := range map[string]int{"no disk": 1, "no bridge": 1, "its guard does not answer": 1, "it was ended": 0,
 		"if the other node fails, guests with 6 CPUs must share the 2 CPUs of a\n": 1, "CPUs of b": 0} {
 		if strings.Count(text, phrase) != times {
-			t.Errorf("it says %q not %d times:\n%s", phrase, times, text)
+			t.Errorf("want %q %d times in:\n%s", phrase, times, text)
 		}
 	}
 	if s.Cluster.Members = members[:1]; strings.Contains(show(), "must share") {
-		t.Error("there is no other node")
+		t.Error("the status warns of failover capacity although there is no other node")
 	}
 }

@@ -42,7 +42,7 @@ func TestLoadView(t *testing.T) {
 	_ = w.Flush()
 	for _, want := range []string{"a     100 %  75 %", "busy   a     1.50"} {
 		if !strings.Contains(out.String(), want) {
-			t.Errorf("there is no %q in\n%s", want, &out)
+			t.Errorf("missing %q in\n%s", want, &out)
 		}
 	}
 }
@@ -70,7 +70,7 @@ func TestLoadHistory(t *testing.T) {
 	graph := strings.Repeat("▁", 20) + "█   " + strings.Repeat("▁", 24)
 	for _, want := range []string{"Thu 21:00 - Fri 09:00", "a     7 %  100 %  0 %     50 %  " + graph, "web    a     0.14  2.00  0 B     0 B     0 B        0 B   0 B    " + graph} {
 		if !strings.Contains(out.String(), want) {
-			t.Errorf("there is no %q in\n%s", want, &out)
+			t.Errorf("missing %q in\n%s", want, &out)
 		}
 	}
 }

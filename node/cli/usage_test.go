@@ -223,7 +223,7 @@ func TestUnknownFlag(t *testing.T) {
 	}
 	visit(newApp(nil, nil, nil).Commands)
 	if code, _, stderr := run("", "export", "help", "help.vmctl"); code != 5 {
-		t.Errorf("a guest that is called help: exit code %d, %s", code, stderr)
+		t.Errorf("a guest named help: exit code %d, %s", code, stderr)
 	}
 	if code, stdout, _ := run("", "status", "help"); code != 0 || !strings.Contains(stdout, "USAGE") {
 		t.Errorf("status help: exit code %d, %s", code, stdout)
@@ -278,14 +278,14 @@ func TestEnvironment(t *testing.T) {
 		t.Errorf("VMCTL_SOCKET: %s", stderr)
 	}
 	if _, _, stderr := run("", "vm", "ls", "--socket", filepath.Join(dir, "from-flag")); !strings.Contains(stderr, "from-flag") {
-		t.Errorf("a flag over VMCTL_SOCKET: %s", stderr)
+		t.Errorf("a flag overriding VMCTL_SOCKET: %s", stderr)
 	}
 	t.Setenv("VMCTL_OUTPUT", "xml")
 	if code, _, stderr := run("", "vm", "ls"); code != 2 || !strings.Contains(stderr, "xml") {
 		t.Errorf("VMCTL_OUTPUT: %d %s", code, stderr)
 	}
 	if code, _, _ := run("", "vm", "ls", "--output", "table"); code != 5 {
-		t.Errorf("a flag over VMCTL_OUTPUT: %d", code)
+		t.Errorf("a flag overriding VMCTL_OUTPUT: %d", code)
 	}
 	t.Setenv("VMCTL_OUTPUT", "")
 	t.Setenv("VMCTL_SOCKET", "")
@@ -296,6 +296,6 @@ func TestEnvironment(t *testing.T) {
 		t.Errorf("--version: %d %s", code, stderr)
 	}
 	if code, out, _ := run(""); code != 0 || !strings.Contains(out, "Exit codes") {
-		t.Errorf("nothing at all: %d %s", code, out)
+		t.Errorf("no arguments: %d %s", code, out)
 	}
 }

@@ -42,7 +42,7 @@ func TestReadGuestPassword(t *testing.T) {
 		t.Errorf("%q, %v", got, err)
 	}
 	if got, err := readGuestPassword(strings.NewReader("\n"), nil); err == nil {
-		t.Errorf("nothing is %q", got)
+		t.Errorf("an empty password was accepted as %q", got)
 	}
 }
 

@@ -71,7 +71,7 @@ func TestWebConsoleEnable(t *testing.T) {
 	}
 	cwd, _ := os.Getwd()
 	if received := <-k.options; received != (api.ConsoleOptions{Listen: ":8443", Certificate: filepath.Join(cwd, "site.pem")}) {
-		t.Errorf("asked for %+v", received)
+		t.Errorf("requested %+v", received)
 	}
 }
 
@@ -81,13 +81,13 @@ func TestWebConsoleAccounts(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	if a := <-k.accounts; a.User || a.Role != api.Operate || time.Until(a.Expires.Time).Round(time.Hour) != 48*time.Hour {
-		t.Errorf("asked for %+v", a)
+		t.Errorf("requested %+v", a)
 	}
 	if got := run("user --role viewer anna", " with spaces \r\n"); got.err != nil || got.out != "anna has the role viewer\n" {
 		t.Fatalf("%+v", got)
 	}
 	if a := <-k.accounts; !a.User || a.Secret != " with spaces " || a.Expires != nil {
-		t.Errorf("asked for %+v", a)
+		t.Errorf("requested %+v", a)
 	}
 }
 
@@ -110,10 +110,10 @@ func TestWebConsoleOutput(t *testing.T) {
 		}
 	}
 	if len(k.accounts)+len(k.options) > 0 {
-		t.Error("what was wrong has reached the agent")
+		t.Error("an invalid request reached the agent")
 	}
 	var document struct{ Paths map[string]any }
 	if err := json.Unmarshal([]byte(run("openapi", "").out), &document); err != nil || document.Paths["/v1/accounts"] == nil {
-		t.Errorf("the description of the API: %v", err)
+		t.Errorf("the API description: %v", err)
 	}
 }

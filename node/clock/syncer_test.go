@@ -99,7 +99,7 @@ func TestResumed(t *testing.T) {
 		k := g.startSyncer(t, true)
 		advance(time.Second)
 		if len(g.sets) != 1 || g.behind != 0 || len(g.reportedSets) != 1 || g.reportedSets[0] != 3*time.Second {
-			t.Errorf("set %v, told %v, %v behind", g.sets, g.reportedSets, g.behind)
+			t.Errorf("steps %v, reported %v, %v behind", g.sets, g.reportedSets, g.behind)
 		}
 		if s := k.GuestAgentStatus(); !s.Responding || s.Behind > minStep || s.Reason != "" {
 			t.Errorf("status %+v", s)
@@ -115,12 +115,12 @@ func TestAgentFailsAfterSet(t *testing.T) {
 		g.startSyncer(t, true)
 		advance(4 * time.Second)
 		if len(g.sets) != 1 || len(g.reportedSets) != 0 {
-			t.Errorf("silent: set %v, told %v", g.sets, g.reportedSets)
+			t.Errorf("unresponsive agent: steps %v, reported %v", g.sets, g.reportedSets)
 		}
 		g.change(func() { g.silent, g.diesAfterSet = false, false })
 		advance(time.Minute)
 		if len(g.sets) != 1 || len(g.reportedSets) != 1 || g.reportedSets[0] != 3*time.Second {
-			t.Errorf("set %v, told %v", g.sets, g.reportedSets)
+			t.Errorf("steps %v, reported %v", g.sets, g.reportedSets)
 		}
 	})
 }
@@ -171,14 +171,14 @@ func TestPauses(t *testing.T) {
 		g.lose(k, 70*time.Millisecond)
 		advance(maxCorrectionDelay / 2)
 		if len(g.sets) > 0 && g.behind > 0 {
-			t.Errorf("a little was made up for at once")
+			t.Errorf("a small offset was corrected immediately")
 		}
 		advance(maxCorrectionDelay)
 		if g.behind > minStep {
-			t.Errorf("a little was never made up for: %v", g.behind)
+			t.Errorf("a small offset was never corrected: %v", g.behind)
 		}
 		if len(g.reportedSets)+len(g.late) > 0 {
-			t.Errorf("told %v, late %v", g.reportedSets, g.late)
+			t.Errorf("reported steps %v, late %v", g.reportedSets, g.late)
 		}
 	})
 }
@@ -199,7 +199,7 @@ func TestAgentUnreachable(t *testing.T) {
 		g.change(func() { g.silent = false })
 		advance(2 * maxRetryDelay)
 		if g.behind > minStep || len(g.reportedSets) != 1 || !k.GuestAgentStatus().Responding {
-			t.Errorf("%v behind, told %v, status %+v", g.behind, g.reportedSets, k.GuestAgentStatus())
+			t.Errorf("%v behind, reported steps %v, status %+v", g.behind, g.reportedSets, k.GuestAgentStatus())
 		}
 	})
 }
@@ -233,10 +233,10 @@ func TestSetIsJudgedByReadback(t *testing.T) {
 		k := ignoring.startSyncer(t, true)
 		advance(5 * time.Minute)
 		if erroring.behind != 0 || len(erroring.late) != 0 {
-			t.Errorf("an agent that complains: %v behind, late %v", erroring.behind, erroring.late)
+			t.Errorf("an agent that returns an error: %v behind, late %v", erroring.behind, erroring.late)
 		}
 		if len(ignoring.late) != 1 || k.GuestAgentStatus().Responding {
-			t.Errorf("an agent that does not set: late %v", ignoring.late)
+			t.Errorf("an agent that does not set the clock: late %v", ignoring.late)
 		}
 	})
 }
@@ -277,21 +277,21 @@ func TestWithAgent(t *testing.T) {
 		err := k.WithExclusiveGuestAgent(t.Context(), func(context.Context) error {
 			advance(time.Minute)
 			if g.dials != dials {
-				t.Error("the keeper has not let go of the agent")
+				t.Error("the syncer dialled the guest agent during exclusive use")
 			}
 			return errSilent
 		})
 		if !errors.Is(err, errSilent) {
-			t.Errorf("the word of the borrower was %v", err)
+			t.Errorf("got %v, want the callback's error", err)
 		}
 		advance(tickInterval)
 		if g.dials != dials+1 {
-			t.Errorf("the keeper has called %d times since", g.dials-dials)
+			t.Errorf("the syncer dialled %d times after exclusive use, want 1", g.dials-dials)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := NewSyncer(Config{Now: time.Now}).WithExclusiveGuestAgent(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("without a keeper: %v", err)
+			t.Errorf("without a running syncer: %v", err)
 		}
 	})
 }

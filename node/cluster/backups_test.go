@@ -37,7 +37,7 @@ func TestNewerBackupRecordWins(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := ours.Backups["place/nas"]; got.Place.URL != step.want || got.Removed != (step.want == "") {
-			t.Errorf("after %+v there is %+v, not %s", step.said, got, step.want)
+			t.Errorf("after merging %+v: got %+v, want %s", step.said, got, step.want)
 		}
 	}
 }

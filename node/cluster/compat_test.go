@@ -14,7 +14,7 @@ import (
 func TestOlderPeerSpecFields(t *testing.T) {
 	spec := vm.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
 	if err := (NodeInfo{}).CheckSupportsSpec(spec); err == nil {
-		t.Error("the last release knows cloud_init")
+		t.Error("cloud_init was accepted for a peer of the previous release")
 	}
 	if err := (NodeInfo{Words: vm.FieldsSinceLastRelease}).CheckSupportsSpec(spec); err != nil {
 		t.Error(err)
@@ -26,9 +26,9 @@ func TestOlderPeerSpecFields(t *testing.T) {
 	theirs := ours
 	theirs.Spec.CloudInit = nil
 	if !ours.NewerThan(theirs) || theirs.NewerThan(ours) || ours.NewerThan(ours) {
-		t.Error("of one version, that with more words does not stand")
+		t.Error("at equal versions, the record with more fields does not win")
 	}
 	if theirs.Version++; !theirs.NewerThan(ours) {
-		t.Error("a later version does not stand")
+		t.Error("the later version does not win")
 	}
 }

@@ -11,7 +11,7 @@ func TestContact(t *testing.T) {
 	want := func(now float64, since time.Time) {
 		t.Helper()
 		if got := c.LatestSilenceStart(at(now)); !got.Equal(since) {
-			t.Errorf("at %v s: silent since %v, want %v", now, got, since)
+			t.Errorf("at %v s: unreachable since %v, want %v", now, got, since)
 		}
 	}
 	want(5, time.Time{}) // never seen

@@ -44,6 +44,6 @@ func TestDeltaSendsMissingRecords(t *testing.T) {
 		t.Errorf("%d records were sent after one change", len(last.Guests))
 	}
 	if !last.hasUnsent(RecordSyncMessage{}.versions()) {
-		t.Error("a peer that has lost its database is owed nothing")
+		t.Error("no records are pending for a peer that lost its database")
 	}
 }

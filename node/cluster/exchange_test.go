@@ -33,7 +33,7 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 			t.Fatal(failed)
 		}
 		if (err == nil) != member || len(added) > 0 != member || len(stored.Guests) > 0 != member {
-			t.Errorf("member %t: %v, added %q, kept %v", member, err, added, stored.Guests)
+			t.Errorf("member %t: %v, added %q, stored %v", member, err, added, stored.Guests)
 		}
 	}
 }

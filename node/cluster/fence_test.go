@@ -135,7 +135,7 @@ func TestPowerOff(t *testing.T) {
 				t.Fatalf("got %v, want %v", err, test.want)
 			}
 			if test.want != nil && !strings.Contains(err.Error(), test.says) {
-				t.Errorf("%v does not say %q", err, test.says)
+				t.Errorf("%v does not contain %q", err, test.says)
 			}
 			if got := calls(t, d); test.calls != "" && got != test.calls {
 				t.Errorf("calls %q, want %q", got, test.calls)
@@ -198,7 +198,7 @@ func waitForProcessExit(t *testing.T, pid int) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("process %d lives: %s", pid, stat)
+			t.Fatalf("process %d is still running: %s", pid, stat)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
@@ -245,7 +245,7 @@ func TestFenceDelay(t *testing.T) {
 	}
 	fencedAt, err := strconv.ParseInt(strings.TrimSpace(readAgentFile(t, d, "off")), 10, 64)
 	if err != nil || time.Unix(0, fencedAt).Sub(began) < d.Delay {
-		t.Errorf("shot %v after the beginning (%v)", time.Unix(0, fencedAt).Sub(began), err)
+		t.Errorf("fenced %v after the start (%v)", time.Unix(0, fencedAt).Sub(began), err)
 	}
 }
 
@@ -277,12 +277,12 @@ case $action in off) printf "%s\n" "login as root:$password failed"; exit 1;; st
 	} {
 		for _, part := range []string{`p@ss`, "cEBzcyd3XHJk", "100%"} {
 			if strings.Contains(text, part) {
-				t.Errorf("%s has the secret: %s", where, text)
+				t.Errorf("%s contains the secret: %s", where, text)
 			}
 		}
 	}
 	if !strings.Contains(log.String(), "Ignoring unknown option 'password=***'") {
-		t.Errorf("the log lacks what the agent said: %s", log.String())
+		t.Errorf("the log lacks the fence agent's output: %s", log.String())
 	}
 	if strings.Contains(readAgentFile(t, d, "environment"), "PCMK") || strings.Contains(readAgentFile(t, d, "environment"), "GOROOT") {
 		t.Errorf("the agent got this process's environment: %s", readAgentFile(t, d, "environment"))
@@ -293,7 +293,7 @@ func TestRedactTruncatedOutput(t *testing.T) {
 	r := newRedactor([]string{"topsecret"})
 	for n := range len("a topsecret b topsecret") + 1 {
 		if got := r.clean("a topsecret b topsecret"[:n], true); strings.Contains(got, "t") {
-			t.Errorf("cut at %d: %q", n, got)
+			t.Errorf("truncated at %d: %q", n, got)
 		}
 	}
 	if got := r.clean("a topsecret b topsecret", false); got != "a *** b ***" {

@@ -45,12 +45,12 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		if b, _ := m.Peer(); b.Addr != want {
-			t.Errorf("%s: b is looked for at %s, not at %s", when, b.Addr, want)
+			t.Errorf("%s: the address of b is %s, want %s", when, b.Addr, want)
 		}
 	}
 	at("nobody has missed it", ":7440", old)
 	if _, err := m.Dial(t.Context(), "b", PurposeRecords, "", wire.Options{}); err == nil {
-		t.Fatal("somebody answers")
+		t.Fatal("the dial succeeded, want an error")
 	}
 	at("it does not answer there", ":7440", "192.168.1.22:7440")
 	at("it says where it is", "192.168.1.30:7440", "192.168.1.30:7440")

@@ -80,10 +80,10 @@ func TestPeerAlarms(t *testing.T) {
 		t.Fatal(err)
 	}
 	if node, diverged := p.DivergedDisks("web"); diverged != nil {
-		t.Errorf("disks are still kept on node %q: %v", node, diverged)
+		t.Errorf("diverged disks are still listed for node %q: %v", node, diverged)
 	}
 	advertise(0, false, false)
 	if got := fresh(); got.Load("b") != nil || got.DescribeMaintenanceOrShutdown() != "" {
-		t.Errorf("a new peer of that name: %q", got.DescribeMaintenanceOrShutdown())
+		t.Errorf("a new peer with the same name inherited the state %q", got.DescribeMaintenanceOrShutdown())
 	}
 }

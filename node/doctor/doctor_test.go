@@ -18,16 +18,16 @@ func validateFindings(t *testing.T, findings []Finding) map[string]Finding {
 	by := map[string]Finding{}
 	for _, f := range findings {
 		if _, twice := by[f.Subject]; twice || f.Subject == "" || f.Found == "" {
-			t.Errorf("%+v says too little, or is there twice", f)
+			t.Errorf("%+v is incomplete or a duplicate", f)
 		}
 		if f.Grade != Good && f.Grade != Weak && f.Grade != Bad {
 			t.Errorf("%+v has no grade", f)
 		}
 		if f.Grade != Good && f.Advice == "" {
-			t.Errorf("%+v does not say what to do", f)
+			t.Errorf("%+v has no advice", f)
 		}
 		if strings.Contains(f.Found+f.Advice, "\n") {
-			t.Errorf("%+v is of more than one line", f)
+			t.Errorf("%+v spans several lines", f)
 		}
 		by[f.Subject] = f
 	}
@@ -50,7 +50,7 @@ func TestExamine(t *testing.T) {
 	}
 	for _, subject := range []string{"KVM", "memory", "/dev/shm", "clock"} {
 		if by[subject].Subject == "" {
-			t.Errorf("nothing is said of %s", subject)
+			t.Errorf("no finding for %s", subject)
 		}
 	}
 	if f := by["clock"]; f.Grade != Good {
@@ -79,7 +79,7 @@ func TestBridges(t *testing.T) {
 	}
 	f := validateFindings(t, []Finding{checkBridgeFirewall("", func() ([]string, error) { return []string{"br0"}, nil })})["bridges"]
 	if f.Grade != Bad || !strings.Contains(f.Found, "br0") || !strings.Contains(f.Advice, "-i br0 -o br0 -j ACCEPT") {
-		t.Errorf("a bridge that is closed: %+v", f)
+		t.Errorf("a bridge blocked by the firewall: %+v", f)
 	}
 }
 

@@ -41,7 +41,7 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 		return nil
 	}))
 	if !pending.Backup.Time.Equal(first.Time.Time) || pending.State != "running" {
-		t.Errorf("while the place is away: %s, %+v", pending.State, pending.Backup)
+		t.Errorf("while the target is unreachable: %s, %+v", pending.State, pending.Backup)
 	}
 	b.must(os.Rename(target+"-away", target))
 	b.must(lab.Eventually(t.Context(), 2*time.Minute, func() error {
@@ -50,7 +50,7 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 			return api.Errorf(api.Failed, "there are %+v: %v", list, err)
 		}
 		if created := list.Backups[0].Time; created.Before(at) {
-			t.Errorf("it is of %v, and was due at %v", created, at)
+			t.Errorf("the backup is dated %v, but was due at %v", created, at)
 		}
 		return nil
 	}))

@@ -81,7 +81,7 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 		commandTime := time.Since(began)
 		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
 		b.must(err)
-		t.Logf("%v to the end of the command, %v to the first word: %s", commandTime.Round(time.Millisecond), runPeriod.First.Sub(began).Round(time.Millisecond), out)
+		t.Logf("%v until the command returned, %v until the guest's first output: %s", commandTime.Round(time.Millisecond), runPeriod.First.Sub(began).Round(time.Millisecond), out)
 		return runPeriod, runPeriod.First.Sub(began)
 	}
 	remove := func() {
@@ -95,13 +95,13 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	remove()
 	_, instantBoot := timeStart("backup", "restore", lab.GuestName, "--instant", "--no-memory")
 	if instantBoot > 2*localBoot+5*time.Second {
-		t.Errorf("the first word took %v, and %v from a disk that is here", instantBoot, localBoot)
+		t.Errorf("the guest's first output took %v, compared with %v from a local disk", instantBoot, localBoot)
 	}
 	remove()
 	began := time.Now()
 	runPeriod, _ := timeStart("backup", "restore", lab.GuestName, "--instant")
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
-		t.Errorf("it went on with %+v; the backup has counter %d", runPeriod, at)
+		t.Errorf("the guest resumed with %+v; the backup has counter %d", runPeriod, at)
 	}
 	v, err := b.A.WaitForGuestState(t.Context(), 5*time.Minute, func(v api.VM) error {
 		if v.Filling != nil {
@@ -112,7 +112,7 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	b.must(err)
 	t.Logf("protected %v after the command", time.Since(began).Round(time.Second))
 	if v.UUID != b.vm.UUID {
-		t.Errorf("it was %s, and is %s", b.vm.UUID, v.UUID)
+		t.Errorf("the UUID changed from %s to %s", b.vm.UUID, v.UUID)
 	}
 	var used int64
 	for _, d := range v.Disks {
@@ -120,9 +120,9 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 		b.must(err)
 		used += info.Sys().(*syscall.Stat_t).Blocks * 512
 	}
-	t.Logf("the disks take %d MiB, the backup has %d MiB", used>>20, backup.Bytes>>20)
+	t.Logf("the disks use %d MiB, the backup has %d MiB", used>>20, backup.Bytes>>20)
 	if used > backup.Bytes*5/4 {
-		t.Errorf("what was empty takes room: %d bytes of %d", used, backup.Bytes)
+		t.Errorf("the disks are not sparse: %d bytes allocated for a backup of %d", used, backup.Bytes)
 	}
 	found, err := b.A.VerifyRunningGuestDisks(t.Context(), v.UUID)
 	b.must(err)

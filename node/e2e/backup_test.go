@@ -45,7 +45,7 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	b.must(b.B.PowerOn(t.Context()))
 	b.recorder.ExpectSnapshotRestore()
 	if _, err := b.B.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target); err == nil || !strings.Contains(err.Error(), "no key was given") {
-		t.Errorf("without the key the place is opened, or: %v", err)
+		t.Errorf("adding the target without its key: got %v, want a refusal", err)
 	}
 	_, err = b.B.RunVmctl(t.Context(), add...)
 	b.must(err)
@@ -56,7 +56,7 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
-		t.Errorf("the guest went on with %+v; the backup has counter %d", runPeriod, at)
+		t.Errorf("the guest resumed with %+v; the backup has counter %d", runPeriod, at)
 	}
 	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
@@ -73,7 +73,7 @@ func (b *testbed) runBackup(on *lab.Host, args ...string) (backup api.Backup, co
 	var list []api.Backup
 	b.must(json.Unmarshal([]byte(out), &list))
 	if len(list) != 1 {
-		b.t.Fatalf("backed up are %+v", list)
+		b.t.Fatalf("the backup run returned %+v", list)
 	}
 	b.t.Logf("backed up within %v: %d KiB, %d KiB of them new", time.Since(began).Round(time.Millisecond), list[0].Bytes>>10, list[0].StoredBytes>>10)
 	return list[0], b.recorder.StepCounterAt(list[0].Time.Time)

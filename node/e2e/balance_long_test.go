@@ -30,7 +30,7 @@ func TestBalanceWithOldPeer(t *testing.T) {
 	b.waitSynced(b.A)
 	b.expectResumed(b.B, b.powerCut(b.A))
 	if advice := b.waitForAdvice(b.B, "", "does not answer"); !advice.Auto {
-		t.Error("automatic moves are off on the upgraded node")
+		t.Error("automatic migrations are off on the upgraded node")
 	}
 	if shown := b.cli(b.B, "vm show "+lab.GuestName); !strings.Contains(shown, "pinned: true") {
 		t.Error("the pin is lost:", shown)

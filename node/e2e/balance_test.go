@@ -69,7 +69,7 @@ func TestBalance(t *testing.T) {
 	b.waitForAdvice(b.A, lab.GuestName)
 	t.Log("\n" + b.cli(b.A, "balance"))
 	if v := b.waitSynced(b.A); v.Owner != b.A.Name {
-		t.Fatal("it has moved by itself")
+		t.Fatal("the guest was migrated automatically")
 	}
 
 	allowed := time.Now()
@@ -89,6 +89,6 @@ func TestBalance(t *testing.T) {
 	}
 	used, err := b.B.API().Usage(ctx)
 	if err != nil || len(used.Guests) != 1 || used.Guests[0].CPUs != 1 || used.Guests[0].DiskBytes == 0 {
-		t.Errorf("what decisions and thresholds rest on: %+v, %v", used.Guests, err)
+		t.Errorf("guest usage: %+v, %v", used.Guests, err)
 	}
 }

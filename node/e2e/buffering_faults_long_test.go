@@ -40,7 +40,7 @@ func TestHeldAmidFaults(t *testing.T) {
 			break
 		}
 		if n == 5 {
-			t.Fatal("with checkpoints alone the clients have seen nothing: the test shows little")
+			t.Fatal("without output buffering the clients saw no rollback, so the test proves little")
 		}
 	}
 	clients.stop()
@@ -59,18 +59,18 @@ func TestHeldAmidFaults(t *testing.T) {
 			b.must(b.A.SignalAgent(syscall.SIGCONT))
 		}
 		last, runPeriod := b.failOverWith(fault)
-		t.Logf("%d, %s: heard until counter %d, goes on at %d", n+1, fault.name, last, runPeriod.From)
+		t.Logf("%d, %s: received up to counter %d, resumed at %d", n+1, fault.name, last, runPeriod.From)
 		if runPeriod.From <= last {
-			t.Errorf("what it has sent is taken back")
+			t.Errorf("the guest rolled back past output that it had sent")
 		}
 		if err := clients.waitForError(0); err != nil {
 			t.Fatalf("after %s: %v", fault.name, err)
 		}
 	}
 	if outOfOrder := b.recorder.OutOfOrderRecords(recordsBefore); len(outOfOrder) > 0 {
-		t.Errorf("records came twice or out of order: %q", outOfOrder)
+		t.Errorf("records were duplicated or out of order: %q", outOfOrder)
 	}
-	t.Logf("%d answers over one connection, %d MB over another", clients.responses.Load(), clients.fetched.Load()>>20)
+	t.Logf("%d responses over one connection, %d MB over another", clients.responses.Load(), clients.fetched.Load()>>20)
 	clients.stop()
 }
 

@@ -48,12 +48,12 @@ func TestBufferedFrames(t *testing.T) {
 				frame, ok := capture.NextFrame(work.FrameProtocol, 10*time.Second)
 				n, intact := work.ParseFrameNumber(name, frame.Payload)
 				if !ok || !intact || n != want || (frame.VLAN == work.FrameVLAN) != (name == "vlan") {
-					t.Fatalf("after %d frames: %t, frame %d, whole: %t, VLAN %d", want, ok, n, intact, frame.VLAN)
+					t.Fatalf("after %d frames: %t, frame %d, intact: %t, VLAN %d", want, ok, n, intact, frame.VLAN)
 				}
 			}
 			if frame, ok := capture.NextFrame(work.FrameProtocol, 300*time.Millisecond); ok {
 				n, _ := work.ParseFrameNumber(name, frame.Payload)
-				t.Errorf("frame %d comes again", n)
+				t.Errorf("frame %d is a duplicate", n)
 			}
 		})
 	}
@@ -64,7 +64,7 @@ func TestBufferedFrames(t *testing.T) {
 		b.must(server.Start())
 		defer func() { _ = server.Process.Kill(); _ = server.Wait() }()
 		if response := b.get("/lease?card=eth1"); !strings.Contains(response, "10.88.0.20 obtained") {
-			t.Errorf("the guest gets no address: %s", response)
+			t.Errorf("the guest got no address: %s", response)
 		}
 	})
 
@@ -88,7 +88,7 @@ func TestBufferedFrames(t *testing.T) {
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
 	if n := <-announceCount; n < announcements {
-		t.Errorf("the guest's new place was announced %d times", n)
+		t.Errorf("the guest was announced only %d times after the failover", n)
 	}
 }
 

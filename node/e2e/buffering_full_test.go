@@ -41,9 +41,9 @@ func TestOutputBufferFull(t *testing.T) {
 	b.must(err)
 	defer response.Body.Close()
 	if n, err := io.Copy(io.Discard, response.Body); err != nil || n != 1_000_000 {
-		t.Errorf("%d bytes came, %v", n, err)
+		t.Errorf("received %d bytes, %v", n, err)
 	}
 	if outOfOrder := b.recorder.OutOfOrderRecords(0); len(outOfOrder) > 0 {
-		t.Errorf("records came twice or out of order: %q", outOfOrder)
+		t.Errorf("records were duplicated or out of order: %q", outOfOrder)
 	}
 }

@@ -43,7 +43,7 @@ func TestBufferingWithoutPeer(t *testing.T) {
 	before := b.recorder.StatusRecordCount()
 	time.Sleep(3 * time.Second) // only waiting can show that nothing arrives
 	if received := b.recorder.StatusRecordCount() - before; received > 0 {
-		t.Errorf("%d records left the host although the peer could not have them", received)
+		t.Errorf("%d records left the host without being replicated to the peer", received)
 	}
 	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)

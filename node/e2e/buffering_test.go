@@ -38,9 +38,9 @@ func TestOutputBuffering(t *testing.T) {
 		runPeriod := b.expectResumed(b.B, cut)
 		runPeriods := b.recorder.RunPeriods()
 		last := runPeriods[len(runPeriods)-2].To
-		t.Logf("%s: %+v; heard until counter %d, goes on at %d", level, v.Protection.Output, last, runPeriod.From)
+		t.Logf("%s: %+v; received up to counter %d, resumed at %d", level, v.Protection.Output, last, runPeriod.From)
 		if buffered := runPeriod.From > last; buffered != (level == "ft") {
-			t.Errorf("%s: the guest goes on at %d, and %d was heard", level, runPeriod.From, last)
+			t.Errorf("%s: the guest resumed at %d, but %d had been received", level, runPeriod.From, last)
 		}
 		b.must(b.A.PowerOn(t.Context()))
 		b.swap()

@@ -84,8 +84,8 @@ func TestClock(t *testing.T) {
 	b.must(err)
 	behind, err := b.clockLag()
 	b.must(err)
-	if t.Logf("after 40 checkpoints its clock is %v behind", behind); behind.Abs() > 300*time.Millisecond {
-		t.Error("the pauses were not made up for")
+	if t.Logf("after 40 checkpoints the guest's clock is %v behind", behind); behind.Abs() > 300*time.Millisecond {
+		t.Error("the clock was not corrected for the checkpoint pauses")
 	}
 
 	_, err = b.A.RunVmctl(t.Context(), "vm", "pause", lab.GuestName)
@@ -137,8 +137,8 @@ func TestClockWithoutAgent(t *testing.T) {
 	b.expectResumed(b.B, cut)
 	behind, err := b.clockLag()
 	b.must(err)
-	if t.Logf("its clock is %v behind", behind); behind < time.Second {
-		t.Error("a guest that was away cannot have the right time by itself: the other test proves nothing")
+	if t.Logf("the guest's clock is %v behind", behind); behind < time.Second {
+		t.Error("the clock is correct without a guest agent, so TestClock proves nothing")
 	}
 	b.waitForGuestEvent(b.B, "clock-behind")
 	v, err := b.B.ShowGuest(t.Context())

@@ -29,7 +29,7 @@ func TestResourceLimits(t *testing.T) {
 	expectNearLimit := func(what string, got, limit float64) {
 		t.Helper()
 		if t.Logf("%s: %.2f of %.2f", what, got, limit); got > 1.1*limit || got <= 0 || *quietMachine && got < 0.9*limit {
-			t.Errorf("%s is not within a tenth of its limit", what)
+			t.Errorf("%s is not within a tenth of the limit", what)
 		}
 	}
 	rate := func(g *lab.ShellGuest, megabytes float64, command string) float64 {
@@ -59,7 +59,7 @@ func TestResourceLimits(t *testing.T) {
 	s.vmctl("vm", "set", "hog", "--cpu-limit", "0.25", "--memory-max", "520M", "--net-rate", "0")
 	expectNearLimit("processors", lab.MeasureCPUUsage(s.host.QEMUPID(t.Context(), hog.UUID), 3*time.Second), 0.25)
 	if unlimited := rate(victim, 8, write); *quietMachine && unlimited < 8 {
-		t.Errorf("its neighbour writes %.1f MiB/s", unlimited)
+		t.Errorf("the unlimited guest writes %.1f MiB/s", unlimited)
 	}
 	s.expectRefusal("would be killed", "vm", "set", "hog", "--memory-max", "128M")
 	s.vmctl("vm", "kill", "hog")
@@ -81,10 +81,10 @@ func TestMemoryLimit(t *testing.T) {
 		return float64(used >> 20)
 	}
 	if hog := measureMemory("hog", "10.77.0.61", "--memory-max", fmt.Sprint(limit, "M")); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
-		t.Errorf("that is not within a tenth of %d", limit)
+		t.Errorf("the memory usage is not within a tenth of %d", limit)
 	}
 	if unlimited := measureMemory("free", "10.77.0.62"); *quietMachine && unlimited < 1.2*limit {
-		t.Error("the same work takes no more without a limit")
+		t.Error("the workload uses no more memory without a limit")
 	}
 	s.vmctl("vm", "kill", "hog")
 }
@@ -122,7 +122,7 @@ func TestDiskRelocationPreservesLimits(t *testing.T) {
 	began := time.Now()
 	s.must(g.WaitForOutput(t.Context(), "dd if=/dev/zero of=/dev/vda bs=64k count=48 oflag=direct 2>&-; echo $?", "0"))
 	if took := time.Since(began); took < 2500*time.Millisecond {
-		t.Errorf("it writes 3 MiB in %v", took)
+		t.Errorf("the guest wrote 3 MiB in %v", took)
 	}
 }
 

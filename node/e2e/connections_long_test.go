@@ -52,7 +52,7 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 			resets++
 			t.Logf("reset %.2f s after the power cut; the guest was seen again after %.2f s", resetAt[i].Sub(cut).Seconds(), runPeriod.First.Sub(cut).Seconds())
 		case last.Sub(answered[i]) > timeout/2:
-			t.Errorf("a client waits in vain since %v", last.Sub(answered[i]))
+			t.Errorf("a client has had no response or reset for %v", last.Sub(answered[i]))
 		}
 	}
 	if resets > 0 {
@@ -61,7 +61,7 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 	for _, c := range idle {
 		_ = c.conn.SetDeadline(time.Now().Add(5 * time.Second))
 		if err := c.roundTrip(); err != nil {
-			t.Errorf("a connection on which nobody spoke is lost: %v", err)
+			t.Errorf("an idle connection was lost: %v", err)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestConnectionsAfterSwitchover(t *testing.T) {
 	b.expectResumed(b.B, moved)
 	select {
 	case err := <-clientErr:
-		t.Errorf("the connection ended with the handover: %v", err)
+		t.Errorf("the switchover broke the connection: %v", err)
 	case <-time.After(3 * time.Second):
 	}
 	b.must(busy.conn.SetDeadline(time.Now()))

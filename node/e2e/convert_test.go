@@ -107,7 +107,7 @@ func (s *bareLab) expectBoots(name string) api.VM {
 	guest := filepath.Join(s.host.StateDir(), "guests", v.UUID)
 	got, err := os.ReadFile(filepath.Join(guest, "disks", "disk0.raw"))
 	if err != nil || !bytes.Equal(got, s.disk) {
-		s.t.Errorf("%s: its disk is another one: %d bytes, %v", name, len(got), err)
+		s.t.Errorf("%s: the disk content differs: %d bytes, %v", name, len(got), err)
 	}
 	s.must(lab.Eventually(s.t.Context(), time.Minute, func() error {
 		serial, err := os.ReadFile(filepath.Join(guest, "serial.log"))
@@ -132,7 +132,7 @@ func TestImportV2V(t *testing.T) {
 	out, err := s.host.RunVmctl(t.Context(), "import", filepath.Join(s.dir, "web.ova"), "--dry-run")
 	s.must(err)
 	if !strings.Contains(out, "stream.vmdk, vmdk") || !strings.Contains(out, "on bridge br0, 00:50:56:9a:12:34") {
-		t.Errorf("what is in it: %s", out)
+		t.Errorf("the description of the source lacks its disk or NIC: %s", out)
 	}
 	for _, file := range []string{"web.ova", "packed.ova", "disk.vhdx"} {
 		out, err := s.host.RunVmctl(t.Context(), "--output", "json", "import", filepath.Join(s.dir, file), "--start")
@@ -141,18 +141,18 @@ func TestImportV2V(t *testing.T) {
 		s.must(json.Unmarshal([]byte(out), &work))
 		v := s.expectBoots(work.VM)
 		if file == "web.ova" && (v.Memory != "32MiB" || !strings.Contains(fmt.Sprint(v.Spec), "mac:00:50:56:9a:12:34")) {
-			t.Errorf("%s has become %+v", file, v)
+			t.Errorf("%s was imported as %+v", file, v)
 		}
 		s.must(s.host.API().Remove(t.Context(), work.VM, true))
 	}
 	// One corrupt byte in a disk must fail the import and leave nothing behind.
 	s.sh(`printf x | dd of=web.ova bs=1 seek=$(($(stat -c %s web.ova) - 20000)) conv=notrunc status=none`)
 	if out, err := s.host.RunVmctl(t.Context(), "import", filepath.Join(s.dir, "web.ova")); err == nil || !strings.Contains(err.Error(), "exit status 2") {
-		t.Errorf("a damaged one: %s, %v", out, err)
+		t.Errorf("importing a damaged OVA: %s, %v", out, err)
 	}
 	leftovers, err := filepath.Glob(filepath.Join(s.host.StateDir(), "guests", "*"))
 	if spool, _ := filepath.Glob(filepath.Join(s.host.StateDir(), "clone-*")); err != nil || len(leftovers)+len(spool) > 0 {
-		t.Errorf("there is still %v, %v, %v", leftovers, spool, err)
+		t.Errorf("leftover files: %v, %v, %v", leftovers, spool, err)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestExportV2V(t *testing.T) {
 		_, err := s.host.RunVmctl(ctx, "export", "web", file)
 		s.must(err)
 		if out, err := s.host.RunVmctl(ctx, "export", "web", file); err == nil {
-			t.Errorf("written over: %s", out)
+			t.Errorf("the export overwrote an existing file: %s", out)
 		}
 		_, err = s.host.RunVmctl(ctx, "import", file, "--name", format, "--start")
 		s.must(err)
@@ -177,7 +177,7 @@ func TestExportV2V(t *testing.T) {
 		s.must(s.host.API().Remove(ctx, format, true))
 	}
 	if leftovers, err := filepath.Glob(filepath.Join(s.dir, "*.part")); err != nil || len(leftovers) > 0 {
-		t.Errorf("there is still %v, %v", leftovers, err)
+		t.Errorf("leftover files: %v, %v", leftovers, err)
 	}
 
 	s.sh("truncate -s 40M target; yes old | head -c 40M | dd of=target conv=notrunc status=none; losetup --find --show target >loop")
@@ -190,7 +190,7 @@ func TestExportV2V(t *testing.T) {
 		}
 	})
 	if _, err := s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop); err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "no terminal to ask for confirmation") {
-		t.Errorf("without a question: %v", err)
+		t.Errorf("exporting to a disk without confirmation: %v", err)
 	}
 	s.sh("head -c 64K target | cmp - <(yes old | head -c 64K)")
 	_, err = s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop, "--force")
@@ -200,7 +200,7 @@ func TestExportV2V(t *testing.T) {
 	_, err = s.host.RunVmctl(ctx, "export", "web", "--to-disk", loop, "--force")
 	s.sh("umount at")
 	if err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "it is in use") {
-		t.Errorf("a disk that is mounted: %v", err)
+		t.Errorf("exporting to a mounted disk: %v", err)
 	}
 }
 
@@ -240,6 +240,6 @@ func TestImportP2V(t *testing.T) {
 	s.must(err)
 	s.expectBoots("old")
 	if leftovers, err := os.ReadDir(filepath.Join(s.dir, "tmp")); err != nil || len(leftovers) > 0 {
-		t.Errorf("the machine still has %v, %v", leftovers, err)
+		t.Errorf("leftover files on the source machine: %v, %v", leftovers, err)
 	}
 }

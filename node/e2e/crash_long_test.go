@@ -24,7 +24,7 @@ func TestCrashResumes(t *testing.T) {
 	b.recovered = time.Now()
 	runPeriods := b.recorder.RunPeriods()
 	downtime := runPeriods[len(runPeriods)-1].First.Sub(runPeriods[len(runPeriods)-2].Last)
-	t.Logf("silent for %v", downtime.Round(time.Millisecond))
+	t.Logf("downtime %v", downtime.Round(time.Millisecond))
 	// The test does not check the downtime, which depends on the load of the machine. vmctl only
 	// promises that the owner transfers ownership, so that the peer does not wait for the lease to
 	// expire.
@@ -51,7 +51,7 @@ func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(b.t.Context(), on.Name, crashed, time.Minute)
 	b.must(err)
 	if runPeriod.Token == last.Token {
-		b.t.Errorf("it went on with %+v, and was to boot", runPeriod)
+		b.t.Errorf("the guest resumed with %+v, want a reboot", runPeriod)
 	}
 	b.expectWhyContains(on, "guest-panicked", "it was rolled back", "has crashed again")
 }
@@ -79,21 +79,21 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	b.must(err)
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
 	b.must(err)
-	t.Logf("back after %v", runPeriod.First.Sub(hung).Round(time.Millisecond))
+	t.Logf("recovered after %v", runPeriod.First.Sub(hung).Round(time.Millisecond))
 	if runPeriod.Token != b.initial.Token || runPeriod.From < counter || runPeriod.From > counter+5 {
-		t.Errorf("it went on with %+v, snapshot %s has counter %d", runPeriod, taken.Name, counter)
+		t.Errorf("the guest resumed with %+v, snapshot %s has counter %d", runPeriod, taken.Name, counter)
 	}
 	b.expectWhyContains(b.A, "has hung", "resumes from its last snapshot")
 	list, err := b.A.API().Snapshots(t.Context(), lab.GuestName)
 	b.must(err)
 	if len(list) != 3 {
-		t.Errorf("what it was at its end is not kept: %+v", list)
+		t.Errorf("the crashed state was not saved as a snapshot: %+v", list)
 	}
 	again := time.Now()
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	runPeriod, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, again, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
-		t.Errorf("it crashed again, and went on with %+v", runPeriod)
+		t.Errorf("after the second crash the guest continued with %+v", runPeriod)
 	}
 }

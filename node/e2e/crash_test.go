@@ -15,7 +15,7 @@ func (b *testbed) expectWhyContains(on *lab.Host, fragments ...string) {
 	b.must(err)
 	for _, fragment := range fragments {
 		if !strings.Contains(out, fragment) {
-			b.t.Errorf("it does not say %q: %s", fragment, out)
+			b.t.Errorf("missing %q in: %s", fragment, out)
 		}
 	}
 }

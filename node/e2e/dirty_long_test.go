@@ -185,7 +185,7 @@ func TestMissedPage(t *testing.T) {
 	b.restartAgent(b.A)
 	b.expectTracking(b.A, "hashing")
 	if output := b.cli(b.A, "vm show "+lab.GuestName); !strings.Contains(output, "had missed") {
-		t.Errorf("vm show does not say why all memory is hashed:\n%s", output)
+		t.Errorf("vm show does not explain why all memory is hashed:\n%s", output)
 	}
 	b.cli(b.A, "migrate "+lab.GuestName)
 	b.waitForAlarm(b.A, "dirty-tracking-failed", false)

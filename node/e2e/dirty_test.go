@@ -24,7 +24,7 @@ func (b *testbed) expectTracking(on *lab.Host, method string) {
 		b.t.Errorf("verified: %+v", found)
 	}
 	if p := b.waitSynced(on).Protection; !strings.HasPrefix(p.DirtyTracking, method) {
-		b.t.Errorf("the dirty pages are found by %q: %s", p.DirtyTracking, p.DirtyTrackingReason)
+		b.t.Errorf("the dirty tracking method is %q: %s", p.DirtyTracking, p.DirtyTrackingReason)
 	}
 }
 
@@ -50,6 +50,6 @@ func TestDirtyTracking(t *testing.T) {
 	before := image()
 	b.restartAgent(b.A)
 	if b.expectTracking(b.A, "uffd"); image() != before {
-		t.Errorf("the replica has got a full image: %s, and before %s", image(), before)
+		t.Errorf("the replica received a new full image: %s, previously %s", image(), before)
 	}
 }

@@ -69,7 +69,7 @@ func TestDiskRelocationFailures(t *testing.T) {
 			if at = "default"; filepath.Dir(disks[0].Path) == dir {
 				at = dir
 			}
-			t.Logf("the %s ended when %q: the disk is in %s, the command said %v", interrupted, stage, at, err)
+			t.Logf("the %s was killed at stage %q: the disk is in %s, the command returned %v", interrupted, stage, at, err)
 			b.waitForProgress(before)
 		}
 	}
@@ -78,7 +78,7 @@ func TestDiskRelocationFailures(t *testing.T) {
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
-		t.Errorf("QEMU is process %d, it was %d", now, pid)
+		t.Errorf("QEMU's PID is %d, was %d", now, pid)
 	}
 	// Cut the power during a relocation, then relocate the disk of a stopped guest.
 	_, err = b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", "none")
@@ -100,7 +100,7 @@ func TestDiskRelocationFailures(t *testing.T) {
 	b.must(err)
 	found, err = b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
-	t.Logf("the guest's disks after a power cut and a move while it was off: %s", found)
+	t.Logf("the guest's disks after a power cut and an offline relocation: %s", found)
 }
 
 // relocationReached reports whether a relocation has reached a stage, judging by the disk's files
@@ -140,7 +140,7 @@ func TestRelocatedDiskIsFound(t *testing.T) {
 		err := <-result
 		_, waitErr := b.A.WaitForGuestState(t.Context(), 20*time.Second, lab.GuestInState("running"))
 		b.must(waitErr)
-		t.Logf("killed after %v: the disk is in %s, the command said %v", after, b.waitForDiskFiles(b.A, dir)[0].Path, err)
+		t.Logf("killed after %v: the disk is in %s, the command returned %v", after, b.waitForDiskFiles(b.A, dir)[0].Path, err)
 	}
 	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir)
 	b.must(err)
@@ -149,7 +149,7 @@ func TestRelocatedDiskIsFound(t *testing.T) {
 	b.waitForDiskSizes(96 << 20)
 	disk := b.waitForDiskFiles(b.A, dir)[0].Path
 	if info, err := os.Stat(disk); err != nil || info.Size() != 96<<20 || filepath.Dir(disk) != dir {
-		t.Errorf("the disk that was made larger is %s: %+v, %v", disk, info, err)
+		t.Errorf("the resized disk is %s: %+v, %v", disk, info, err)
 	}
 	label := filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "guest.json")
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {

@@ -31,7 +31,7 @@ func (b *testbed) relocateDisk(on *lab.Host, args ...string) (m api.DiskMove) {
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	b.must(json.Unmarshal([]byte(lines[len(lines)-1]), &m))
 	if m.State != api.DiskMoved || len(lines) < 2 {
-		b.t.Errorf("the move said %s", out)
+		b.t.Errorf("the relocation printed %s", out)
 	}
 	return m
 }
@@ -101,7 +101,7 @@ func TestDiskRelocation(t *testing.T) {
 	began := time.Now()
 	b.webhook.Reset()
 	m := b.relocateDisk(b.A, "disk0", dir)
-	t.Logf("moved within %v: %+v", time.Since(began).Round(time.Millisecond), m)
+	t.Logf("relocated in %v: %+v", time.Since(began).Round(time.Millisecond), m)
 	b.relocateDisk(b.B, "disk1", dir, "--format", "raw") // the peer forwards the request
 	if disks := b.waitForDiskFiles(b.A, dir); filepath.Dir(disks[0].Path) != dir || filepath.Dir(disks[1].Path) != dir || disks[1].Format != "raw" {
 		t.Errorf("the disks are %+v", disks)
@@ -111,14 +111,14 @@ func TestDiskRelocation(t *testing.T) {
 	b.waitForDiskFiles(b.A, dir)
 	b.waitForProgress(before)
 	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "unprotected") {
-		t.Errorf("the guest was not protected all the time: %s", notifications)
+		t.Errorf("the guest was not continuously protected: %s", notifications)
 	}
 	b.verifyReplica(b.A)
 	b.killAgent(b.A) // the next agent must adopt the QEMU block nodes that the relocation created
 	b.must(b.A.StartAgent(t.Context()))
 	b.verifyReplica(b.A)
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
-		t.Errorf("QEMU is process %d, it was %d", now, pid)
+		t.Errorf("QEMU's PID is %d, was %d", now, pid)
 	}
 	found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
@@ -132,7 +132,7 @@ func TestDiskRelocation(t *testing.T) {
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 	if paths := b.diskFiles(b.A, dir); len(paths) != 2 || filepath.Dir(paths[0]) != dir || filepath.Dir(paths[1]) != dir {
-		t.Errorf("the two moved disks have not become the replica in place: %v", paths)
+		t.Errorf("the two relocated disks were not reused in place as the replica: %v", paths)
 	}
 	b.verifyReplica(b.B)
 	cut = time.Now()

@@ -31,14 +31,14 @@ func TestOwnerDiskFull(t *testing.T) {
 	_, err = b.A.RunVmctl(t.Context(), create...)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 6 {
-		t.Errorf("a guest is asked for that does not fit: %v", err)
+		t.Errorf("creating a guest that does not fit: got %v, want exit code 6", err)
 	}
 	_, err = b.A.RunVmctl(t.Context(), append(create, "--force")...)
 	if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(err.Error(), "no space") {
-		t.Errorf("a guest made on a full disk: %v", err)
+		t.Errorf("creating a guest on a full disk: %v", err)
 	}
 	if after := listLabFiles(t, b.Lab); !slices.Equal(before, after) {
-		t.Errorf("it left something: files before %v, after %v", before, after)
+		t.Errorf("files were left behind: before %v, after %v", before, after)
 	}
 	stopped, _, _ := b.recorder.LastStatus()
 	b.must(b.A.RemoveFillerFiles())
@@ -69,7 +69,7 @@ func TestStandbyDiskFull(t *testing.T) {
 	before, _, _ := b.recorder.LastStatus()
 	b.waitForProgress(before)
 	if _, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--timeout", "2m"); err == nil || !strings.Contains(err.Error(), "no space") {
-		t.Errorf("moved to a full disk: %v", err)
+		t.Errorf("migrating to a full disk: %v", err)
 	}
 	b.waitForProgress(before)
 	b.must(b.B.RemoveFillerFiles())

@@ -125,7 +125,7 @@ func (b *testbed) migrateUntil(from *lab.Host, name, phase string, progress floa
 		case <-atPhase: // the phase was reached as the migration ended
 			result <- err
 		default:
-			b.t.Fatalf("the move ends before %s: %v", phase, err)
+			b.t.Fatalf("the migration ended before %s: %v", phase, err)
 		}
 	}
 	return result
@@ -168,7 +168,7 @@ func TestOfflineMigrationFailures(t *testing.T) {
 		t.Logf("%s fails: %v", c.fails, err)
 		owner := b.waitForSoleOwner(s)
 		if c.moved != (err == nil) || c.moved != (owner == to) {
-			t.Errorf("%s fails: %s owns it, and the move says %v", c.fails, owner.Name, err)
+			t.Errorf("%s fails: the owner is %s, and the migration returned %v", c.fails, owner.Name, err)
 		}
 		if owner == to {
 			from, to = to, from
@@ -177,7 +177,7 @@ func TestOfflineMigrationFailures(t *testing.T) {
 	_, err := from.RunVmctl(t.Context(), "migrate", s.Name)
 	b.must(err)
 	if owner := b.waitForSoleOwner(s); owner != to {
-		t.Errorf("%s owns it", owner.Name)
+		t.Errorf("the owner is %s", owner.Name)
 	}
 }
 
@@ -231,7 +231,7 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 			t.Errorf("first %+v, then %+v, %v", b.initial, status, err)
 		}
 		if owner := b.waitForSoleOwner(s); owner != to {
-			t.Errorf("%s has what is off", owner.Name)
+			t.Errorf("the stopped guest is owned by %s", owner.Name)
 		}
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 			v, err := to.ShowGuest(t.Context())
@@ -329,11 +329,11 @@ func TestMaintenanceWithoutFreeSpace(t *testing.T) {
 	}
 	b.must(b.B.RemoveFillerFiles())
 	if owner := b.waitForSoleOwner(s); owner != b.A || len(b.recorder.RunPeriods()) != 1 {
-		t.Errorf("%s has what is off; %+v", owner.Name, b.recorder.RunPeriods())
+		t.Errorf("the stopped guest is owned by %s; %+v", owner.Name, b.recorder.RunPeriods())
 	}
 	_, err = b.A.RunVmctl(t.Context(), "node", "maintenance", "on") // retry
 	b.must(err)
 	if owner := b.waitForSoleOwner(s); owner != b.B {
-		t.Errorf("%s has what is off", owner.Name)
+		t.Errorf("the stopped guest is owned by %s", owner.Name)
 	}
 }

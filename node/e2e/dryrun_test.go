@@ -27,6 +27,6 @@ func TestDryRunChecksCompatibility(t *testing.T) {
 		}
 	}
 	if events, err := b.A.RunVmctl(t.Context(), "events", "--vm", lab.GuestName); err != nil || !strings.Contains(events, "state-tried") {
-		t.Errorf("nothing was tried: %s, %v", events, err)
+		t.Errorf("no compatibility check was recorded: %s, %v", events, err)
 	}
 }

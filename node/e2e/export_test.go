@@ -30,7 +30,7 @@ func TestExport(t *testing.T) {
 		}))
 		b.killAgent(b.A)
 		if err := <-result; err == nil {
-			t.Fatal("exported by an agent that was killed")
+			t.Fatal("the export succeeded although the agent was killed")
 		}
 		b.must(b.A.StartAgent(t.Context()))
 	}
@@ -49,7 +49,7 @@ func TestExport(t *testing.T) {
 		}
 	}
 	if remaining, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(remaining) > 2 { // the snapshots of the interrupted exports remain for a day
-		t.Errorf("snapshots are left: %+v, %v", remaining, err)
+		t.Errorf("leftover snapshots: %+v, %v", remaining, err)
 	}
 
 	b.must(b.A.PowerCut(t.Context()))
@@ -59,7 +59,7 @@ func TestExport(t *testing.T) {
 	out, err = b.B.RunVmctl(t.Context(), "import", file, "--dry-run")
 	b.must(err)
 	if !strings.Contains(out, lab.GuestName) || !strings.Contains(out, "memory") {
-		t.Errorf("the file is said to have %s", out)
+		t.Errorf("the file's description lacks the guest or its memory: %s", out)
 	}
 	b.recorder.ExpectSnapshotRestore()
 	began := time.Now()
@@ -69,7 +69,7 @@ func TestExport(t *testing.T) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
-		t.Errorf("the guest went on with %+v; the file has counter %d", runPeriod, at)
+		t.Errorf("the guest resumed with %+v; the file has counter %d", runPeriod, at)
 	}
 	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
@@ -77,6 +77,6 @@ func TestExport(t *testing.T) {
 	_, err = b.B.RunVmctl(t.Context(), "import", file, "--name", "other")
 	b.must(err)
 	if v, err := b.B.API().VM(t.Context(), "other"); err != nil || v.UUID == b.vm.UUID || v.State != "stopped" {
-		t.Errorf("another guest of the same file: %+v, %v", v, err)
+		t.Errorf("a second guest imported from the same file: %+v, %v", v, err)
 	}
 }

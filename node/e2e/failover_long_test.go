@@ -98,7 +98,7 @@ func TestGuardStopped(t *testing.T) {
 	b.must(b.A.PlugNetwork(t.Context()))
 	b.waitSynced(b.B)
 	if err := lab.SignalProcess(guard, 0); !errors.Is(err, syscall.ESRCH) {
-		t.Errorf("the stopped guard, process %d, is still there: %v", guard, err)
+		t.Errorf("the stopped guard, process %d, still exists: %v", guard, err)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestIsolationStop(t *testing.T) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
-		t.Error("the guest was not booted anew")
+		t.Error("the guest was not rebooted")
 	}
 	v := b.waitSynced(b.A)
 	if v.Owner != b.A.Name || v.Epoch != b.vm.Epoch || v.Restarts != b.vm.Restarts {

@@ -21,13 +21,13 @@ func TestAgentKilled(t *testing.T) {
 	b.must(b.A.StartAgent(t.Context()))
 	v := b.waitSynced(b.A)
 	if v.PID != pid || v.Owner != b.A.Name || v.Epoch != before.Epoch {
-		t.Errorf("the guest was not left alone: process %d, now %d, owner %s, epoch %d", pid, v.PID, v.Owner, v.Epoch)
+		t.Errorf("the guest was disturbed: PID %d, now %d, owner %s, epoch %d", pid, v.PID, v.Owner, v.Epoch)
 	}
 	if v.Checkpoint.Sequence <= before.Checkpoint.Sequence {
 		t.Errorf("checkpoint %d before the kill, %d after", before.Checkpoint.Sequence, v.Checkpoint.Sequence)
 	}
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -43,7 +43,7 @@ func TestQEMUKilled(t *testing.T) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, killed, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
-		t.Error("the guest was not booted anew")
+		t.Error("the guest was not rebooted")
 	}
 	v := b.waitSynced(b.A)
 	if v.Owner != b.A.Name || v.Restarts != b.vm.Restarts+1 {
@@ -70,7 +70,7 @@ func TestWitnessLost(t *testing.T) {
 	b.must(b.W.PowerOn(t.Context()))
 	b.waitForAlarm(b.A, "witness-lost", false)
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestCableCut(t *testing.T) {
 		t.Errorf("on a: %s, epoch %d", v.State, v.Epoch)
 	}
 	if pid := b.B.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
-		t.Errorf("b has a QEMU of the guest, process %d", pid)
+		t.Errorf("b runs a QEMU for the guest, process %d", pid)
 	}
 	b.waitForNotification(b.A, "peer-lost", "on")
 	b.waitForNotification(b.A, "unprotected", "on")
@@ -96,7 +96,7 @@ func TestCableCut(t *testing.T) {
 	b.waitForNotification(b.A, "peer-lost", "off")
 	b.waitForNotification(b.A, "unprotected", "off")
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestOwnerSuspended(t *testing.T) {
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.expectResumed(b.B, stopped)
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid == 0 {
-		t.Error("a's QEMU is gone although nobody could have ended it")
+		t.Error("a's QEMU exited while its host was suspended")
 	}
 	b.must(b.A.SignalAgent(syscall.SIGCONT))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {

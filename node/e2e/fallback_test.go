@@ -52,7 +52,7 @@ func TestPromotedDuringResync(t *testing.T) {
 		})
 		b.must(err)
 		if f := v.Replica.Fallback; f.Time.After(partitioned.Add(5*time.Second)) || *f.AgeSeconds < 0 || *f.AgeSeconds > time.Since(f.Time.Time).Seconds()+1 {
-			t.Errorf("%s says of the fallback: %+v, the way was lost at %v", h.Name, f, partitioned)
+			t.Errorf("%s reports the fallback %+v, but the partition began at %v", h.Name, f, partitioned)
 		}
 	}
 	out, err := b.A.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
@@ -72,7 +72,7 @@ func TestPromotedDuringResync(t *testing.T) {
 	events, err := b.B.RunVmctl(t.Context(), "events")
 	b.must(err)
 	if !strings.Contains(events, "disks-set-back") {
-		t.Errorf("no event says that the disks were set back: %s", events)
+		t.Errorf("no event reports that the disks were rolled back: %s", events)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestPromotedAfterSwitchover(t *testing.T) {
 	})
 	b.must(err)
 	if at := v.Replica.Fallback.Time.Time; at.Before(began) || at.After(switchedOver) {
-		t.Errorf("it could go back to %v, the guest was given away from %v to %v", at, began, switchedOver)
+		t.Errorf("the fallback point is %v, but the switchover lasted from %v to %v", at, began, switchedOver)
 	}
 	b.powerCut(b.B)
 	cut := time.Now()

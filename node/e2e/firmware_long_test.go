@@ -69,7 +69,7 @@ func TestScreenFromThePeer(t *testing.T) {
 	s.must(err)
 	output := make([]byte, len(version+noPassword))
 	if _, err := io.ReadFull(out, output); err != nil || string(output) != version+noPassword {
-		t.Errorf("the screen says %q: %v", output, err)
+		t.Errorf("the screen shows %q: %v", output, err)
 	}
 	s.must(in.Close())
 	s.must(viewer.Wait())
@@ -145,7 +145,7 @@ func TestUEFI(t *testing.T) {
 		return lab.GuestInState("running")(v)
 	})
 	if events := s.vmctl("events"); !strings.Contains(events, "guest-resumed") {
-		t.Fatalf("it was not resumed:\n%s", events)
+		t.Fatalf("the guest was not resumed:\n%s", events)
 	}
 	// A cold boot reads the UEFI variables from the flash image rather than from the firmware's
 	// copy in RAM.
@@ -155,7 +155,7 @@ func TestUEFI(t *testing.T) {
 	s.expectReply(setvarCommand, "BB 02")
 	s.expectReply("vol fs0:", "SECOND")
 	if now := s.tpmState(); countDifferingBytes(seeds, now) > 64 {
-		t.Errorf("its TPM is another one: it had\n%x\nand has\n%x", seeds, now)
+		t.Errorf("the TPM seeds changed from\n%x\nto\n%x", seeds, now)
 	}
 
 	s.must(a.PowerOn(t.Context()))
@@ -168,7 +168,7 @@ func TestUEFI(t *testing.T) {
 	s.expectReply(setvarCommand, "AA 01")
 	for _, h := range []*lab.Host{a, b} {
 		if left, _ := filepath.Glob(filepath.Join(h.StateDir(), "guests", s.uuid, "boot", "*")); len(left) > 0 {
-			t.Errorf("of CDs that were taken out there are %v", left)
+			t.Errorf("leftover copies of ejected CDs: %v", left)
 		}
 	}
 }

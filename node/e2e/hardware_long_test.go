@@ -62,7 +62,7 @@ func TestHotplug(t *testing.T) {
 	s.waitState(lab.ReplicaSyncedSince(time.Now()))
 	s.vmctl("vm", "disk", "rm", name, "first")
 	if content, err := os.ReadFile(filepath.Join(a.StateDir(), "removed", name+"-first.raw")); !strings.HasPrefix(string(content), "one") {
-		t.Errorf("the removed disk is not kept: %v", err)
+		t.Errorf("the removed disk was not retained: %v", err)
 	}
 	s.vmctl("vm", "nic", "add", name, "bridge=br0")
 	expect("ls /sys/class/net | cat", "eth0 eth1 lo")
@@ -86,7 +86,7 @@ func TestHotplug(t *testing.T) {
 	s.waitState(lab.GuestInState("running"))
 	expect(disks+"; head -n1 /dev/vdc; grep -c ^processor /proc/cpuinfo; "+large+"; "+ping, "disk0 second two 2 0 0")
 	if events := s.vmctl("events"); !strings.Contains(events, "by its standby") {
-		t.Errorf("no standby has resumed it:\n%s", events)
+		t.Errorf("the guest was not resumed by a standby:\n%s", events)
 	}
 	if leftovers, _ := filepath.Glob(filepath.Join(b.StateDir(), "guests", g.UUID, "disks", "first*")); len(leftovers) > 0 {
 		t.Errorf("the peer still has %v", leftovers)

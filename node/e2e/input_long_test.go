@@ -96,12 +96,12 @@ func TestBadInput(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(ram); err == nil {
-		t.Errorf("the agent that was refused made %s", ram)
+		t.Errorf("the agent created %s although its start was refused", ram)
 	}
 	out, err := l.A.RunVmctl(ctx, "vm", "ls")
 	check(t, err)
 	if strings.Count(out, "\n") != 2 || !strings.Contains(out, "first") {
-		t.Errorf("after all that: %s", out)
+		t.Errorf("after all the bad input: %s", out)
 	}
 	testTokenIsSingleUse(t, l, validToken)
 }

@@ -57,7 +57,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	b.waitForSteps(20)
 	b.runBackup(b.A, "--no-memory")
 	if _, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant"); err == nil || !strings.Contains(err.Error(), "the guest still exists") {
-		t.Errorf("a guest that is there: %v", err)
+		t.Errorf("instant restore of an existing guest: got %v, want a refusal", err)
 	}
 	_, err = b.A.RunVmctl(t.Context(), "vm", "rm", lab.GuestName, "--force")
 	b.must(err)
@@ -69,18 +69,18 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	t.Logf("%v after the command: %s", time.Since(began).Round(time.Millisecond), out)
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
-	t.Logf("first word %v after the command", runPeriod.First.Sub(began).Round(time.Millisecond))
+	t.Logf("first guest output %v after the command", runPeriod.First.Sub(began).Round(time.Millisecond))
 
 	b.must(os.Rename(target, target+"-away"))
 	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
 	if v.UUID != b.vm.UUID {
-		t.Errorf("it was %s, and is %s", b.vm.UUID, v.UUID)
+		t.Errorf("the UUID changed from %s to %s", b.vm.UUID, v.UUID)
 	}
 	if v.Filling == nil || v.Filling.Progress >= 1 || v.Protection.Level != "none" {
-		t.Fatalf("in the middle: %+v, protection %s", v.Filling, v.Protection.Level)
+		t.Fatalf("during block streaming: %+v, protection %s", v.Filling, v.Protection.Level)
 	}
-	t.Logf("%.0f %% were here by then", 100*v.Filling.Progress)
+	t.Logf("%.0f %% had been streamed by then", 100*v.Filling.Progress)
 	for _, c := range [][]string{
 		{"snapshot", "create", lab.GuestName}, {"vm", "disk", "resize", lab.GuestName, "disk0", "+1G"},
 		{"vm", "set", lab.GuestName, "--protection", "restart"}, {"migrate", lab.GuestName},
@@ -110,11 +110,11 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	b.waitForAlarm(b.A, "backup-needed", false)
 	for _, d := range v.Disks {
 		if info, err := (disk.QEMUImg{}).Info(t.Context(), d.Path); err != nil || info.Backing != "" {
-			t.Errorf("disk %s is based on %q: %v", d.Name, info.Backing, err)
+			t.Errorf("disk %s has the backing file %q: %v", d.Name, info.Backing, err)
 		}
 	}
 	if last, _, _ := b.recorder.LastStatus(); last.Token != runPeriod.Token || last.Broken {
-		t.Errorf("it began as %+v and is %+v", runPeriod, last)
+		t.Errorf("the run period was %+v at first and is now %+v", runPeriod, last)
 	}
 	found, err := b.A.VerifyRunningGuestDisks(t.Context(), v.UUID)
 	b.must(err)

@@ -44,7 +44,7 @@ func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 		return nil
 	}))
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	if now := b.processList(b.A); now != before {
 		t.Errorf("a's processes were %s, are %s", before, now)
@@ -67,7 +67,7 @@ func TestIsolatedOwnerYieldsAfterFailover(t *testing.T) {
 	b.isolateAndExpectFreeze(b.A)
 	b.expectResumed(b.B, cut)
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid == 0 {
-		t.Error("a ended the guest although it cannot know of the takeover")
+		t.Error("a killed the guest although it cannot know of the failover")
 	}
 	b.must(b.A.PlugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
@@ -79,13 +79,13 @@ func TestIsolatedOwnerYieldsAfterFailover(t *testing.T) {
 	b.waitSynced(b.B)
 	b.expectEvent(b.A, "guest-yielded")
 	if now := b.A.AgentProcess().Pid; now != agent {
-		t.Errorf("a's agent was process %d, is %d", agent, now)
+		t.Errorf("the PID of a's agent changed from %d to %d", agent, now)
 	}
 	history, err := b.A.RunVmctl(t.Context(), "events", "--since", time.Since(b.began).String())
 	b.must(err)
 	resumed, yielded := strings.Index(history, "guest-resumed"), strings.Index(history, "guest-yielded")
 	if resumed < 0 || yielded < resumed || strings.Contains(history, " decision ") {
-		t.Errorf("what both hosts did is not one history:\n%s", history)
+		t.Errorf("the events of both hosts are not merged in order:\n%s", history)
 	}
 }
 
@@ -98,7 +98,7 @@ func (b *testbed) isolateAndExpectFreeze(h *lab.Host) {
 	cut := time.Now()
 	for checked := cut; !lab.IsStoppedBySignal(pid); time.Sleep(5 * time.Millisecond) {
 		if checked.Sub(cut) > leaseTime+freezeTolerance {
-			b.t.Fatalf("the guest still runs %v after the last renewal that can have been acknowledged", checked.Sub(cut))
+			b.t.Fatalf("the guest still runs %v after the last renewal that could have been acknowledged", checked.Sub(cut))
 		}
 		checked = time.Now() // read the clock before polling QEMU, as the test may stall in between
 	}

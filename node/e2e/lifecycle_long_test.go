@@ -44,7 +44,7 @@ func TestAgentTerminated(t *testing.T) {
 	b.must(b.A.StartAgent(t.Context()))
 	v := b.waitSynced(b.A)
 	if v.PID != before.PID || v.Epoch != before.Epoch || len(b.recorder.RunPeriods()) != 1 {
-		t.Errorf("the guest was not left alone: process %d, now %d, epoch %d, %+v", before.PID, v.PID, v.Epoch, b.recorder.RunPeriods())
+		t.Errorf("the guest was disturbed: PID %d, now %d, epoch %d, %+v", before.PID, v.PID, v.Epoch, b.recorder.RunPeriods())
 	}
 }
 
@@ -72,7 +72,7 @@ func TestNodeShutdown(t *testing.T) {
 	runPeriod := b.expectResumed(b.B, began)
 	runPeriods := b.recorder.RunPeriods()
 	if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
-		t.Errorf("work was lost or done twice: counter %d on a, %d on b", before.To, runPeriod.From)
+		t.Errorf("work was lost or repeated: counter %d on a, %d on b", before.To, runPeriod.From)
 	}
 	b.must(b.A.PowerCut(t.Context()))
 	b.waitForNotification(b.B, "peer-off", "on")
@@ -83,10 +83,10 @@ func TestNodeShutdown(t *testing.T) {
 	}
 	b.waitForNotification(b.B, "peer-off", "off")
 	if n := b.webhook.CountNotifications(b.B, "resync-failing", "on"); n != 0 {
-		t.Error("a peer that is away is no replica that fails")
+		t.Error("resync-failing was raised for a peer that was shut down")
 	}
 	if n := b.webhook.CountNotifications(b.B, "peer-lost", "on"); n != 0 {
-		t.Errorf("a planned shutdown was told as a failure, %d times", n)
+		t.Errorf("a planned shutdown was notified as a failure %d times", n)
 	}
 }
 
@@ -150,18 +150,18 @@ func TestMaintenanceSurvivesReboot(t *testing.T) {
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 	if n := b.webhook.CountNotifications(b.B, "peer-lost", "on"); n != 0 {
-		t.Errorf("maintenance was told as a failure, %d times", n)
+		t.Errorf("maintenance was notified as a failure %d times", n)
 	}
 	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "on") // no host is left to drain to
 	if err == nil || !strings.Contains(err.Error(), "stay") {
-		t.Errorf("handed over to a node in maintenance: %v", err)
+		t.Errorf("switchover to a node in maintenance: %v", err)
 	}
 	_, err = b.B.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 	why, err := b.A.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, "this node is in maintenance") || !strings.Contains(why, "would still fail over to it") {
-		t.Errorf("a does not say what it would do: %s", why)
+		t.Errorf("a does not explain that a failover to it is still possible: %s", why)
 	}
 	b.waitForAlarm(b.B, "rpo-exceeded", false) // after the power cut, a new agent would need 30 s to clear the alarm
 	b.waitSynced(b.B)
@@ -231,7 +231,7 @@ func TestRejoin(t *testing.T) {
 	b.must(err)
 	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, diverged.Epoch)))
 	b.must(err)
-	t.Logf("a wrote up to counter %d, b went on from %d; kept: %s", before.Counter, runPeriod.From, report)
+	t.Logf("a wrote up to counter %d, b resumed from %d; diverged disk: %s", before.Counter, runPeriod.From, report)
 	var counter uint64
 	if i := strings.Index(report, "(counter "); i < 0 {
 		t.Error("no counter in the report")
@@ -239,7 +239,7 @@ func TestRejoin(t *testing.T) {
 		t.Error(err)
 	}
 	if counter < runPeriod.From {
-		t.Errorf("kept are records up to counter %d only: what a wrote alone, from %d on, is lost", counter, runPeriod.From)
+		t.Errorf("the diverged disk has records only up to counter %d: a's unreplicated writes from %d on are lost", counter, runPeriod.From)
 	}
 	out, err := b.B.RunVmctl(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
 	b.must(err)

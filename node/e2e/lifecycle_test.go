@@ -74,6 +74,6 @@ func (b *testbed) waitForAgentExit(h *lab.Host) {
 	select {
 	case <-h.AgentExited():
 	case <-time.After(20 * time.Second):
-		b.t.Fatalf("the agent of %s does not end", h.Name)
+		b.t.Fatalf("the agent of %s did not exit", h.Name)
 	}
 }

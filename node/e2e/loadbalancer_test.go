@@ -104,7 +104,7 @@ func TestSpread(t *testing.T) {
 	expectResponders := func(want int) {
 		t.Helper()
 		if got := probe.ResponderMACs(); len(got) != want {
-			t.Fatalf("the address was answered by %q in turn; want %d turns", got, want)
+			t.Fatalf("the virtual IP was answered by %q in sequence; want %d responders", got, want)
 		}
 	}
 	b.cli(b.A, "balance service set web "+serviceAddr+"/24 --bridge br0 --port 80 --check /health --to "+lab.GuestAddr+" --to "+second+" --to "+third)
@@ -130,12 +130,12 @@ func TestSpread(t *testing.T) {
 		}
 		return nil
 	}))
-	t.Logf("the address moved from %s to %s in %v", holder.Name, other.Name, time.Since(cut).Round(time.Second/10))
+	t.Logf("the virtual IP moved from %s to %s in %v", holder.Name, other.Name, time.Since(cut).Round(time.Second/10))
 	b.waitForEvenSpread(lab.GuestAddr, second, third)
 	b.must(holder.PowerOn(t.Context()))
 	time.Sleep(4 * time.Second) // gives the returning host time to wrongly take the virtual IP back
 	if now, _ := b.waitForVIPHolder(holder); now != other {
-		t.Error("the host that is back has taken the address")
+		t.Error("the returning host took the virtual IP back")
 	}
 	expectResponders(2)
 

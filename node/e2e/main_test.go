@@ -115,7 +115,7 @@ func (b *testbed) create() {
 		return
 	}
 	if r := b.lastSynced.Replica.Resync; r == nil || r.Kind != api.ResyncFull || r.TotalBytes < 64<<20 {
-		b.t.Errorf("the first copy: %+v", r)
+		b.t.Errorf("the initial sync: %+v", r)
 	}
 	if b.vm.Protection.Level == "resume" {
 		b.waitForStandby(b.A, b.B)
@@ -153,10 +153,10 @@ func (b *testbed) watch() {
 	b.must(err)
 	b.t.Cleanup(func() {
 		for _, violation := range b.recorder.Stop() {
-			b.t.Error("the guest ran twice, or is broken:", violation)
+			b.t.Error("the guest ran twice or is corrupt:", violation)
 		}
 		for _, text := range b.recorder.BenignVCPUOverlaps() {
-			b.t.Log("no second execution: ", text)
+			b.t.Log("benign vCPU overlap: ", text)
 		}
 	})
 	b.initial, err = b.WaitForGuestResponse(ctx, 3*time.Minute) // several emulated guests may be booting at once
@@ -211,10 +211,10 @@ func (b *testbed) expectResumed(on *lab.Host, after time.Time) lab.RunPeriod {
 	status, err := b.WaitForGuestResponse(b.t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken || status.Counter < runPeriod.From {
-		b.t.Fatalf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
+		b.t.Fatalf("the guest was restarted or is corrupt: first %+v, now %+v", b.initial, status)
 	}
 	if minCounter := b.recorder.StepCounterAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.From < minCounter {
-		b.t.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.From, b.lastSynced.Checkpoint.Sequence, minCounter)
+		b.t.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.From, b.lastSynced.Checkpoint.Sequence, minCounter)
 	}
 	found, err := on.VerifyRunningGuestDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)

@@ -34,7 +34,7 @@ func startPrometheus(b *testbed) *prometheus {
 	b.t.Helper()
 	program, err := exec.LookPath("prometheus")
 	if err != nil {
-		b.t.Fatal("there is no Prometheus server here:", err)
+		b.t.Fatal("Prometheus is not installed:", err)
 	}
 	rules, err := os.ReadFile("../../packaging/package/files/alerts.yml")
 	b.must(err)
@@ -138,7 +138,7 @@ func (b *testbed) lintMetrics(p *prometheus, from string) {
 	b.t.Helper()
 	tool, err := exec.LookPath("promtool")
 	if err != nil {
-		b.t.Fatal("there is no promtool here:", err)
+		b.t.Fatal("promtool is not installed:", err)
 	}
 	answer, err := p.Get(from)
 	b.must(err)

@@ -135,7 +135,7 @@ func TestMigrateAmidFaults(t *testing.T) {
 			return nil
 		})
 		if len(injected) == 0 {
-			t.Errorf("%s: never came to it: %v", text, err)
+			t.Errorf("%s: the fault was never injected: %v", text, err)
 		} else {
 			b.must(<-injected)
 			b.must(<-repaired)
@@ -145,9 +145,9 @@ func TestMigrateAmidFaults(t *testing.T) {
 		status, waitErr := b.WaitForGuestResponse(t.Context(), time.Minute)
 		b.must(waitErr)
 		if status.Broken {
-			t.Fatalf("%s: the guest is broken: %+v", text, status)
+			t.Fatalf("%s: the guest is corrupt: %+v", text, status)
 		}
-		t.Logf("%s: on %s after %.1f s; the move says: %v", text, at.Name, time.Since(began).Seconds(), err)
+		t.Logf("%s: on %s after %.1f s; the migration returned %v", text, at.Name, time.Since(began).Seconds(), err)
 		if at == to {
 			from, to = to, from
 		}

@@ -52,23 +52,23 @@ func TestMigrateUnnoticed(t *testing.T) {
 	}
 	select {
 	case err := <-clientErr:
-		t.Fatalf("the connection ended: %v", err)
+		t.Fatalf("the connection was lost: %v", err)
 	default:
 	}
 	b.must(busy.conn.SetDeadline(time.Now()))
 	<-clientErr
 	slices.Sort(downtimes)
 	slices.Sort(latencies)
-	t.Logf("stood still for %v, at most %v; the slowest answer took %v, at most %v (medians of %d moves)",
+	t.Logf("downtime %v, at most %v; the slowest response took %v, at most %v (medians of %d migrations)",
 		downtimes[len(downtimes)/2], downtimes[len(downtimes)-1], latencies[len(latencies)/2], latencies[len(latencies)-1], len(downtimes))
 	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken {
-		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
+		t.Errorf("the guest was restarted or is corrupt: first %+v, now %+v", b.initial, status)
 	}
 	found, err := from.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
-	t.Logf("its disks: %s", found)
+	t.Logf("the guest's disks: %s", found)
 }
 
 // checkNoLeftovers fails if a host that the guest has left still has its QEMU, taps or RAM files.
@@ -92,7 +92,7 @@ func (b *testbed) checkNoLeftovers(h *lab.Host) error {
 func TestMigrationFailures(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
 	if out, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--timeout", "0.3s"); err == nil {
-		t.Errorf("moved within 0.3 s: %s", out)
+		t.Errorf("the migration completed within 0.3 s: %s", out)
 	}
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
 	moved := make(chan error, 1)
@@ -103,7 +103,7 @@ func TestMigrationFailures(t *testing.T) {
 	time.Sleep(time.Second)
 	b.must(b.B.PowerCut(t.Context()))
 	if err := <-moved; err == nil {
-		t.Error("moved to a host without power")
+		t.Error("the migration to a powered-off host succeeded")
 	}
 	b.must(b.B.PowerOn(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
@@ -117,7 +117,7 @@ func TestMigrationFailures(t *testing.T) {
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	if _, err := os.Stat(filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks")); err != nil {
 		t.Error(err)
@@ -153,7 +153,7 @@ func TestMigratePaused(t *testing.T) {
 	m, err := from.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{}, func(api.Migration) error { return nil })
 	b.must(err)
 	if !m.Paused || len(m.Warnings) > 0 {
-		t.Errorf("a paused guest was moved: %+v", m)
+		t.Errorf("the migration of a paused guest returned %+v", m)
 	}
 	from = to
 	stopped, _, _ := b.recorder.LastStatus()
@@ -169,7 +169,7 @@ func TestMigrateRemoved(t *testing.T) {
 	_, err := b.A.RunVmctl(t.Context(), "vm", "rm", lab.GuestName, "--force")
 	b.must(err)
 	if err := <-moved; err == nil || !strings.Contains(err.Error(), "it was removed") {
-		t.Errorf("a guest was removed in the middle of its move, which says %v", err)
+		t.Errorf("the guest was removed during its migration, which returned %v", err)
 	}
 	for _, h := range []*lab.Host{b.A, b.B} {
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {

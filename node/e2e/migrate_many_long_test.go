@@ -66,7 +66,7 @@ func TestMigrateMany(t *testing.T) {
 	move := func(ctx context.Context, from *lab.Host, name string) {
 		began := time.Now()
 		m, err := from.API().Migrate(ctx, name, api.MigrationOptions{}, func(api.Migration) error { return nil })
-		t.Logf("%s: %.1f s, stood still for %.2f s, %.0f MB of memory in %d rounds, %v", name, time.Since(began).Seconds(), m.DowntimeSeconds, float64(m.SentBytes)/1e6, m.Rounds, m.Phases)
+		t.Logf("%s: %.1f s, downtime %.2f s, %.0f MB of memory in %d rounds, %v", name, time.Since(began).Seconds(), m.DowntimeSeconds, float64(m.SentBytes)/1e6, m.Rounds, m.Phases)
 		moved <- err
 	}
 	go move(t.Context(), l.A, "large")
@@ -77,7 +77,7 @@ func TestMigrateMany(t *testing.T) {
 	began := time.Now()
 	_, err = l.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	must(err)
-	t.Logf("%d guests moved in %.1f s", *manyGuests+1, time.Since(began).Seconds())
+	t.Logf("%d guests migrated in %.1f s", *manyGuests+1, time.Since(began).Seconds())
 	for _, name := range append(names, "other") {
 		must(checkRunningOn(l.B, name))
 	}

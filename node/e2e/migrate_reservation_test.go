@@ -41,7 +41,7 @@ func TestMigrationsReserveSpace(t *testing.T) {
 		t.Errorf("%s: %v", refused.name, refused.err)
 	}
 	if _, err := b.B.RunVmctl(t.Context(), "vm", "create", "third", "--memory", "64M", "--disk", "image="+guests["one"].image); err == nil || !strings.Contains(err.Error(), "exit status 6") {
-		t.Errorf("another guest has got the room: %v", err)
+		t.Errorf("creating a guest in the reserved space: got %v, want a refusal", err)
 	}
 	migrated := <-moved
 	b.must(errors.Join(migrated.err, b.B.RemoveBandwidthLimit(t.Context())))

@@ -29,9 +29,9 @@ func TestMigrate(t *testing.T) {
 		runPeriods := b.recorder.RunPeriods()
 		before := runPeriods[len(runPeriods)-2]
 		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
-			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, runPeriod)
+			t.Errorf("%s: the guest was restarted or lost work: %+v, then %+v", level, before, runPeriod)
 		}
-		t.Logf("%s: moved in %v, silent for %v: %+v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond), m)
+		t.Logf("%s: migrated in %v, downtime %v: %+v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond), m)
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(owner, other, level) }))
 		owner, other = other, owner
 	}

@@ -69,9 +69,9 @@ func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 	v, err := h.ShowGuest(b.t.Context())
 	b.must(err)
 	if v.Owner != h.Name || v.Epoch != b.vm.Epoch+1 || status.Broken || status.Boots != b.initial.Boots+1 || v.Promote != nil {
-		b.t.Errorf("owner %s, epoch %d, still to be promoted: %+v, the guest says %+v; before %+v", v.Owner, v.Epoch, v.Promote, status, b.initial)
+		b.t.Errorf("owner %s, epoch %d, pending promotion %+v, guest status %+v; before %+v", v.Owner, v.Epoch, v.Promote, status, b.initial)
 	}
-	b.t.Logf("it runs %v after that", runPeriod.First.Sub(after).Round(time.Millisecond))
+	b.t.Logf("the guest was running %v later", runPeriod.First.Sub(after).Round(time.Millisecond))
 }
 
 // waitForPromoteHint waits until `status` and `ha why` on a host show the command that promotes the
@@ -95,7 +95,7 @@ func (b *testbed) waitForPromoteHint(h *lab.Host, cost string) (command []string
 		return nil
 	}))
 	if alarmText := b.lastEventMessage(h, "not-taken-over"); !strings.HasSuffix(alarmText, "vmctl "+strings.Join(command, " ")) {
-		b.t.Errorf("the alarm does not name it: %s", alarmText)
+		b.t.Errorf("the alarm does not name the promote command: %s", alarmText)
 	}
 	return command
 }

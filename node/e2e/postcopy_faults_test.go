@@ -72,10 +72,10 @@ func TestPostcopyCut(t *testing.T) {
 		if after.Token == before.Token {
 			preserved++
 		}
-		t.Logf("%s broken after %v: on %s, the same guest: %v (%v)", fault.name, at, node, after.Token == before.Token, migrateErr)
+		t.Logf("%s failed after %v: on %s, memory preserved: %v (%v)", fault.name, at, node, after.Token == before.Token, migrateErr)
 		if node == other.Name {
 			owner, other = other, owner
 		}
 	}
-	t.Logf("%d of %d kept their memory", preserved, *postcopyCuts)
+	t.Logf("memory was preserved in %d of %d runs", preserved, *postcopyCuts)
 }

@@ -35,7 +35,7 @@ func TestPostcopyPaused(t *testing.T) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, unpaused, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token {
-		t.Errorf("not the same guest: %+v", runPeriod)
+		t.Errorf("the guest was restarted: %+v", runPeriod)
 	}
 }
 
@@ -57,7 +57,7 @@ func (b *testbed) startSlowPostcopy() (moved chan error) {
 		return err
 	}))
 	if len(postcopySourceFiles(b.A)) != 1 {
-		b.t.Errorf("no memory on a: %v", postcopySourceFiles(b.A))
+		b.t.Errorf("want one post-copy memory file on a, got %v", postcopySourceFiles(b.A))
 	}
 	_, err := b.recorder.WaitForRunPeriod(ctx, b.B.Name, began, 30*time.Second)
 	b.must(err)
@@ -80,7 +80,7 @@ func (b *testbed) finishPostcopy() {
 	b.must(err)
 	b.waitForProgress(from)
 	if from.Token != b.initial.Token || from.Broken {
-		b.t.Errorf("not the guest that was moved, or broken: first %+v, then %+v", b.initial, from)
+		b.t.Errorf("the guest was restarted or is corrupt: first %+v, then %+v", b.initial, from)
 	}
 	b.expectEvent(b.B, "memory-arrived")
 }
@@ -109,7 +109,7 @@ func TestPostcopyOverACutLink(t *testing.T) {
 func TestPostcopySourceAgentKilled(t *testing.T) {
 	err := interruptPostcopy(t, func(b *testbed) { b.killAgent(b.A); b.must(b.A.StartAgent(t.Context())) })
 	if err == nil {
-		t.Error("an agent that was killed said that the guest has moved")
+		t.Error("the migration reported success although its agent was killed")
 	}
 }
 
@@ -128,7 +128,7 @@ func losePostcopyMemory(t *testing.T, fault func(*testbed)) *testbed {
 	since := time.Now()
 	fault(b)
 	if err := <-moved; err == nil {
-		t.Error("moved, although its memory was lost")
+		t.Error("the migration succeeded although the guest's memory was lost")
 	}
 	b.must(lab.Eventually(t.Context(), 100*time.Second, func() error {
 		v, err := b.B.ShowGuest(t.Context())
@@ -158,14 +158,14 @@ func TestPostcopyFailsToStart(t *testing.T) {
 	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "restart"}})
 	b.must(b.B.FillRAMDir())
 	if out, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy", "--force"); err == nil {
-		t.Errorf("moved to a host without memory: %s", out)
+		t.Errorf("the migration to a host without free memory succeeded: %s", out)
 	}
 	b.must(b.B.RemoveFillerFiles())
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	if leftovers := append(postcopySourceFiles(b.A), postcopySourceFiles(b.B)...); len(leftovers) > 0 {
-		t.Errorf("%v are left", leftovers)
+		t.Errorf("leftover files: %v", leftovers)
 	}
 	_, err := os.Stat(filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks"))
 	b.must(err)

@@ -25,19 +25,19 @@ func TestPostcopy(t *testing.T) {
 		m, err := owner.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: api.MovePostcopy}, func(api.Migration) error { return nil })
 		b.must(err)
 		if m.SentBytes < 4<<20 || m.SentBytes > 200<<20 {
-			t.Errorf("%s: %d bytes of its memory are said to have been sent", level, m.SentBytes)
+			t.Errorf("%s: %d bytes of memory are reported as sent", level, m.SentBytes)
 		}
 		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
 		runPeriods := b.recorder.RunPeriods()
 		before := runPeriods[len(runPeriods)-2]
 		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
-			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, runPeriod)
+			t.Errorf("%s: the guest was restarted or lost work: %+v, then %+v", level, before, runPeriod)
 		}
-		t.Logf("%s: moved in %v, silent for %v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond))
+		t.Logf("%s: migrated in %v, downtime %v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond))
 		b.expectEvent(other, "memory-arrived")
 		if leftovers := postcopySourceFiles(owner); len(leftovers) > 0 {
-			t.Errorf("%s: %v are left on %s", level, leftovers, owner.Name)
+			t.Errorf("%s: leftover files %v on %s", level, leftovers, owner.Name)
 		}
 		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(owner, other, level) }))
 		owner, other = other, owner

@@ -54,7 +54,7 @@ func TestBridgeMissingOnThePeer(t *testing.T) {
 	status, err := b.A.API().Status(ctx)
 	b.must(err)
 	if status.Protected || !strings.Contains(status.Summary, "till0") {
-		t.Errorf("the first line says %t: %s", status.Protected, status.Summary)
+		t.Errorf("the status reports protected %t: %s", status.Protected, status.Summary)
 	}
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -80,6 +80,6 @@ func TestBridgeMissingOnThePeer(t *testing.T) {
 		return nil
 	}))
 	if !resumed {
-		t.Error("it runs, and was not resumed")
+		t.Error("the guest is running, but was not resumed")
 	}
 }

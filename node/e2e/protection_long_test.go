@@ -53,7 +53,7 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	why, err := b.B.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, "lacks acknowledged writes") {
-		t.Errorf("b does not say why: %s", why)
+		t.Errorf("b does not report the reason: %s", why)
 	}
 	b.must(b.HealFaults(t.Context()))
 	back := time.Now()
@@ -61,7 +61,7 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
-		t.Error("the guest cannot have kept its memory")
+		t.Error("the guest still has its memory, want a reboot")
 	}
 	b.waitSynced(b.A)
 }
@@ -128,7 +128,7 @@ func TestManualPromotion(t *testing.T) {
 	_, err = b.B.RunVmctl(t.Context(), "ha", "promote", lab.GuestName)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 6 {
-		t.Errorf("without the operator's word: %v", err)
+		t.Errorf("without the operator's confirmation: %v", err)
 	}
 	_, err = b.B.RunVmctl(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)

@@ -47,16 +47,16 @@ func TestMaintenance(t *testing.T) {
 		runPeriod := b.expectResumed(to, began)
 		runPeriods := b.recorder.RunPeriods()
 		if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
-			t.Errorf("round %d: work was lost or done twice: counter %d here, %d there", round, before.To, runPeriod.From)
+			t.Errorf("round %d: work was lost or repeated: counter %d on the source, %d on the destination", round, before.To, runPeriod.From)
 		} else {
-			t.Logf("round %d: the guest's gap was %v, its counter went from %d to %d", round, runPeriod.First.Sub(before.Last).Round(time.Millisecond), before.To, runPeriod.From)
+			t.Logf("round %d: downtime %v, the counter went from %d to %d", round, runPeriod.First.Sub(before.Last).Round(time.Millisecond), before.To, runPeriod.From)
 		}
 		if now := b.waitSynced(to); now.Epoch != v.Epoch+1 {
 			t.Errorf("round %d: epoch %d after %d", round, now.Epoch, v.Epoch)
 		}
 		b.expectPartialResync(from, to, began)
 		if _, err := from.RunVmctl(t.Context(), "vm", "create", "other"); err == nil {
-			t.Error("a guest was made on a node in maintenance")
+			t.Error("a guest was created on a node in maintenance")
 		}
 		_, err = from.RunVmctl(t.Context(), "node", "maintenance", "off")
 		b.must(err)
@@ -80,7 +80,7 @@ func (b *testbed) expectPartialResync(from, to *lab.Host, since time.Time) {
 		b.t.Error(text)
 	}
 	text := lastMessage(to, "replica-synced")
-	b.t.Logf("the resync after the handover: %s", text)
+	b.t.Logf("the resync after the switchover: %s", text)
 	if text == "" || strings.Contains(text, "all ") {
 		b.t.Errorf("the resync is not partial: %q", text)
 	}

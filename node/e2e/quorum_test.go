@@ -99,7 +99,7 @@ func (b *testbed) testFencedFailover() {
 		out, err := h.RunVmctl(t.Context(), "ha", "fence-check")
 		b.must(err)
 		if !strings.Contains(out, "is on") {
-			t.Errorf("the device of %s: %s", h.Name, out)
+			t.Errorf("the fence device of %s: %s", h.Name, out)
 		}
 	}
 	cut := time.Now()
@@ -109,9 +109,9 @@ func (b *testbed) testFencedFailover() {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
 	if requests := b.fenceLog(); !strings.Contains(requests, "off "+b.A.Name) || strings.Contains(requests, "off "+b.B.Name) {
-		t.Errorf("the device was asked:\n%s", requests)
+		t.Errorf("want only a powered off; the fence device received:\n%s", requests)
 	}
-	t.Logf("the guest was back after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
+	t.Logf("the guest resumed after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
 	b.must(b.A.PowerCut(t.Context())) // the host is fenced already; this clears its RAM directory and taps
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
@@ -143,12 +143,12 @@ func (b *testbed) testFencedPartition() {
 	b.waitForAlarm(b.B, "peer-lost", true)
 	time.Sleep(6 * time.Second) // longer than the fencing delay
 	if requests := b.fenceLog(); strings.Contains(requests, "off "+b.A.Name) {
-		t.Errorf("b shot a without having heard it:\n%s", requests)
+		t.Errorf("b fenced a without ever having reached it:\n%s", requests)
 	}
 	why, err := b.B.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid || b.B.ActiveQEMUPID(t.Context(), b.vm.UUID) != 0 {
-		t.Errorf("process %d of a's guest became %d; b says: %s", pid, now, why)
+		t.Errorf("the PID of a's guest changed from %d to %d; b reports: %s", pid, now, why)
 	}
 	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
@@ -162,7 +162,7 @@ func TestBias(t *testing.T) {
 	b.must(b.W.PowerCut(t.Context()))
 	cut := b.powerCut(b.A)
 	runPeriod := b.expectResumed(b.B, cut)
-	t.Logf("the guest was back after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
+	t.Logf("the guest resumed after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 	began := time.Now()

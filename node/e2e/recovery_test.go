@@ -48,7 +48,7 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 		t.Errorf("resumed in the order %v, want %v", order, want)
 	}
 	if waited := b.eventOrder(b.B, "recovery-waits"); !slices.Contains(waited, lab.GuestName) && !slices.Contains(waited, "batch") {
-		t.Errorf("nothing tells that a guest waited for another: %v", waited)
+		t.Errorf("no event reports that a guest waited for another: %v", waited)
 	}
 
 	back := time.Now()
@@ -58,14 +58,14 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 	status, err := b.WaitForGuestResponse(ctx, 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken {
-		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
+		t.Errorf("the guest was restarted or is corrupt: first %+v, now %+v", b.initial, status)
 	}
 	runPeriods := b.recorder.RunPeriods()
 	away := runPeriods[len(runPeriods)-2]
 	if away.Node != b.B.Name || home.From <= away.To {
-		t.Errorf("work was lost on the way home: away %+v, home %+v", away, home)
+		t.Errorf("work was lost during failback: before %+v, after %+v", away, home)
 	}
-	t.Logf("home %.1f s after the power was back; step %d there, %d here", home.First.Sub(back).Seconds(), away.To, home.From)
+	t.Logf("failed back %.1f s after power was restored; step %d before, %d after", home.First.Sub(back).Seconds(), away.To, home.From)
 	b.must(lab.Eventually(ctx, 10*time.Second, func() error {
 		if !slices.Contains(b.eventOrder(b.B, "failback-done"), lab.GuestName) {
 			return fmt.Errorf("no event says that the guest is home")
@@ -74,7 +74,7 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 	}))
 	for _, name := range []string{"db", "batch"} {
 		if v, err := b.B.API().VM(ctx, name); err != nil || v.Owner != b.B.Name || v.Home != b.A.Name {
-			t.Errorf("%s was not to move: owner %s, home %s, %v", name, v.Owner, v.Home, err)
+			t.Errorf("%s should not have migrated: owner %s, home %s, %v", name, v.Owner, v.Home, err)
 		}
 	}
 	for _, name := range []string{"db", "batch"} {

@@ -51,7 +51,7 @@ func TestBackupOfTheReplica(t *testing.T) {
 	}
 	b.waitForSteps(20)
 	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "snapshot-taken") || strings.Contains(notifications, "replication-lost") || strings.Contains(notifications, "checkpoint-late") {
-		t.Errorf("the guest's host was told of %s", notifications)
+		t.Errorf("unexpected notifications during the backup of the replica: %s", notifications)
 	}
 	list, err := b.A.API().Snapshots(t.Context(), lab.GuestName)
 	b.must(err)
@@ -76,7 +76,7 @@ func TestBackupOfTheReplica(t *testing.T) {
 	b.addOwnerOnlyTarget()
 	relayed, _ := b.runBackup(b.A, "--to", "cloud")
 	if relayed.Node != b.B.Name {
-		t.Errorf("where only the owner reaches the place: %+v", relayed)
+		t.Errorf("with a target that only the owner can reach: %+v", relayed)
 	}
 	b.waitForGuestEvent(b.A, "backup-through-owner")
 
@@ -131,7 +131,7 @@ func TestOwnerDiesInABackup(t *testing.T) {
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
 	runPeriod := b.expectResumed(b.B, cut)
-	t.Logf("the command said %v; the guest went on with %+v", <-result, runPeriod)
+	t.Logf("the command returned %v; the guest resumed with %+v", <-result, runPeriod)
 	backup, _ := b.runBackup(b.B)
 	if backup.Node != b.B.Name {
 		t.Errorf("backed up again: %+v", backup)
@@ -172,7 +172,7 @@ func TestReplicaBackupsAtRandom(t *testing.T) {
 		}
 		found, err := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 		b.must(err)
-		t.Logf("step %d: back at %s: %s", step, backup.Time.Format(time.TimeOnly), found)
+		t.Logf("step %d: restored to %s: %s", step, backup.Time.Format(time.TimeOnly), found)
 		_, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(began))
 		b.must(err)
 	}

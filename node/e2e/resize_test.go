@@ -32,7 +32,7 @@ func TestDisksGrow(t *testing.T) {
 	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
 	if v.Replica == nil || v.Replica.State == "synced" || !strings.Contains(v.Replica.Reason, "disk0 is made larger") {
-		t.Errorf("right after it: %+v", v.Replica)
+		t.Errorf("the replica right after the resize: %+v", v.Replica)
 	}
 	// The peer forwards the request, even during the resync.
 	_, err = b.B.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk1", "+16M")
@@ -61,7 +61,7 @@ func TestDisksGrow(t *testing.T) {
 	out, err := b.A.RunVmctl(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") || b.A.ActiveQEMUPID(t.Context(), b.vm.UUID) != pid {
-		t.Errorf("verified: %s; QEMU is %d, it was %d", out, b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), pid)
+		t.Errorf("verified: %s; QEMU's PID is %d, was %d", out, b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), pid)
 	}
 	b.lastSynced, err = b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(time.Now()))
 	b.must(err)
@@ -157,14 +157,14 @@ func TestDisksGrowAmidFaults(t *testing.T) {
 		err := <-result
 		b.must(b.A.StartAgent(t.Context()))
 		grown := b.expectConsistentSize("killed "+what, 0)
-		t.Logf("killed %s: %d MiB, the command said %v", what, grown>>20, err)
+		t.Logf("killed %s: %d MiB, the command returned %v", what, grown>>20, err)
 		if what != "at once" && grown != size+4<<20 {
-			t.Errorf("killed %s: it has %d bytes", what, grown)
+			t.Errorf("killed %s: the disk has %d bytes", what, grown)
 		}
 		size = grown
 	}
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
-		t.Errorf("QEMU is process %d, it was %d", now, pid)
+		t.Errorf("QEMU's PID is %d, was %d", now, pid)
 	}
 }
 

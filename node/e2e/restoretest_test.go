@@ -52,6 +52,6 @@ func TestOnlyRestoreTestGuestsAreRemoved(t *testing.T) {
 	b.must(b.A.StartAgent(t.Context()))
 	waitForCount(1)
 	if all := names(t.Context()); !strings.Contains(all, userGuest) {
-		t.Errorf("there are %s", all)
+		t.Errorf("the user's guest was removed; remaining guests: %s", all)
 	}
 }

@@ -24,7 +24,7 @@ func TestAgentDownBeyondReconnectDelay(t *testing.T) {
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(b.HealFaults(t.Context()))
 	if v := b.expectResync("after QEMU's reconnect delay", api.ResyncPartial); v.PID != pid {
-		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
+		t.Errorf("QEMU's PID is %d, was %d", v.PID, pid)
 	}
 	if log := string(b.logOf(b.A)); !strings.Contains(log, "mirror job is") {
 		t.Errorf("the agent did not find a failed mirror job:\n%s", log)

@@ -33,7 +33,7 @@ func TestPartialResync(t *testing.T) {
 	b.waitForUnreplicatedWrites(dirty)
 	b.must(b.HealFaults(t.Context()))
 	if v := b.expectResync("after a kill", api.ResyncPartial); v.PID != pid {
-		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
+		t.Errorf("QEMU's PID is %d, was %d", v.PID, pid)
 	}
 
 	b.killAgent(b.A) // the replica is in sync, so the resync has nothing to compare
@@ -65,13 +65,13 @@ func (b *testbed) expectBoundedReplica(h *lab.Host) {
 			used += info.Size()
 		}
 	}
-	b.t.Logf("on %s: %d files of memory, %d undo segments of %d bytes", h.Name, len(ram), len(segments), used)
+	b.t.Logf("on %s: %d memory files, %d undo segments of %d bytes", h.Name, len(ram), len(segments), used)
 	countByExt := map[string]int{}
 	for _, path := range ram {
 		countByExt[filepath.Ext(path)]++
 	}
 	if countByExt[".ram"] != 1 || countByExt[".delta"] > 1 || countByExt[".undo"] > 1 || len(ram) > 3 || len(segments) == 0 || len(segments) > 4 || used > 3*64<<20 {
-		b.t.Errorf("on %s there is %v, and %d undo segments of %d bytes", h.Name, ram, len(segments), used)
+		b.t.Errorf("on %s: memory files %v, %d undo segments of %d bytes", h.Name, ram, len(segments), used)
 	}
 }
 

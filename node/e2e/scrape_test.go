@@ -45,7 +45,7 @@ func BenchmarkScrape(b *testing.B) {
 		defer response.Body.Close()
 		all, err := io.ReadAll(response.Body)
 		if n := strings.Count(string(all), "\nvmctl_guest_disk_reads_total"); err != nil || n != guests {
-			b.Fatalf("%d guests are told: %v", n, err)
+			b.Fatalf("the metrics cover %d guests: %v", n, err)
 		}
 	}
 	processes, err := l.A.Processes(ctx)
@@ -79,6 +79,6 @@ func BenchmarkScrape(b *testing.B) {
 	b.ReportMetric(percent(agent), "%core-agent")
 	b.ReportMetric(percent(all), "%core-with-QEMUs")
 	if percent(all) >= 1 {
-		b.Errorf("it takes %.2f %% of a core, the agent alone %.2f %%", percent(all), percent(agent))
+		b.Errorf("scraping uses %.2f %% of a core, the agent alone %.2f %%", percent(all), percent(agent))
 	}
 }

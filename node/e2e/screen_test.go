@@ -76,7 +76,7 @@ func (b *testbed) expectSameScreen(on *lab.Host, before lab.Screenshot) {
 		}
 	}
 	if len(cells) > 1 {
-		b.t.Errorf("on %s the screen is another one in %d characters", on.Name, len(cells))
+		b.t.Errorf("on %s the screen differs in %d characters", on.Name, len(cells))
 	}
 	b.t.Logf("the screen on %s: %dx%d, %d colours, the cursor's pixels that differ: %v", on.Name, now.Width, now.Height, now.ColourCount(), cells)
 }

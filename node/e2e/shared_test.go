@@ -53,9 +53,9 @@ func acquireTestbed(t *testing.T, k *labKind, disposable bool) *testbed {
 			defer cancel()
 			began := time.Now()
 			if err := b.reset(ctx); err != nil {
-				t.Errorf("after the test the lab does not become as it was: %v", err)
+				t.Errorf("cannot reset the lab after the test: %v", err)
 			}
-			t.Logf("the test took %v, mending its lab %v", began.Sub(b.began).Round(time.Second/10), time.Since(began).Round(time.Second/10))
+			t.Logf("the test took %v, resetting its lab %v", began.Sub(b.began).Round(time.Second/10), time.Since(began).Round(time.Second/10))
 		})
 	}
 	return b

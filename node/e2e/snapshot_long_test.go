@@ -43,7 +43,7 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	b.must(err)
 	paused, at := b.takeSnapshot(b.A, "paused")
 	if paused.State != "paused" || !paused.Memory {
-		t.Errorf("a paused guest was kept as %+v", paused)
+		t.Errorf("the snapshot of a paused guest is %+v", paused)
 	}
 	_, err = b.A.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
@@ -57,21 +57,21 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	b.must(err)
 	v, err := b.A.WaitForGuestState(t.Context(), 10*time.Second, lab.GuestInState("paused"))
 	b.must(err)
-	t.Logf("restored as it was: %s", v.State)
+	t.Logf("state after the restore: %s", v.State)
 	began := time.Now()
 	_, err = b.A.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, 10*time.Second)
 	b.must(err)
 	if runPeriod.From < at || runPeriod.From > at+5 || runPeriod.Token != b.initial.Token {
-		t.Errorf("it went on with %+v, the snapshot has %d", runPeriod, at)
+		t.Errorf("the guest resumed with %+v, the snapshot has counter %d", runPeriod, at)
 	}
 
 	_, err = b.A.RunVmctl(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
 	off, _ := b.takeSnapshot(b.A, "off")
 	if off.State != "stopped" || off.Memory || off.PauseMS != 0 {
-		t.Errorf("a guest that is off was kept as %+v", off)
+		t.Errorf("the snapshot of a stopped guest is %+v", off)
 	}
 	_, err = b.A.RunVmctl(t.Context(), "snapshot", "restore", lab.GuestName, "disks", "--discard-current")
 	b.must(err)
@@ -79,9 +79,9 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	b.must(err)
 	found, err := b.A.VerifyStoppedGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
-	t.Logf("off, with the disks of a snapshot: %s", found)
+	t.Logf("the stopped guest's disks after the restore: %s", found)
 	if v.State != "stopped" {
-		t.Errorf("a guest that was off is %s", v.State)
+		t.Errorf("the guest was stopped and is now %s", v.State)
 	}
 	_, err = b.A.RunVmctl(t.Context(), "snapshot", "rm", lab.GuestName, "disks")
 	b.must(err)
@@ -127,7 +127,7 @@ func TestSnapshotOfProtected(t *testing.T) {
 	first, at := b.takeSnapshot(b.A, "first")
 	b.waitForSteps(20)
 	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "replication-lost") || strings.Contains(notifications, "unprotected") {
-		t.Errorf("the guest was not protected all the time: %s", notifications)
+		t.Errorf("the guest was not continuously protected: %s", notifications)
 	}
 	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // so that the restore brings back a smaller disk
 	b.must(err)
@@ -141,7 +141,7 @@ func TestSnapshotOfProtected(t *testing.T) {
 	b.must(b.A.PowerCut(t.Context()))
 	runPeriod := b.expectResumed(b.B, cut)
 	if runPeriod.From < now.Counter {
-		t.Errorf("after the takeover it goes on at %d, it was at %d before", runPeriod.From, now.Counter)
+		t.Errorf("after the failover the guest resumed at %d, it was at %d before", runPeriod.From, now.Counter)
 	}
 	b.waitForSnapshots(b.B, map[string]string{"first": "b", work.Kept: "b"})
 	b.restoreAndCheck(b.B, first, at, "--discard-current")
@@ -194,7 +194,7 @@ func TestQuiesced(t *testing.T) {
 		out, err := exec.CommandContext(t.Context(), "dumpe2fs", "-h", twin.Disks[0].Path).CombinedOutput()
 		b.must(err)
 		if dirty := strings.Contains(string(out), "needs_recovery"); dirty != c.dirty {
-			t.Errorf("%s: its journal is to be replayed: %v", c.name, dirty)
+			t.Errorf("%s: the file system needs journal recovery: %v", c.name, dirty)
 		}
 	}
 	b.waitForSteps(10)
@@ -251,9 +251,9 @@ func TestRestoreInterrupted(t *testing.T) {
 		b.must(checkErr)
 		found, checkErr := b.A.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 		b.must(checkErr)
-		t.Logf("cut after %v: the command said %v; the guest is at boot %d, counter %d; %s", after, err, status.Boots, status.Counter, found)
+		t.Logf("cut after %v: the command returned %v; the guest is at boot %d, counter %d; %s", after, err, status.Boots, status.Counter, found)
 		if status.Broken {
-			t.Errorf("the guest is broken: %s", status.Reason)
+			t.Errorf("the guest is corrupt: %s", status.Reason)
 		}
 	}
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {

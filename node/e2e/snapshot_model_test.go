@@ -70,7 +70,7 @@ func TestSnapshotsAgainstAModel(t *testing.T) {
 		done[operation.name]++
 	}
 	if out := m.vmctl("snapshot", "verify", lab.GuestName); strings.Count(out, ": intact\n") < len(m.snapshots) {
-		t.Errorf("there are %d snapshots, and whole are:\n%s", len(m.snapshots), out)
+		t.Errorf("want %d intact snapshots, got:\n%s", len(m.snapshots), out)
 	}
 	m.vmctl("backup", "check", "nas", "--read-data")
 	t.Logf("done: %v", done)
@@ -181,7 +181,7 @@ func (m *snapshotModel) prune() {
 		return !slices.ContainsFunc(remaining, func(backup api.Backup) bool { return backup.ID == id })
 	})
 	if len(m.backups) != want {
-		m.t.Fatalf("%d backups are left, not %d: %+v", len(m.backups), want, remaining)
+		m.t.Fatalf("%d backups remain, want %d: %+v", len(m.backups), want, remaining)
 	}
 }
 
@@ -197,7 +197,7 @@ func (m *snapshotModel) createWithFault(inject, repair func() error) {
 	m.must(repair())
 	if _, err := m.A.API().Snapshot(m.t.Context(), lab.GuestName, name); err != nil {
 		if createErr == nil {
-			m.t.Fatalf("%s was said to be made: %v", name, err)
+			m.t.Fatalf("%s was reported as created, but is missing: %v", name, err)
 		}
 		m.restore()
 		return

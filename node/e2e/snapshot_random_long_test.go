@@ -101,6 +101,6 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	out, err := b.A.RunVmctl(t.Context(), "snapshot", "verify", lab.GuestName)
 	b.must(err)
 	if intact := strings.Count(out, ": intact\n"); intact != len(snapshots) {
-		t.Errorf("%d of %d snapshots are whole: %s", intact, len(snapshots), out)
+		t.Errorf("%d of %d snapshots are intact: %s", intact, len(snapshots), out)
 	}
 }

@@ -41,7 +41,7 @@ func TestSnapshotsLeaveSpaceForGuests(t *testing.T) {
 		if out, err = b.A.RunVmctl(t.Context(), "snapshot", "create", lab.GuestName); err != nil {
 			break
 		}
-		t.Logf("%d MiB are left: %s", available()>>20, strings.ReplaceAll(out, "\n", "; "))
+		t.Logf("%d MiB are free: %s", available()>>20, strings.ReplaceAll(out, "\n", "; "))
 		if !warned && available() < 12<<20 {
 			b.waitForAlarm(b.A, "snapshots-low", true)
 			warned = true
@@ -54,7 +54,7 @@ func TestSnapshotsLeaveSpaceForGuests(t *testing.T) {
 	v, err := b.A.WaitForGuestState(t.Context(), 0, func(api.VM) error { return nil })
 	b.must(err)
 	if notifications := strings.Join(b.webhook.Notifications(), " "); v.State != "running" || strings.Contains(notifications, "disk-error") {
-		t.Errorf("the guest is %s, told was %s", v.State, notifications)
+		t.Errorf("the guest is %s, notifications: %s", v.State, notifications)
 	}
 	b.must(os.Remove(ballast))
 	b.waitForAlarm(b.A, "snapshots-low", false)

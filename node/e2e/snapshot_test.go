@@ -17,7 +17,7 @@ func (b *testbed) takeSnapshot(on *lab.Host, args ...string) (s api.Snapshot, co
 	out, err := on.RunVmctl(b.t.Context(), append([]string{"--output", "json", "snapshot", "create", lab.GuestName}, args...)...)
 	b.must(err)
 	b.must(json.Unmarshal([]byte(out), &s))
-	b.t.Logf("%s: stood still for %.1f ms, %d KiB, %d KiB of them new", s.Name, s.PauseMS, s.Bytes>>10, s.StoredBytes>>10)
+	b.t.Logf("%s: paused for %.1f ms, %d KiB, %d KiB of them new", s.Name, s.PauseMS, s.Bytes>>10, s.StoredBytes>>10)
 	return s, b.recorder.StepCounterAt(s.Time.Time)
 }
 
@@ -62,13 +62,13 @@ func TestSnapshots(t *testing.T) {
 	b.waitForSteps(20)
 	work := b.restoreAndCheck(b.A, first, at)
 	if work.Kept == "" {
-		t.Fatalf("the guest was not kept as it was: %+v", work)
+		t.Fatalf("the state before the restore was not saved as a snapshot: %+v", work)
 	}
 	b.waitForSteps(10)
 	later, err := b.A.API().Snapshot(t.Context(), lab.GuestName, work.Kept)
 	b.must(err)
 	if later.Parent != "first" || later.StoredBytes > first.StoredBytes/2 {
-		t.Errorf("what was kept: %+v", later)
+		t.Errorf("the snapshot taken before the restore is %+v", later)
 	}
 	b.restoreAndCheck(b.A, later, b.recorder.StepCounterAt(later.Time.Time), "--discard-current")
 	out, err := b.A.RunVmctl(t.Context(), "snapshot", "ls", lab.GuestName)
@@ -82,6 +82,6 @@ func TestSnapshots(t *testing.T) {
 	_, err = b.A.RunVmctl(t.Context(), "snapshot", "clone", lab.GuestName, "first", "again", "--memory")
 	b.must(err)
 	if status := b.waitForRecordAfter(time.Now()); status.Token != b.initial.Token || status.Counter < at || status.Counter > at+100 {
-		t.Errorf("a clone with the memory of a snapshot at %d says %+v", at, status)
+		t.Errorf("a clone with the memory of a snapshot at %d reports %+v", at, status)
 	}
 }

@@ -20,7 +20,7 @@ func TestPowerCutWithoutStandby(t *testing.T) {
 	b.disableStandby()
 	v := b.waitSynced(b.A)
 	if v.Replica.Standby != api.StandbyOff || b.B.QEMUPID(t.Context(), b.vm.UUID) != 0 {
-		t.Errorf("a standby although there is to be none: %+v", v.Replica)
+		t.Errorf("a standby runs although it is disabled: %+v", v.Replica)
 	}
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -49,7 +49,7 @@ func TestStandbyDies(t *testing.T) {
 	b.must(b.B.SignalAgent(syscall.SIGTERM))
 	<-b.B.AgentExited()
 	if pid := b.B.QEMUPID(t.Context(), b.vm.UUID); pid != 0 {
-		t.Errorf("the agent has ended, its standby, process %d, has not", pid)
+		t.Errorf("the agent exited, but its standby, process %d, did not", pid)
 	}
 	b.must(b.B.StartAgent(t.Context()))
 	b.waitSynced(b.A)
@@ -60,13 +60,13 @@ func TestStandbyDies(t *testing.T) {
 	b.waitSynced(b.A)
 	b.waitForStandby(b.A, b.B)
 	if now := b.B.QEMUPID(t.Context(), b.vm.UUID); now == orphan {
-		t.Errorf("process %d of the killed agent still waits", now)
+		t.Errorf("the killed agent's standby, process %d, is still running", now)
 	}
 	if text := b.lastEventMessage(b.B, "process-ended"); text != "" {
-		t.Errorf("a standby was taken for a guest: %s", text)
+		t.Errorf("a standby was mistaken for a guest: %s", text)
 	}
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -167,7 +167,7 @@ func TestStateRefused(t *testing.T) {
 	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, cut, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
-		t.Error("the guest cannot have kept its memory")
+		t.Error("the guest still has its memory, want a reboot")
 	}
 	found, err := b.B.VerifyRunningGuestDisks(t.Context(), b.vm.UUID)
 	b.must(err)
@@ -206,7 +206,7 @@ func TestPreviousCheckpoint(t *testing.T) {
 	why, err := b.B.RunVmctl(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, "checkpoint-failed") {
-		t.Errorf("it is not in: %s", why)
+		t.Errorf("checkpoint-failed is missing in: %s", why)
 	}
 	t.Log(text)
 }
@@ -237,13 +237,13 @@ func TestPowerCutWithStandby(t *testing.T) {
 		b.must(owner.PowerCut(t.Context()))
 		runPeriod := b.expectResumed(other, cut)
 		if now := other.ActiveQEMUPID(t.Context(), b.vm.UUID); now != standbyPID {
-			t.Errorf("process %d waited on %s, %d has the guest", standbyPID, other.Name, now)
+			t.Errorf("the standby was process %d on %s, but process %d runs the guest", standbyPID, other.Name, now)
 		}
 		text := b.lastEventMessage(other, "guest-resumed")
 		if !strings.Contains(text, "by its standby") {
 			t.Errorf("%s says: %s", other.Name, text)
 		}
-		t.Logf("back after %v; %s", runPeriod.First.Sub(cut).Round(time.Millisecond), text)
+		t.Logf("resumed after %v; %s", runPeriod.First.Sub(cut).Round(time.Millisecond), text)
 		b.verifyDisksAtRest(owner)
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner

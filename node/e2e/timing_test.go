@@ -36,9 +36,9 @@ func TestTiming(t *testing.T) {
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
 	if back := b.expectResumed(b.B, cut).First.Sub(cut); back > 2500*time.Millisecond {
-		t.Errorf("with leases of half a second the guest was away for %v", back)
+		t.Errorf("with a lease of half a second the downtime was %v", back)
 	} else {
-		t.Logf("the guest was away for %v", back)
+		t.Logf("the downtime was %v", back)
 	}
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
@@ -54,7 +54,7 @@ func TestTiming(t *testing.T) {
 		t.Errorf("epoch %d became %d", epoch, v.Epoch)
 	}
 	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != before {
-		t.Errorf("the guest was seen to change: %+v", runPeriods)
+		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 
 	b.setLeaseTime(b.A, "1s", 1.5) // applies once the long leases have expired

@@ -19,7 +19,7 @@ import (
 func TestRollingUpgrade(t *testing.T) {
 	newer, released, currentBinary := os.Getenv("VMCTL_NEWER_QEMU"), os.Getenv("VMCTL_RELEASED"), ""
 	if newer == "" {
-		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
+		t.Fatal("VMCTL_NEWER_QEMU does not name a second QEMU")
 	}
 	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error {
 		if currentBinary = l.Binary; released != "" {

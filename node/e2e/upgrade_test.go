@@ -90,7 +90,7 @@ func upgradeHostByHost(b *testbed) {
 	before := b.A.ActiveQEMUPID(ctx, b.vm.UUID)
 	b.upgrade(b.A) // host a is running the guest during its upgrade
 	if now := b.waitSynced(b.A).PID; now != before || now == pid {
-		t.Errorf("process %d had the guest, %d has it after the upgrade", before, now)
+		t.Errorf("the guest's PID changed from %d to %d during the upgrade", before, now)
 	}
 	b.must(b.W.KillAgent())
 	b.W.SetAgentBinary(binary)

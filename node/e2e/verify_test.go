@@ -21,7 +21,7 @@ func TestVerify(t *testing.T) {
 	out, err := b.A.RunVmctl(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") {
-		t.Errorf("an equal replica: %s", out)
+		t.Errorf("an identical replica: %s", out)
 	}
 	disks, err := filepath.Glob(filepath.Join(b.B.StateDir(), "guests", b.vm.UUID, "disks", "*.raw"))
 	b.must(err)
@@ -42,9 +42,9 @@ func TestVerify(t *testing.T) {
 	if v.State != api.VerifyRepaired || v.DifferedBytes == 0 || v.RepairedBytes == 0 {
 		t.Errorf("the outcome: %+v", v)
 	}
-	t.Logf("repaired %v after it was asked: %s", time.Since(began).Round(time.Millisecond), lines[len(lines)-1])
+	t.Logf("repaired %v after the request: %s", time.Since(began).Round(time.Millisecond), lines[len(lines)-1])
 	if now := readByte(t, disks[0], at); now == corrupted {
-		t.Error("the byte is as it was spoilt")
+		t.Error("the corrupted byte was not repaired")
 	}
 	events, err := b.A.RunVmctl(t.Context(), "events", "--since", time.Since(b.began).String())
 	b.must(err)

@@ -47,7 +47,7 @@ func TestAlarms(t *testing.T) {
 	next := eventstest.NewFixture(t, db)
 	next.WantAlarmsAndNotifications(t, "the next agent", []string{"ended", "web/late"}, nil)
 	if got := next.Alarms.List()[1].Since.UTC(); !got.Equal(since) {
-		t.Errorf("since %v, it was %v", got, since)
+		t.Errorf("the alarm's start time is %v, want %v", got, since)
 	}
 	next.Alarms.Set("late", "web", true, "still")
 	next.WantAlarmsAndNotifications(t, "it lasts", []string{"ended", "web/late"}, nil)
@@ -63,7 +63,7 @@ func TestAlarms(t *testing.T) {
 	})
 	next.Journal.Flush()
 	if last := eventstest.NewFixture(t, db); !slices.Equal(last.ActiveAlarmKinds(), []string{"web/late"}) {
-		t.Errorf("stored are %q", last.ActiveAlarmKinds())
+		t.Errorf("the stored alarms are %q", last.ActiveAlarmKinds())
 	}
 }
 
@@ -86,7 +86,7 @@ func TestResolvedAlarmsClearImmediately(t *testing.T) {
 		go next.Alarms.ExpireFromPreviousAgent(t.Context(), func(context.Context) (ha.CoreStatus, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
 		synctest.Wait()
 		if n := len(next.Alarms.List()); n != 7 {
-			t.Errorf("nothing is known yet, and %d of 7 alarms stand", n)
+			t.Errorf("only %d of 7 alarms are active before any state is known", n)
 		}
 		core.Store(&ha.CoreStatus{Self: "a", Now: 5, WitnessLastSeen: 4, Guests: []ha.GuestStatus{
 			{GuestRecord: ha.GuestRecord{Guest: "web", Owner: "a"}, Deadline: 9},

@@ -125,7 +125,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		select {
 		case <-arrived:
 		case <-time.After(30 * time.Second):
-			t.Fatalf("nothing comes after %v", kinds)
+			t.Fatalf("timed out waiting for a notification after %v", kinds)
 		}
 		mu.Lock()
 		d := got[len(kinds)]
@@ -134,7 +134,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	}
 	n.journal.Flush()
 	if want := "[started weblateon weblateoff clockon again clockoff new]"; fmt.Sprint(kinds) != want {
-		t.Errorf("told %v, want %s", kinds, want)
+		t.Errorf("notified %v, want %s", kinds, want)
 	}
 	mu.Lock()
 	received := slices.Clone(got)
@@ -144,7 +144,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		entries, err := eventLog.EntriesAfter(tx, 1, 0)
 		for _, e := range entries {
 			if d := received[position]; d.ID != e.Value.ID || d.Message != e.Value.Message || e.Value.Position != uint64(position+1) {
-				t.Errorf("told %+v of %+v", d, e.Value)
+				t.Errorf("delivered %+v for the event %+v", d, e.Value)
 			}
 			position++
 		}
@@ -155,7 +155,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	}
 	for end := time.Now().Add(30 * time.Second); n.notifier.DeliveryCursors()[0].Position < uint64(position); runtime.Gosched() {
 		if time.Now().After(end) {
-			t.Fatal("the answer to the last delivery does not arrive")
+			t.Fatal("the cursor did not advance past the last delivery")
 		}
 	}
 	n.journal.FlushWithDeliveryCursors()
@@ -165,12 +165,12 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	if len(arrived) != 0 {
-		t.Errorf("told more: %+v", got[7:])
+		t.Errorf("unexpected notifications: %+v", got[7:])
 	}
 	// A delivery that was in flight when a run was killed may arrive twice.
 	for _, kind := range again {
 		if kind != "started" {
-			t.Errorf("told again: %q", again)
+			t.Errorf("notified again: %q", again)
 		}
 	}
 }
@@ -218,7 +218,7 @@ func TestRemovedTargetIsReported(t *testing.T) {
 		}
 	}
 	if count != 1 {
-		t.Errorf("told %d times", count)
+		t.Errorf("reported %d times", count)
 	}
 }
 
@@ -282,7 +282,7 @@ func TestOlderAgentReadsTheEvents(t *testing.T) {
 	if err := db.View(func(tx *store.Tx) error {
 		e, err := store.NewLog[older]("events").Last(tx)
 		if v := e.Value; err == nil && (v.Kind != "late" || v.Guest != "web" || v.Severity != Alarm || v.Message != "no checkpoint" || v.Time.IsZero()) {
-			t.Errorf("it reads %+v", v)
+			t.Errorf("the older agent reads %+v", v)
 		}
 		return err
 	}); err != nil {

@@ -24,7 +24,7 @@ func TestRecordThrottled(t *testing.T) {
 		}
 		j.RecordThrottled(Info, "guest-reset", "db", "db reboots")
 		if len(j.Pending) != 11 || notified != 11 {
-			t.Fatalf("%d events, %d told", len(j.Pending), notified)
+			t.Fatalf("%d events were recorded and %d notified", len(j.Pending), notified)
 		}
 		if first := j.Pending[0].Event.Message; first != "web reboots" {
 			t.Error(first)
@@ -52,7 +52,7 @@ func TestGuestsAreNamed(t *testing.T) {
 			t.Errorf("%q, want %q", got, want)
 		}
 		if got := replaceUUIDs("", text); got != text {
-			t.Errorf("about no guest: %q", got)
+			t.Errorf("an event without a guest: %q", got)
 		}
 	}
 }
@@ -81,7 +81,7 @@ func TestFailedWriteIsRetried(t *testing.T) {
 	}
 	j.Flush()
 	if len(j.Pending) != maxRetriedEvents+2 {
-		t.Errorf("%d events wait for the database", len(j.Pending))
+		t.Errorf("%d events are pending", len(j.Pending))
 	}
 
 	j.db = open("working")

@@ -112,7 +112,7 @@ func TestRepeats(t *testing.T) {
 		}
 		notify("crash", "a", "4", Plain)
 		if got := f.summary(); got != "a/crash b/crash a/crash*1" {
-			t.Fatalf("the summary begins a window: %s", got)
+			t.Fatalf("in the window that the summary starts: %s", got)
 		}
 		time.Sleep(3 * repeatWindow)
 		f.reset()
@@ -139,7 +139,7 @@ func TestRepeats(t *testing.T) {
 		time.Sleep(2 * repeatWindow)
 		synctest.Wait()
 		if n.windows() != 0 {
-			t.Errorf("%d windows are kept", n.windows())
+			t.Errorf("%d suppression windows remain", n.windows())
 		}
 	})
 }
@@ -161,7 +161,7 @@ func TestBackOff(t *testing.T) {
 		n.Notify(Event{Kind: "lost", State: AlarmOff})
 		synctest.Wait()
 		if other.summary() != "loston lostoff" {
-			t.Errorf("a target waits for another: %s", other.summary())
+			t.Errorf("one target blocks another: %s", other.summary())
 		}
 		time.Sleep(time.Hour)
 		if got := f.summary(); got != "loston lostoff" || f.attempts != 13 {
@@ -177,7 +177,7 @@ func TestBackOff(t *testing.T) {
 				least, most = 200*time.Second, 200*time.Second
 			}
 			if waited := f.times[i].Sub(f.times[i-1]); waited < least || waited > most {
-				t.Errorf("pause %d: %v, want %v to %v", i, waited, least, most)
+				t.Errorf("backoff %d: %v, want %v to %v", i, waited, least, most)
 			}
 			pause = min(2*pause, maxBackoff)
 		}
@@ -237,7 +237,7 @@ func TestOverflow(t *testing.T) {
 			total += d.Dropped
 		}
 		if total != 2*maxQueued+3 {
-			t.Errorf("%d delivered or told to be lost", total)
+			t.Errorf("%d events were delivered or reported as dropped", total)
 		}
 	})
 }
@@ -256,7 +256,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 				return
 			}
 			if d.State == received[d.Kind] || d.State == AlarmOff && received[d.Kind] == Plain {
-				t.Fatalf("seed %d: %s is told %q after %q", seed, d.Kind, d.State, received[d.Kind])
+				t.Fatalf("seed %d: %s was notified as %q after %q", seed, d.Kind, d.State, received[d.Kind])
 			}
 			received[d.Kind] = d.State
 			q.done(d, false)
@@ -279,11 +279,11 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 		}
 		for kind, state := range truth {
 			if received[kind] != state && !(received[kind] == Plain && state == AlarmOff) {
-				t.Errorf("seed %d: %s is %q, told %q", seed, kind, state, received[kind])
+				t.Errorf("seed %d: %s is %q, but was notified as %q", seed, kind, state, received[kind])
 			}
 		}
 		if dropped+q.dropped+got != sent || q.dropped+dropped == 0 {
-			t.Errorf("seed %d: %d sent, %d got, %d lost", seed, sent, got, dropped+q.dropped)
+			t.Errorf("seed %d: %d sent, %d received, %d dropped", seed, sent, got, dropped+q.dropped)
 		}
 	}
 }

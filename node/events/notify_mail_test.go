@@ -144,7 +144,7 @@ func TestMail(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if heard := strings.Join(c.fakeSMTP.received, "|"); heard != c.heard || len(c.fakeSMTP.messages) != c.letters {
-			t.Errorf("%s: %d letters after %s", name, len(c.fakeSMTP.messages), heard)
+			t.Errorf("%s: %d messages after %s", name, len(c.fakeSMTP.messages), heard)
 		}
 	}
 }
@@ -156,11 +156,11 @@ func TestMailInjection(t *testing.T) {
 	d.VM = "wéb\r\nBcc: eve@example.org"
 	d.Message = "its agent says:\r\n.\r\nMAIL FROM:<eve@example.org>\n.\nBcc: eve@example.org\n" + strings.Repeat("ü", 2000)
 	if err := sendMail(t, o, NotifyTarget{}, d); err != nil || len(o.messages) != 1 || strings.Join(o.received, "|") != envelope {
-		t.Fatalf("%v: %d letters after %q", err, len(o.messages), o.received)
+		t.Fatalf("%v: %d messages after %q", err, len(o.messages), o.received)
 	}
 	for line := range strings.Lines(o.messages[0]) {
 		if len(line) > 998 || strings.ContainsFunc(line, func(r rune) bool { return r > 126 }) {
-			t.Errorf("no line of a letter: %q", line)
+			t.Errorf("invalid line in the message: %q", line)
 		}
 	}
 	letter, err := mail.ReadMessage(strings.NewReader(o.messages[0]))

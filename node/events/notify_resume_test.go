@@ -115,14 +115,14 @@ func TestResume(t *testing.T) {
 			t.Errorf("%s, ids %v", got, late.ids())
 		}
 		if got := prompt.summary(); got != "lostoff new" { // delivered after the stored cursor, so sent again
-			t.Errorf("the one that had got all: %s", got)
+			t.Errorf("the target that was up to date received %s", got)
 		}
 		b.cursors = b.current.DeliveryCursors()
 		b.stop()
 		late.reset()
 		b.open(t, targets)
 		if got := late.summary(); got != "" {
-			t.Errorf("nothing was left: %s", got)
+			t.Errorf("nothing was pending, but the target received %s", got)
 		}
 	})
 }
@@ -187,7 +187,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 			for _, e := range b.events {
 				// A suppressed repeat is covered by a later delivery of the same kind.
 				if !delivered[e.ID] && !refused[e.ID] && (e.State != Plain || newest[e.Kind] <= e.Position) {
-					t.Errorf("seed %d: %s, number %d, is not told: %s", seed, e.Kind, e.Position, f.summary())
+					t.Errorf("seed %d: %s, number %d, was not delivered: %s", seed, e.Kind, e.Position, f.summary())
 				}
 			}
 			if len(f.got) > 3*len(b.events) {
@@ -218,10 +218,10 @@ func TestResumeOtherTargets(t *testing.T) {
 		corrected, fresh := &fakeSender{}, &fakeSender{}
 		gone := b.open(t, map[string]sender{"webhook-right": corrected, "syslog-new": fresh})
 		if got := corrected.summary(); got != "lateon lateoff longon" {
-			t.Errorf("the one with another address: %s", got)
+			t.Errorf("the target with a corrected address received %s", got)
 		}
 		if got := fresh.summary(); got != "longon" {
-			t.Errorf("the new one: %s", got)
+			t.Errorf("the new target received %s", got)
 		}
 		if fmt.Sprint(gone) != "[{fake 3}]" {
 			t.Errorf("gone: %v", gone)
@@ -229,7 +229,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		b.write("long", AlarmOff)
 		b.alarms = nil
 		if got := fresh.summary(); got != "longon longoff" {
-			t.Errorf("the new one: %s", got)
+			t.Errorf("the new target received %s", got)
 		}
 		b.cursors = b.current.DeliveryCursors()
 		b.stop()
@@ -258,7 +258,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		open(true)
 		time.Sleep(time.Hour)
 		if got := unreachable.summary(); got != "otheron lateron otheroff last" {
-			t.Errorf("the one that was away from the beginning: %s", got)
+			t.Errorf("the target that was unreachable from the start received %s", got)
 		}
 		if h := b.current.DeliveryCursors()[0]; h.New || h.Position != 8 || h.Key != "exec-away" {
 			t.Errorf("then: %+v", h)
@@ -347,6 +347,6 @@ func TestIdentity(t *testing.T) {
 		seen[key] = true
 	}
 	if _, key := c[1:].identity(0); !seen[key] {
-		t.Error("a target is another one in another place of the list")
+		t.Error("a target's identity depends on its position in the list")
 	}
 }

@@ -29,17 +29,17 @@ func TestStatus(t *testing.T) {
 		synctest.Wait()
 		began := time.Now()
 		if s := n.TargetStatuses()[0]; s.Target != "fake" || s.Waiting != 2 || s.Delivered != 0 || s.Failing != began || s.Reason == nil {
-			t.Errorf("while it is away: %+v", s)
+			t.Errorf("while the target is unreachable: %+v", s)
 		}
 		f.mu.Lock()
 		down = false
 		f.mu.Unlock()
 		time.Sleep(time.Hour)
 		if s := n.TargetStatuses()[0]; s.Waiting != 0 || s.Delivered != 1 || s.Lost != 1 || !s.Failing.IsZero() {
-			t.Errorf("after it was back: %+v", s)
+			t.Errorf("after the target recovered: %+v", s)
 		}
 		if s := n.TargetStatuses()[1]; s.Waiting != 2 || s.Delivered != 0 {
-			t.Errorf("one that hangs: %+v", s)
+			t.Errorf("a hanging target: %+v", s)
 		}
 	})
 }
@@ -72,7 +72,7 @@ func TestDrain(t *testing.T) {
 		began := time.Now()
 		n.Drain(t.Context())
 		if f.summary() != "a a*1" || time.Since(began) > drainPollInterval {
-			t.Errorf("told %q after %v", f.summary(), time.Since(began))
+			t.Errorf("delivered %q after %v", f.summary(), time.Since(began))
 		}
 		m := startNotifier(t, &fakeSender{hang: true})
 		m.Notify(Event{Kind: "a"})
@@ -80,7 +80,7 @@ func TestDrain(t *testing.T) {
 		defer cancel()
 		began = time.Now()
 		if m.Drain(ctx); time.Since(began) != time.Second {
-			t.Errorf("a target that hangs was waited for %v", time.Since(began))
+			t.Errorf("waited %v for a hanging target", time.Since(began))
 		}
 	})
 }
@@ -114,6 +114,6 @@ func TestTestNotification(t *testing.T) {
 		}
 	}
 	if len(requests) != 2 || len(n.targets[0].queue.items) != 0 {
-		t.Errorf("the servers were asked %d times, %d wait", len(requests), len(n.targets[0].queue.items))
+		t.Errorf("the servers received %d requests, %d are queued", len(requests), len(n.targets[0].queue.items))
 	}
 }

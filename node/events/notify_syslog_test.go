@@ -46,7 +46,7 @@ func TestDevLog(t *testing.T) {
 	dir := t.TempDir()
 	s := &syslog{journal: filepath.Join(dir, "journal"), devlog: filepath.Join(dir, "log"), timeout: 5 * time.Second}
 	if err := s.send(t.Context(), sampleDelivery); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("nobody listens: %v", err)
+		t.Errorf("without a listener: %v", err)
 	}
 	conn := listen(t, s.devlog)
 	// A stale journald socket must not prevent the fallback to /dev/log.
@@ -159,7 +159,7 @@ func FuzzSyslog(f *testing.F) {
 		d := newDelivery("1", Event{Kind: kind, VM: vm, Message: message, Severity: NotifyInfo}.sanitized(), 0)
 		got := rfc5424(d, 1)
 		if bytes.ContainsAny(got, "\n\x00") {
-			t.Errorf("%q has line ends", got)
+			t.Errorf("%q contains line breaks", got)
 		}
 		_, rest, _ := strings.Cut(string(got), " [vmctl@32473")
 		inside := regexp.MustCompile(`^( [a-z]+="([^"\\\]]|\\["\\\]])*")*\] ` + "\ufeff").FindString(rest)
@@ -176,7 +176,7 @@ func FuzzSyslog(f *testing.F) {
 				value, entry = string(entry[8:8+length]), entry[8+length+1:]
 			}
 			if _, twice := fields[name]; twice {
-				t.Fatalf("%s is there twice", name)
+				t.Fatalf("%s occurs twice", name)
 			}
 			fields[name] = value
 		}

@@ -89,7 +89,7 @@ func TestFlakyServer(t *testing.T) {
 		case p := <-problems:
 			t.Fatal(p)
 		case <-time.After(30 * time.Second):
-			t.Fatal("nothing came")
+			t.Fatal("no notification arrived")
 		}
 	}
 	cancel()
@@ -156,10 +156,10 @@ func TestWebhookResponses(t *testing.T) {
 			t.Errorf("%s: %v", test.path, err)
 		}
 		if a, _ := errors.AsType[retryAfterError](err); a.delay != test.pause {
-			t.Errorf("%s: try again after %v", test.path, a.delay)
+			t.Errorf("%s: retry after %v", test.path, a.delay)
 		}
 		if strings.Contains(fmt.Sprint(err, w.name()), "hidden") {
-			t.Errorf("the URL's secret is told: %v, %s", err, w.name())
+			t.Errorf("the URL's secret is leaked: %v, %s", err, w.name())
 		}
 	}
 	if elsewhere.Load() != 0 {
@@ -176,7 +176,7 @@ func TestWebhookResponses(t *testing.T) {
 	}
 	w.url = "https://127.0.0.1:1/?token=hidden"
 	if err := w.send(t.Context(), sampleDelivery); !errors.Is(err, syscall.ECONNREFUSED) || strings.Contains(err.Error(), "hidden") {
-		t.Errorf("nobody listens: %v", err)
+		t.Errorf("without a listener: %v", err)
 	}
 }
 
@@ -260,7 +260,7 @@ func TestHookIsKilled(t *testing.T) {
 				break
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("%s: the child lives: %s", test.name, stat)
+				t.Fatalf("%s: the child is still running: %s", test.name, stat)
 			}
 		}
 		if err := os.Remove(path); err != nil {

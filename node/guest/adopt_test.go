@@ -21,14 +21,14 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		monitor.SetReply("query-status", map[string]any{"status": vm.StateRunning, "running": true})
 		m := mustAdopt(t, g, client)
 		if g.State().Protector() == nil {
-			t.Fatal("its mirrors are not served")
+			t.Fatal("the adopted guest has no protector to serve its mirrors")
 		}
 		g.markProbed = func() {}
 		role, yield := context.WithCancelCause(t.Context())
 		yield(errYielded)
 		g.supervise(role, m)
 		if g.State().Protector() != nil {
-			t.Error("its protector is left")
+			t.Error("the protector outlived its machine")
 		}
 	})
 	t.Run("does not go on after a takeover", func(t *testing.T) {
@@ -41,7 +41,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := g.adoptInterruptedResume(t.Context(), client, status, string(vm.StateRunning)); err == nil {
-			t.Fatal("it goes on")
+			t.Fatal("adopting the interrupted resume succeeded, want an error")
 		}
 		again, err := guard.Attach(t.Context(), client.Launch().ConfigPath) // adoption closed the test's client
 		if err != nil {
@@ -50,7 +50,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		defer again.Close()
 		defer func() { _ = again.KillNow() }()
 		if g.State().Protector() != nil {
-			t.Error("its protector is left")
+			t.Error("the protector outlived its machine")
 		}
 	})
 }

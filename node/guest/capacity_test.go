@@ -94,10 +94,10 @@ func TestImageLeavesSpaceForGuests(t *testing.T) {
 	add("disks", 1000*vm.MiB, vm.ProtectRestart, replica)
 	add("stopped", 1000*vm.MiB, vm.ProtectNone, func(s *statetest.StateFields) { s.Owner = "a" })
 	if got, want := all.reservedMemory(asked.ID), int64((40+5)*vm.MiB); got != want {
-		t.Errorf("%d bytes are promised, want %d", got, want)
+		t.Errorf("%d bytes are reserved, want %d", got, want)
 	}
 	budget.UpdateAndPickVictim(time.Now(), 7, nil)
 	if got := all.SpareMemoryForReplica(budget, asked.Guest); got != 7 {
-		t.Errorf("room %d of the host's 7", got)
+		t.Errorf("the spare memory is %d, want the host's 7", got)
 	}
 }

@@ -31,7 +31,7 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 			}
 			stop()
 			if raised := len(g.desk.ActiveAlarmKinds()) == 1; raised != agentStops {
-				t.Errorf("raised are %q", g.desk.ActiveAlarmKinds())
+				t.Errorf("the active alarms are %q", g.desk.ActiveAlarmKinds())
 			}
 		})
 	}
@@ -60,7 +60,7 @@ func TestResumesWhenSpaceIsFreed(t *testing.T) {
 			monitor.SetReply("query-block", []any{map[string]any{"io-status": "ok"}, map[string]any{"io-status": c.disk}})
 			m := mustAdopt(t, g, client)
 			if where, full := FullDiskDirsText(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
-				t.Errorf("there is no room in %q", where)
+				t.Errorf("the directories reported as full are %q", where)
 			}
 			if err := os.MkdirAll(diskDirs(g.Guest)[0], 0o700); err != nil {
 				t.Fatal(err)
@@ -70,11 +70,11 @@ func TestResumesWhenSpaceIsFreed(t *testing.T) {
 			full := diskFullHandler{Guest: g.Guest, machine: m}
 			full.retryWrite(t.Context())
 			if goes := len(monitor.Calls("cont")) > before; goes != c.goes {
-				t.Errorf("it goes on: %t", goes)
+				t.Errorf("the guest was resumed: %t", goes)
 			}
 			full.retryWrite(t.Context()) // an immediate retry must be suppressed
 			if n := len(monitor.Calls("cont")) - before; n > 1 {
-				t.Errorf("it was tried %d times in a moment", n)
+				t.Errorf("the resume was tried %d times without a delay", n)
 			}
 		})
 	}

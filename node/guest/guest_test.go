@@ -123,7 +123,7 @@ func TestServesMirrorsBeforeQMP(t *testing.T) {
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
 				conn, err := net.DialTimeout("unix", run.DiskMirrorSocket(g.Layout), time.Second)
 				if err != nil {
-					t.Errorf("QEMU is asked before the mirrors are served: %v", err)
+					t.Errorf("QEMU was queried before the mirrors were served: %v", err)
 					return nil, errors.New("hangs")
 				}
 				return map[string]any{"status": "paused", "running": false}, conn.Close()
@@ -135,7 +135,7 @@ func TestServesMirrorsBeforeQMP(t *testing.T) {
 			}
 			m := mustAdopt(t, g, client)
 			if len(monitor.Calls("cont")) != 0 {
-				t.Error("continued before it is known whether the mirrors are good")
+				t.Error("the guest was resumed before the state of the mirrors was known")
 			}
 			if err := m.EndPreviousAgentPause(t.Context()); err != nil {
 				t.Fatal(err)

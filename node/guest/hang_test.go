@@ -15,7 +15,7 @@ func TestIdleGuestIsNotHungUntilPolled(t *testing.T) {
 	idle, asked := vm.Liveness{PortOpen: true, DiskOps: 7}, time.Unix(0, 0)
 	for i := range 60 {
 		if silent := s.observe(asked.Add(time.Duration(i+1)*time.Second), clock.GuestAgentStatus{LastFailure: asked}, idle); silent > 0 {
-			t.Fatalf("it was asked before it had an agent, and is silent for %v", silent)
+			t.Fatalf("a poll from before the guest had an agent counts as %v without a response", silent)
 		}
 	}
 }
@@ -48,13 +48,13 @@ func TestHangDetector(t *testing.T) {
 			status.LastSeen, status.LastFailure = at(i), time.Time{}
 		}
 		if silent := s.observe(at(i), status, vm.Liveness{PortOpen: step.agent, DiskOps: step.disks}); silent != step.silent {
-			t.Errorf("%s: silent for %v, want %v", step.what, silent, step.silent)
+			t.Errorf("%s: unresponsive for %v, want %v", step.what, silent, step.silent)
 		}
 		if i == 1 {
 			s.lastAlive = at(0) // baseline for the following steps
 		}
 		if !s.lastAlive.Equal(at(step.life)) {
-			t.Errorf("%s: it was alive at %v, want %d", step.what, s.lastAlive.Unix(), step.life)
+			t.Errorf("%s: last alive at %v, want %d", step.what, s.lastAlive.Unix(), step.life)
 		}
 	}
 }

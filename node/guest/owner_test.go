@@ -47,10 +47,10 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		failed := time.Now()
 		held := g.State()
 		if waits := held.NoStartBefore().After(began); waits != c.waits || held.NoStartBefore().After(failed.Add(2*time.Second)) {
-			t.Errorf("%s: it is held back until %v after", c.name, held.NoStartBefore().Sub(began))
+			t.Errorf("%s: the next start is delayed by %v", c.name, held.NoStartBefore().Sub(began))
 		}
 		if c.waits && held.FailureReason() != c.err.Error() {
-			t.Errorf("%s: people are told %q", c.name, held.FailureReason())
+			t.Errorf("%s: the failure reason is %q", c.name, held.FailureReason())
 		}
 		var second *scheduler.AttemptStart
 		for _, event := range g.planned.events {
@@ -96,7 +96,7 @@ func TestOwnerWaitsForFailoverState(t *testing.T) {
 		g.SetReplica(&checkpoint.Replica{})
 		g.Guest.SetOwner("a", 2)
 		if waitForFailoverState(canceled, g.Guest.Guest) == nil {
-			t.Errorf("%s: not waited for", name)
+			t.Errorf("%s: the owner did not wait", name)
 		}
 		apply(g)
 		if err := waitForFailoverState(canceled, g.Guest.Guest); err != nil {

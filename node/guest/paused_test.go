@@ -23,7 +23,7 @@ func TestPauseThatWasNotCarriedOut(t *testing.T) {
 			})
 			mustAdopt(t, g, client)
 			if got := g.State().Record().Paused; (got != nil) != stays {
-				t.Errorf("the word stays: %v, want %v", got != nil, stays)
+				t.Errorf("the pause is still recorded: %v, want %v", got != nil, stays)
 			}
 		})
 	}

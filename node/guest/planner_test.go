@@ -133,7 +133,7 @@ func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMe
 		got = plan.How
 	}
 	if got != want {
-		f.t.Errorf("%s: the start of %s is %q, want %q; the planner says %+v", step, g.Name(), got, want, f.GuestState(g.ID))
+		f.t.Errorf("%s: the start of %s is %q, want %q; the planner's state is %+v", step, g.Name(), got, want, f.GuestState(g.ID))
 	}
 }
 
@@ -142,7 +142,7 @@ func (f *plannerFixture) wantReason(g *Guest, says string) {
 	f.t.Helper()
 	f.settle()
 	if got := f.GuestState(g.ID).Text; !strings.Contains(got, says) {
-		f.t.Errorf("the planner says %q about %s, want %q", got, g.Name(), says)
+		f.t.Errorf("the planner reports %q for %s, want %q", got, g.Name(), says)
 	}
 }
 

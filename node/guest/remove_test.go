@@ -19,7 +19,7 @@ func TestNoPlannerEventsAfterRemoval(t *testing.T) {
 	g.reconcile(t.Context(), func(*Guest) {})
 	g.SetAlarmText("one that was about it")
 	if last := g.planned.events[len(g.planned.events)-1]; last != (scheduler.GuestRemoved{ID: "11111111-2222-4333-8444-555555555555"}) {
-		t.Errorf("the last word is %+v", last)
+		t.Errorf("the last planner event is %+v, want GuestRemoved", last)
 	}
 }
 
@@ -35,9 +35,9 @@ func TestRemovalEndsOwnerRole(t *testing.T) {
 	select {
 	case <-role.Done():
 		if context.Cause(role) != errYielded {
-			t.Errorf("it ends because of %v", context.Cause(role))
+			t.Errorf("the owner role ended with cause %v", context.Cause(role))
 		}
 	case <-time.After(5 * time.Second):
-		t.Error("it runs on")
+		t.Error("the owner role did not end")
 	}
 }

@@ -36,13 +36,13 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Error("the disks wait for the command")
+			t.Error("the disks were not flushed while the command was pending")
 			break
 		}
 	}
 	g.OpLock.Unlock()
 	if err := <-result; err == nil {
-		t.Error("a guest that is to run was given away as one that is off")
+		t.Error("a guest that should run was transferred as a stopped guest")
 	}
 }
 

@@ -23,7 +23,7 @@ func TestStopDuringStart(t *testing.T) {
 				plan := &scheduler.AttemptStart{}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Plan = plan })
 				if !g.beginStart(plan) {
-					t.Fatal("an allowed start does not begin")
+					t.Fatal("a permitted start did not begin")
 				}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Run = false }) // the stop request
 				got, done := (*state.Machine)(nil), make(chan struct{})
@@ -42,7 +42,7 @@ func TestStopDuringStart(t *testing.T) {
 					synctest.Wait()
 					select {
 					case <-done:
-						t.Fatal("nothing is said to run while a start is under way")
+						t.Fatal("the guest was reported as stopped while a start was in progress")
 					default:
 					}
 				}
@@ -53,7 +53,7 @@ func TestStopDuringStart(t *testing.T) {
 				}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Plan = nil, plan })
 				if g.beginStart(plan) {
-					t.Error("a start that was allowed before the stop begins after it")
+					t.Error("a start permitted before the stop began after the stop")
 				}
 			})
 		})

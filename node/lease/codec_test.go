@@ -70,7 +70,7 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 				t.Errorf("%s: message %d has kind %d, want %d", test.name, i, kind, test.kinds[i])
 			}
 			if !reflect.DeepEqual(got, m) {
-				t.Errorf("%s: message %d came as %+v", test.name, i, got)
+				t.Errorf("%s: message %d was decoded as %+v", test.name, i, got)
 			}
 		}
 	}

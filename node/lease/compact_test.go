@@ -22,19 +22,19 @@ func TestRetainedHeartbeatIsCompact(t *testing.T) {
 	out, in := Encoder{}, NewDecoder("a")
 	_, message := roundTrip(t, &out, &in, sent)
 	if !reflect.DeepEqual(message, sent) {
-		t.Fatalf("it came as %+v", message)
+		t.Fatalf("the heartbeat was decoded as %+v", message)
 	}
 	retained, long := in.last.(ha.Heartbeat)
 	if !long || in.packed != "" {
 		t.Fatalf("kept: %T, %q", in.last, in.packed)
 	}
 	if n := cap(retained.Renewals) + cap(retained.Handovers); n != 4 {
-		t.Errorf("room for %d records", n)
+		t.Errorf("the slices have capacity for %d records, want 4", n)
 	}
 	for _, r := range append(retained.Renewals, retained.Handovers...) {
 		for want, got := range map[ha.NodeID]ha.NodeID{retained.Cluster.Nodes[0]: r.Owner, retained.Cluster.Nodes[1]: r.Standby, retained.Cluster.Witness: r.Arbiter} {
 			if unsafe.StringData(string(got)) != unsafe.StringData(string(want)) {
-				t.Errorf("%s has a string of its own", got)
+				t.Errorf("the string %s is not interned", got)
 			}
 		}
 	}

@@ -30,7 +30,7 @@ func TestCanceledRequest(t *testing.T) {
 			return ha.SetRun{ID: id, Guest: "web", Run: true}
 		})
 		if done != (err == nil) {
-			t.Fatalf("done: %t, and the caller hears %v", done, err)
+			t.Fatalf("done: %t, but the caller got %v", done, err)
 		}
 	}
 }

@@ -116,7 +116,7 @@ func TestBothWays(t *testing.T) {
 		a.Send("c", withSender(everyMessage[3], "a"))
 		synctest.Wait()
 		if len(a.outgoing) != 1 {
-			t.Error("a reply made a link to a node that never asked")
+			t.Error("a reply opened a link to a node that sent no request")
 		}
 	})
 }
@@ -131,7 +131,7 @@ func TestEveryMessageHasAFrameKind(t *testing.T) {
 		kinds[kind] = true
 	}
 	if _, err := kindOf(nil); err == nil {
-		t.Error("nothing has a form")
+		t.Error("a nil message has a frame kind")
 	}
 }
 
@@ -148,7 +148,7 @@ func TestSpoofedSenderEndsTheConnection(t *testing.T) {
 			t.Errorf("b took %+v", got)
 		}
 		if got := a.status(); !reflect.DeepEqual(got, []bool{true, false}) {
-			t.Errorf("the connection went %v", got)
+			t.Errorf("the connection states were %v, want up, then down", got)
 		}
 		time.Sleep(2 * minRedialDelay)
 		synctest.Wait()
@@ -194,7 +194,7 @@ func TestSilentPeerIsRedialled(t *testing.T) {
 			}
 			synctest.Wait()
 			if dials < 8 || dials > 11 {
-				t.Errorf("reads %t: %d connections in 10 s, each silent for %s", reads, dials, peerTimeout)
+				t.Errorf("reads %t: %d connections in 10 s with a timeout of %s", reads, dials, peerTimeout)
 			}
 		})
 	}
@@ -220,7 +220,7 @@ func TestSendNeverWaits(t *testing.T) {
 		}
 		for to, out := range a.outgoing {
 			if len(out.queue) > sendQueueSize {
-				t.Errorf("%s has %d messages waiting", to, len(out.queue))
+				t.Errorf("%s has %d queued messages", to, len(out.queue))
 			}
 		}
 	})
@@ -251,14 +251,14 @@ func TestLateMessagesAreDropped(t *testing.T) {
 			synctest.Wait()
 			for _, m := range b.received()[before:] {
 				if age := time.Since(sent[m.(ha.Heartbeat).Seq]); age > maxMessageAge+200*time.Millisecond {
-					t.Errorf("heartbeat %d came %s late", m.(ha.Heartbeat).Seq, age)
+					t.Errorf("heartbeat %d arrived %s late", m.(ha.Heartbeat).Seq, age)
 				}
 			}
 			up.Store(seq > 15)
 		}
 		got := b.received()
 		if len(got) < 15 || got[len(got)-1].(ha.Heartbeat).Seq != 50 {
-			t.Errorf("%d heartbeats came through", len(got))
+			t.Errorf("%d heartbeats were delivered", len(got))
 		}
 	})
 }
@@ -274,12 +274,12 @@ func TestIdleLinkIsClosed(t *testing.T) {
 		time.Sleep(linkIdleTimeout)
 		synctest.Wait()
 		if *dials != before {
-			t.Error("a link that nobody uses is still made")
+			t.Error("an idle link is still redialled")
 		}
 		a.Send("b", everyMessage[1])
 		synctest.Wait()
 		if got := b.received(); len(got) != 2 {
-			t.Errorf("after it was used again: %d messages", len(got))
+			t.Errorf("after the link was used again: %d messages", len(got))
 		}
 	})
 }
@@ -303,7 +303,7 @@ func TestEverythingEndsWithItsContext(t *testing.T) {
 		a.Send("c", everyMessage[0])
 		synctest.Wait()
 		if len(a.outgoing)+len(a.incoming)+len(b.outgoing)+len(b.incoming) != 0 {
-			t.Error("links are left")
+			t.Error("links remain open")
 		}
 	})
 }
@@ -327,9 +327,9 @@ func FuzzDecode(f *testing.F) {
 		message, err := in.DecodeFrame(wire.FrameKind(kind), body)
 		switch {
 		case err == nil && message.Sender() != "a":
-			t.Errorf("taken from %q", message.Sender())
+			t.Errorf("accepted a message from %q", message.Sender())
 		case err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, transport.ErrUntrusted):
-			t.Errorf("an error of no class: %v", err)
+			t.Errorf("an unclassified error: %v", err)
 		}
 	})
 }
@@ -354,7 +354,7 @@ func TestWitnessTimeout(t *testing.T) {
 	quiet := timing.Lease/3 + 2*timing.Tick
 	again := WitnessConnOptions().ReadTimeout + minRedialDelay*3/2
 	if WitnessConnOptions().ReadTimeout < quiet+timing.Lease/10 || again > timing.Lease*3/4 {
-		t.Errorf("a silence of %s: heartbeats come every %s, and a new link is made after %s of a lease of %s",
+		t.Errorf("read timeout %s: heartbeats are sent every %s, and the link is redialled after %s with a lease of %s",
 			WitnessConnOptions().ReadTimeout, quiet, again, timing.Lease)
 	}
 }

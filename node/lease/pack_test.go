@@ -79,13 +79,13 @@ func TestRetainedHeartbeatIsPacked(t *testing.T) {
 		sent.Seq = seq
 		_, message := roundTrip(t, &out, &in, sent)
 		if !reflect.DeepEqual(message, sent) {
-			t.Fatalf("it came as %+v", message)
+			t.Fatalf("the heartbeat was decoded as %+v", message)
 		}
 		first := uintptr(unsafe.Pointer(unsafe.StringData(in.packed)))
 		for _, r := range message.(ha.Heartbeat).Renewals {
 			for _, name := range []string{string(r.Guest), string(r.Standby), string(r.Arbiter)} {
 				if at := uintptr(unsafe.Pointer(unsafe.StringData(name))); at < first || at >= first+uintptr(len(in.packed)) {
-					t.Errorf("%s has a string of its own", name)
+					t.Errorf("the string %s is not interned", name)
 				}
 			}
 		}

@@ -71,7 +71,7 @@ func TestHistory(t *testing.T) {
 			cancel()
 		}
 		if samples != 120 {
-			t.Errorf("told %d times", samples)
+			t.Errorf("got %d samples, want 120", samples)
 		}
 		got, err := k.History(t.Context(), began, 4)
 		if err != nil || len(got.Points) != 4 {

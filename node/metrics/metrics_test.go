@@ -71,12 +71,12 @@ func TestMetrics(t *testing.T) {
 		`vmctl_host_memory_pressure_ratio 0.5`, `vmctl_host_network_receive_bytes_total{card="52:54:00:00:00:01"} 7`,
 	} {
 		if !strings.Contains(all, "\n"+line+"\n") {
-			t.Errorf("there is no %s", line)
+			t.Errorf("missing %s", line)
 		}
 	}
 	for _, unknown := range []string{`checkpoint_age_seconds{vm="spare"}`, `guest_protected{vm="spare"}`, `lease_remaining_seconds{vm="spare"}`, `backup_time_seconds{vm="spare"}`, `guest_up{vm="silent"}`} {
 		if strings.Contains(all, unknown) {
-			t.Errorf("%s is told, and is not known", unknown)
+			t.Errorf("%s is exported although its value is unknown", unknown)
 		}
 	}
 	if t.Failed() {

@@ -63,7 +63,7 @@ func TestHostBusy(t *testing.T) {
 	w = newTestMonitor(Thresholds{HostCPU: ptr(50.0)})
 	w.advance(10, steady(host(0.6, 0)))
 	if want := []string{"10 host-busy true"}; !slices.Equal(w.transitions, want) {
-		t.Errorf("with a threshold of the user's: %q, want %q", w.transitions, want)
+		t.Errorf("with a custom threshold: %q, want %q", w.transitions, want)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestGuestMemory(t *testing.T) {
 		t.Errorf("%q, want %q", w.transitions, want)
 	}
 	if len(w.alarms) > 0 {
-		t.Errorf("%d guests are remembered: %v", len(w.alarms), w.alarms)
+		t.Errorf("%d guests are tracked: %v", len(w.alarms), w.alarms)
 	}
 }
 
@@ -102,11 +102,11 @@ func TestDiskFilling(t *testing.T) {
 	}
 	w.advance(day/2, steady(host(0, 0.9))) // no growth at night
 	if !w.active[AlarmDiskFilling] {
-		t.Error("it is over as soon as nothing is written")
+		t.Error("the alarm cleared as soon as writes paused")
 	}
 	w.advance(debounceMinutes, steady(host(0, 0.5)))
 	if w.active[AlarmDiskFilling] {
-		t.Error("it stands although somebody has made room")
+		t.Error("the alarm is still active after space was freed")
 	}
 
 	w = newTestMonitor(Thresholds{})
@@ -118,17 +118,17 @@ func TestDiskFilling(t *testing.T) {
 	}
 	w.advance(150, grown(0.1*24, 0.6)) // 10 % per hour
 	if len(w.transitions) != 1 || !strings.Contains(w.text, "in the last 60 minutes, and will be full in about 2 hours") {
-		t.Errorf("it fills fast: %q: %s", w.transitions, w.text)
+		t.Errorf("with fast growth: %q: %s", w.transitions, w.text)
 	}
 	w.low = true
 	w.advance(debounceMinutes, steady(host(0, 0.96)))
 	if w.active[AlarmDiskFilling] {
-		t.Error("two alarms have one cause")
+		t.Error("the disk-filling alarm is still active on a disk that is already nearly full")
 	}
 	w = newTestMonitor(Thresholds{DiskFull: ptr(time.Duration(0))})
 	w.advance(10*day, grown(0.09, 0))
 	if len(w.transitions) > 0 {
-		t.Errorf("switched off: %q", w.transitions)
+		t.Errorf("with the alarm disabled: %q", w.transitions)
 	}
 }
 

@@ -13,7 +13,7 @@ func TestUpgradedPeerLearnsTheToken(t *testing.T) {
 	stripped := BackupCatalogEntry{Changed: now, Place: &BackupTarget{Name: "cloud"}}
 	later := BackupCatalogEntry{Changed: now.Add(1), Place: stripped.Place}
 	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) || complete.NewerThan(complete) || complete.NewerThan(later) || !later.NewerThan(complete) {
-		t.Error("the wrong version stands")
+		t.Error("the wrong version wins")
 	}
 }
 
@@ -21,6 +21,6 @@ func TestUpgradedPeerLearnsTheKeysOfOtherDisks(t *testing.T) {
 	complete := BackupCatalogEntry{Place: &BackupTarget{Name: "usb", Key: "monday", OtherKeys: "tuesday"}}
 	stripped := BackupCatalogEntry{Place: &BackupTarget{Name: "usb", Key: "monday"}}
 	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) {
-		t.Error("the copy without the keys stands")
+		t.Error("the copy without the keys wins")
 	}
 }

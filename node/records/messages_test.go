@@ -22,7 +22,7 @@ func TestOpenResponseCompatibility(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := wire.Decode(encoded, &struct{}{}); err != nil {
-		t.Errorf("an owner of the version before: %v", err)
+		t.Errorf("an owner of the previous version: %v", err)
 	}
 	if err := wire.Decode(encoded, &response); err != nil || string(response.Replica) != "which" {
 		t.Errorf("%+v, %v", response, err)

@@ -25,6 +25,6 @@ func TestRelocatedDiskRecords(t *testing.T) {
 	local.SetDiskFile("d0", vm.DiskFile{Path: "/b/d0.qcow2", Format: "qcow2"})
 	local.SetDiskFile("d1", vm.DiskFile{})
 	if files := local.DiskFiles(); len(files) != 1 || files["d0"] != (vm.DiskFile{Path: "/b/d0.qcow2", Format: "qcow2"}) || len(before.Moved) != 0 {
-		t.Errorf("%+v, before it %+v", files, before.Moved)
+		t.Errorf("the disk files are %+v, and the earlier copy has %+v", files, before.Moved)
 	}
 }

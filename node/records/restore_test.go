@@ -10,7 +10,7 @@ func TestAppliedRestoreHasNoStagedFiles(t *testing.T) {
 	local := LocalState{Restore: &restore}
 	restore.ApplyDisks(&local)
 	if local.Restore == nil || local.Restore.Name != "first" || len(local.Restore.Staged) > 0 {
-		t.Errorf("on record is %+v", local.Restore)
+		t.Errorf("the recorded restore is %+v", local.Restore)
 	}
 	if len(restore.Staged) != 1 {
 		t.Error("the record that other goroutines may read was changed in place")

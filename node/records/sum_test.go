@@ -34,6 +34,6 @@ func TestPinOutlivesAnOlderPeer(t *testing.T) {
 	var old, pinned, apart Guest
 	pinned.Spec.Recovery.Pinned, apart.Spec.Recovery.ApartFrom = true, []string{"db"}
 	if !pinned.NewerThan(old) || !apart.NewerThan(old) || old.NewerThan(pinned) {
-		t.Error("the record without the words stands")
+		t.Error("the record without the pin or anti-affinity fields wins")
 	}
 }

@@ -17,11 +17,11 @@ func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
 	known := compatKey{"shape", "a", "b"}
 	checker.store(known, records.CompatCheckResult{Loads: true})
 	if v, ok := checker.lookup(known); !ok || !v.Loads {
-		t.Error("what was learned is forgotten")
+		t.Error("the stored result is not cached")
 	}
 	for _, other := range []compatKey{{"shape", "a2", "b"}, {"shape", "a", "b2"}, {"shape2", "a", "b"}, {"shape", "b", "a"}} {
 		if _, ok := checker.lookup(other); ok {
-			t.Errorf("%v is taken for known", other)
+			t.Errorf("unexpected cache hit for %v", other)
 		}
 	}
 }
@@ -37,14 +37,14 @@ func TestOnlyRefusalsExpire(t *testing.T) {
 				t.Errorf("news: %v, %v", changed, first)
 			}
 			if _, ok := checker.lookup(refused); !ok {
-				t.Error("a refusal is forgotten at once")
+				t.Error("a refusal expired immediately")
 			}
 			time.Sleep(refusalTTL)
 			if _, ok := checker.lookup(refused); ok {
-				t.Error("a refusal is believed for ever")
+				t.Error("a refusal never expires")
 			}
 			if _, ok := checker.lookup(loads); !ok {
-				t.Error("what loads is forgotten")
+				t.Error("a successful check expired")
 			}
 		}
 	})

@@ -124,7 +124,7 @@ func TestReconcileDiskSizes(t *testing.T) {
 		s.set(test.is, test.fail)
 		s.reconcileDiskSizes(t.Context(), s.m)
 		if got := s.guest.Spec().Disks[0].Size; got != test.spec || s.sizes[0] != int64(test.got) {
-			t.Errorf("%s: the spec says %v, want %v; the disk has %v, want %v", name, got, test.spec, vm.Size(s.sizes[0]), test.got)
+			t.Errorf("%s: the spec has %v, want %v; the disk has %v, want %v", name, got, test.spec, vm.Size(s.sizes[0]), test.got)
 		}
 	}
 }
@@ -139,21 +139,21 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.guest.Spec().Disks[0].Size != 4*vm.MiB || s.sizes[0] != int64(4*vm.MiB) || old[0].Size != vm.MiB {
-		t.Errorf("the spec says %v, it was %v, the disk has %v", s.guest.Spec().Disks[0].Size, old[0].Size, vm.Size(s.sizes[0]))
+		t.Errorf("the spec has %v, previously %v; the disk has %v", s.guest.Spec().Disks[0].Size, old[0].Size, vm.Size(s.sizes[0]))
 	}
 	if err := s.GrowDisk(t.Context(), s.m, 0, int64(2*vm.MiB)); err == nil || len(s.resizes) != 1 {
-		t.Errorf("a smaller disk: %v, QEMU was asked for %v", err, s.resizes)
+		t.Errorf("shrinking the disk: %v, QEMU resizes %v", err, s.resizes)
 	}
 	s.set(4*vm.MiB, errors.New("the file system says no"))
 	if err := s.GrowDisk(t.Context(), s.m, 0, int64(8*vm.MiB)); err == nil || !strings.Contains(err.Error(), "says no") || s.guest.Spec().Disks[0].Size != 4*vm.MiB {
-		t.Errorf("QEMU refuses: %v, the spec says %v", err, s.guest.Spec().Disks[0].Size)
+		t.Errorf("when QEMU refuses: %v, the spec has %v", err, s.guest.Spec().Disks[0].Size)
 	}
 	stop()
 	// Without a running Replicate the request times out and is withdrawn.
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	if err := s.GrowDisk(timeoutCtx, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.reconfig.pending.Load() != nil {
-		t.Errorf("nobody takes it: %v, left is %v", err, s.reconfig.pending.Load())
+		t.Errorf("when no protector handles the request: %v, still pending %v", err, s.reconfig.pending.Load())
 	}
 }
 
@@ -165,7 +165,7 @@ func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {
-		t.Errorf("%v, QEMU was asked for %v", err, s.resizes)
+		t.Errorf("%v, QEMU resizes %v", err, s.resizes)
 	}
 }
 
@@ -174,10 +174,10 @@ func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
 func TestGrowReplicaRefusesOlderPeer(t *testing.T) {
 	s := newTestPrimary(t)
 	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "older version") {
-		t.Errorf("asked to grow: %v", err)
+		t.Errorf("growing the replica on an older peer: got %v, want a refusal", err)
 	}
 	s.peer.info.Grows = true
 	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "nobody answers") {
-		t.Errorf("a peer that knows how is not asked: %v", err)
+		t.Errorf("the request was not sent to a peer that supports growing: %v", err)
 	}
 }

@@ -98,7 +98,7 @@ func (g *gatedGuest) waitUntil(what string, cond func() bool) {
 	g.t.Helper()
 	for since := time.Now(); !cond(); time.Sleep(time.Millisecond) {
 		if time.Since(since) > 10*time.Second {
-			g.t.Fatalf("waited in vain until %s", what)
+			g.t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
@@ -130,17 +130,17 @@ func TestHeldOnlyOncePeerCoversOutput(t *testing.T) {
 	check := func(when string, want bool) {
 		t.Helper()
 		if _, _, held := g.Output.PacketDelay(); held != want {
-			t.Errorf("%s: held is %t", when, held)
+			t.Errorf("%s: output buffered is %t", when, held)
 		}
 	}
 	if g.Output.AssignToCheckpoint(1) {
-		t.Error("a checkpoint without a gate is called held")
+		t.Error("a checkpoint taken without a gate is marked as buffered")
 	}
 	g.startAndAwaitGate()
 	g.Output.ReleaseCheckpoint(1)
 	check("the peer's checkpoint is older than the gate", false)
 	if !g.Output.AssignToCheckpoint(2) {
-		t.Error("a checkpoint behind the gate is not called held")
+		t.Error("a checkpoint taken with the gate is not marked as buffered")
 	}
 	check("a newer one is on its way", false)
 	g.Output.ReleaseCheckpoint(2)
@@ -177,7 +177,7 @@ func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 	g.setProtection(vm.ProtectResume, vm.DegradedHold)
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.MeasuringFT, s.Detached = true, true })
 	if g.startAndAwaitGate(); !g.Output.isOpen() {
-		t.Error("the guest is silent without its peer")
+		t.Error("output is blocked without a peer during the overhead test")
 	}
 }
 
@@ -191,7 +191,7 @@ func TestDegradedHoldClosesOpenGate(t *testing.T) {
 	statetest.SetState(g.guest, func(s *statetest.StateFields) { s.Detached = false })
 	g.setProtection(vm.ProtectFT, vm.DegradedHold)
 	if g.startAndAwaitGate(); g.Output.isOpen() {
-		t.Error("what the guest sends leaves")
+		t.Error("the gate is open, want output blocked")
 	}
 }
 
@@ -232,7 +232,7 @@ func TestDegradedHoldBlocksUntilInSync(t *testing.T) {
 		g.Output.AssignToCheckpoint(uint64(n + 1))
 		g.Output.ReleaseCheckpoint(uint64(n + 1))
 		if waited, _ := g.Output.currentGate().DelayPercentiles(); (waited > 0) != inSync {
-			t.Errorf("the replica counts: %t, the frame has left: %t", inSync, waited > 0)
+			t.Errorf("replica in sync: %t, frame released: %t", inSync, waited > 0)
 		}
 	}
 }

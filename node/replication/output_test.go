@@ -57,11 +57,11 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 			s.host.Peer = &resyncingPeer{begun: func() { opened, reached = s.Output.isOpen(), true; cancel() }}
 			s.runProtected(ctx, &state.Machine{Epoch: 1})
 			if !reached || opened != want {
-				t.Errorf("what it sends leaves: %t, want %t; the peer was reached: %t", opened, want, reached)
+				t.Errorf("gate open: %t, want %t; peer reached: %t", opened, want, reached)
 			}
 			statetest.SetState(s.guest, func(now *statetest.StateFields) { now.Record.Spec.Protection.Degraded = vm.DegradedHold })
 			if s.Output.onReplicaOutdated(1); s.Output.isOpen() {
-				t.Error("its user wants nothing to leave, and it does")
+				t.Error("the gate is open despite degraded=hold")
 			}
 		})
 	}
@@ -81,7 +81,7 @@ func TestStaleOutdatedStateDoesNotOpenGate(t *testing.T) {
 		statetest.SetStateWithoutWaking(s.guest, func(now *statetest.StateFields) { now.Detached = false })
 		s.Output.onDisconnected() // the link is lost while the replica is in sync
 		if <-done; s.Output.isOpen() {
-			t.Fatal("what the guest sends leaves")
+			t.Fatal("the gate is open, want output buffered")
 		}
 	}
 }

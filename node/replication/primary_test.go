@@ -67,7 +67,7 @@ func TestCheckpointLateness(t *testing.T) {
 		}
 	}
 	if _, late := checkpointLateness(true, time.Time{}, time.Second, now); late {
-		t.Error("no checkpoint yet is late")
+		t.Error("a guest without a first checkpoint is reported as late")
 	}
 }
 
@@ -105,18 +105,18 @@ func TestResyncAlarm(t *testing.T) {
 	fail(time.Second)
 	fail(resyncAlarmDelay)
 	if len(d.ActiveAlarmKinds()) != 0 {
-		t.Errorf("after a cut: %q, %+v", d.ActiveAlarmKinds(), f)
+		t.Errorf("after a disconnect: %q, %+v", d.ActiveAlarmKinds(), f)
 	}
 	fail(time.Second)
 	if got := fmt.Sprint(d.ActiveAlarmKinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
 		t.Errorf("after %+v: %s", f, got)
 	}
 	if got := s.guest.State().ResyncFailure(); got != errDisk.Error() { // a migration aborts when it sees this failure
-		t.Errorf("it fails because %q", got)
+		t.Errorf("the failure reason is %q", got)
 	}
 	s.clearAlarms(alarmResync)
 	if len(d.ActiveAlarmKinds()) != 0 {
-		t.Errorf("after its end: %q", d.ActiveAlarmKinds())
+		t.Errorf("after the alarm was cleared: %q", d.ActiveAlarmKinds())
 	}
 }
 
@@ -162,10 +162,10 @@ func TestReturningPeerSkipsBackoff(t *testing.T) {
 	s := newTestPrimary(t)
 	s.peer.reachable = true
 	if !s.waitBeforeRetry(t.Context(), time.Hour, true) {
-		t.Error("it was not noticed")
+		t.Error("the peer's return was not detected")
 	}
 	if s.waitBeforeRetry(t.Context(), time.Millisecond, false) {
-		t.Error("a peer that was heard all the time is back")
+		t.Error("a peer that was always reachable is reported as returned")
 	}
 }
 
@@ -185,16 +185,16 @@ func TestRecordSwitchover(t *testing.T) {
 		return s.guest.State().LocalState().Left
 	}
 	if at := left(records.LocalState{Epoch: 3}, 78); at == nil || *at != (records.SwitchoverPoint{Epoch: 3, Sequence: 78}) {
-		t.Errorf("left at %+v", at)
+		t.Errorf("the switchover point is %+v", at)
 	}
 	if at := left(records.LocalState{Replica: true, Prepared: 4}, 79); at != nil {
-		t.Errorf("the new owner's replica was left at %+v", at)
+		t.Errorf("the new owner's replica has the switchover point %+v", at)
 	}
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
 	if at := left(records.LocalState{Epoch: 3}, 80); at != nil {
-		t.Errorf("what could not be made durable was left at %+v", at)
+		t.Errorf("the switchover point %+v was recorded although the flush failed", at)
 	}
 }
 

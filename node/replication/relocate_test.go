@@ -45,7 +45,7 @@ func (s *stoppedGuest) relocation(format string) DiskRelocation {
 func (s *stoppedGuest) wantOnlyFile(t *testing.T, want string) {
 	t.Helper()
 	if got := s.guest.DiskFile(s.guest.Spec().Disks[0]).Path; got != want {
-		t.Errorf("the disk is in %s, not in %s", got, want)
+		t.Errorf("the disk is in %s, want %s", got, want)
 	}
 	var files []string
 	for _, dir := range []string{s.dir, s.guest.Layout.DisksDir()} {
@@ -58,7 +58,7 @@ func (s *stoppedGuest) wantOnlyFile(t *testing.T, want string) {
 		}
 	}
 	if len(files) != 1 || files[0] != want || len(s.guest.State().LocalState().Unused) != 0 {
-		t.Errorf("there are %v, on record are %v", files, s.guest.State().LocalState().Unused)
+		t.Errorf("the files are %v, recorded as unused are %v", files, s.guest.State().LocalState().Unused)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestRelocateOffline(t *testing.T) {
 	}
 	s.wantOnlyFile(t, s.from)
 	if after, err := os.ReadFile(s.from); err != nil || !bytes.Equal(before, after) || len(s.guest.State().LocalState().Moved) != 0 {
-		t.Errorf("the disk has other content: %v; moved are %v", err, s.guest.State().LocalState().Moved)
+		t.Errorf("the disk content or location changed: %v; relocated disks %v", err, s.guest.State().LocalState().Moved)
 	}
 }
 
@@ -96,18 +96,18 @@ func TestRelocateOfflineFails(t *testing.T) {
 	gone := s.relocation(vm.FormatRaw)
 	gone.To.Path = filepath.Join(s.dir, "nowhere", "d.raw")
 	if err := s.Relocator.RelocateOffline(t.Context(), gone); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a directory that is gone: %v", err)
+		t.Errorf("a missing directory: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := s.Relocator.RelocateOffline(ctx, s.relocation(vm.FormatRaw)); !errors.Is(err, context.Canceled) {
-		t.Errorf("broken off: %v", err)
+		t.Errorf("a cancelled relocation: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
 	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Run = true })
 	if err := s.Relocator.RelocateOffline(t.Context(), s.relocation(vm.FormatRaw)); !errors.Is(err, ErrStarted) {
-		t.Errorf("started meanwhile: %v", err)
+		t.Errorf("a guest started during the relocation: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
 }

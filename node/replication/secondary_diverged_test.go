@@ -126,7 +126,7 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 		}
 		now := now.Add(15 * time.Minute)
 		if got := epochs(policy.removable(local, onPeer, now)) + " " + epochs(policy.removable(onPeer, local, now)); got != c.want {
-			t.Errorf("%+v: %s may go, want %s", policy, got, c.want)
+			t.Errorf("%+v: removable epochs %s, want %s", policy, got, c.want)
 		}
 	}
 }
@@ -138,15 +138,15 @@ func TestPruneDiverged(t *testing.T) {
 	d, inSync, outdated := s.test.Desk, func() bool { return true }, func() bool { return false }
 	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1}, nil, outdated)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10, 9, 3}) {
-		t.Errorf("without a whole replica kept are %v", got)
+		t.Errorf("without an in-sync replica, retained epochs %v", got)
 	}
 	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1, MinAge: time.Hour}, nil, inSync)
 	if got := s.divergedEpochs(t); len(got) != 3 || len(d.Notified) != 0 {
-		t.Errorf("young ones: kept are %v, told %q", got, d.Notified)
+		t.Errorf("below the minimum age: retained epochs %v, notified %q", got, d.Notified)
 	}
 	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1}, nil, inSync)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10}) {
-		t.Errorf("kept are %v", got)
+		t.Errorf("retained epochs %v", got)
 	}
 	d.WantAlarmsAndNotifications(t, "removal", nil, []string{"web/kept-removed", "web/kept-removed"})
 	page, err := d.Journal.EventsAfter(0)
@@ -155,10 +155,10 @@ func TestPruneDiverged(t *testing.T) {
 	}
 	s.FinishDivergedRemovals()
 	if _, err := os.Stat(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"2"+removedSuffix)); !os.IsNotExist(err) {
-		t.Errorf("a removal that was begun: %v", err)
+		t.Errorf("an interrupted removal was not finished: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(s.guest.Layout.State, "disks")); err != nil {
-		t.Errorf("the guest's own disks: %v", err)
+		t.Errorf("the guest's own disks are missing: %v", err)
 	}
 }
 

@@ -40,7 +40,7 @@ func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 		t.Fatal(err)
 	}
 	if logs := s.undoLogs(t); len(logs) != 0 {
-		t.Errorf("a guest that was taken over has %v", logs)
+		t.Errorf("after the failover the guest has the undo logs %v", logs)
 	}
 	// The undo logs are also deleted for a running guest, and for a guest that a previous agent
 	// promoted.

@@ -50,11 +50,11 @@ func (s *testSecondary) wantGrownDisks(t *testing.T, what string, sizes ...int64
 		}
 		oldSize := []int{8 * kib, 16 * kib}[i]
 		if int64(len(raw)) != size || bytes.Count(raw, []byte{7}) != oldSize || bytes.Count(raw[:oldSize], []byte{7}) != oldSize || bytes.Count(raw, []byte{0}) != len(raw)-oldSize {
-			t.Errorf("%s: d%d has %d bytes, want %d; %d of what it had", what, i, len(raw), size, bytes.Count(raw, []byte{7}))
+			t.Errorf("%s: d%d has %d bytes, want %d; %d bytes of old data", what, i, len(raw), size, bytes.Count(raw, []byte{7}))
 		}
 	}
 	if s.place().Was != nil || !sameSizes(s.place().Disks, diskSizes(sizes...)) {
-		t.Errorf("%s: on record are %v, before %v", what, s.place().Disks, s.place().Was)
+		t.Errorf("%s: the recorded disks are %v, previously %v", what, s.place().Disks, s.place().Was)
 	}
 }
 
@@ -71,10 +71,10 @@ func TestReplicaGrows(t *testing.T) {
 	}
 	s.wantGrownDisks(t, "grown only", 12*kib, 16*kib)
 	if s.place().BootID != "before" { // the old boot ID must stay, or writes lost in a reboot would go unnoticed
-		t.Errorf("it is joined, at boot %q", s.place().BootID)
+		t.Errorf("growing changed the boot ID to %q", s.place().BootID)
 	}
 	if _, err := s.prepare(ctx, "b", grow); err != nil || s.place().BootID != "before" {
-		t.Errorf("again: %v, boot %q", err, s.place().BootID)
+		t.Errorf("repeated request: %v, boot ID %q", err, s.place().BootID)
 	}
 	replica, err := s.prepare(ctx, "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(12*kib, 32*kib)})
 	if err != nil {
@@ -82,7 +82,7 @@ func TestReplicaGrows(t *testing.T) {
 	}
 	s.wantGrownDisks(t, "grown and joined", 12*kib, 32*kib)
 	if s.place().BootID != vm.HostBootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.State().Replica() {
-		t.Errorf("the place is %+v", s.place())
+		t.Errorf("the local state is %+v", s.place())
 	}
 	for what, request := range map[string]records.OpenReplicaRequest{
 		"a smaller disk": {Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true},
@@ -119,6 +119,6 @@ func TestReplicaGrowsAfterACrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.open(t.Context()); err == nil || !strings.Contains(err.Error(), "another size") {
-		t.Errorf("a disk that was cut off is opened: %v", err)
+		t.Errorf("opening a truncated disk: got %v, want a size error", err)
 	}
 }

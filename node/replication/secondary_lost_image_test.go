@@ -23,7 +23,7 @@ func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	handover := request
 	handover.Grow = true
 	if _, err := s.prepare(t.Context(), "b", handover); err == nil {
-		t.Error("a stopped guest could be handed over to a replica without its disk")
+		t.Error("a stopped guest could be transferred to a replica without its disk")
 	}
 	if s.closeIfImageLost(); s.guest.State().Replica() != nil {
 		t.Error("a replica without its disk stays open")

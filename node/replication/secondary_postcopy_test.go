@@ -32,10 +32,10 @@ func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 		a := &incomingMigration{memory: records.IncomingPostCopy{Epoch: 1}, ready: make(chan error, 1), requestDone: make(chan struct{})}
 		s.PostCopyEndpoint().runIncoming(t.Context(), a)
 		if err := <-a.ready; err == nil || started != stored {
-			t.Errorf("can be stored: %v; a QEMU was started: %v, %v", stored, started, err)
+			t.Errorf("store works: %v; QEMU started: %v, %v", stored, started, err)
 		}
 		if s.guest.State().LocalState().Arriving != nil {
-			t.Error("a guest that does not come is on record")
+			t.Error("the failed incoming migration is still recorded")
 		}
 	}
 }

@@ -48,10 +48,10 @@ func TestRelocatedDiskBecomesReplica(t *testing.T) {
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, "web-d1.raw"))
 	if err != nil || !bytes.Contains(raw, []byte{7}) || s.replicaDisk("d1") != filepath.Join(dir, "web-d1.raw") {
-		t.Errorf("the replica has %s, %v", s.replicaDisk("d1"), err)
+		t.Errorf("the replica's disk is %s, %v", s.replicaDisk("d1"), err)
 	}
 	if files := dirNames(t, filepath.Join(s.guest.Layout.State, "disks")); slices.Contains(files, "d1.raw") {
-		t.Errorf("in the guest's directory are %v", files)
+		t.Errorf("the guest's directory contains %v", files)
 	}
 }
 
@@ -72,16 +72,16 @@ func TestRelocatedDiskIsPreserved(t *testing.T) {
 	list, err := s.ListDivergedDisks()
 	i := slices.IndexFunc(list, func(k records.DivergedDisks) bool { return k.Epoch == 3 })
 	if err != nil || i < 0 || list[i].Bytes < 3<<20 {
-		t.Fatalf("kept are %+v, %v", list, err)
+		t.Fatalf("the diverged disks are %+v, %v", list, err)
 	}
 	if raw, err := os.ReadFile(filepath.Join(list[i].Path, "d1.moved.qcow2")); err != nil || len(raw) != 3<<20 {
-		t.Errorf("among kept disks it has %d bytes, %v", len(raw), err)
+		t.Errorf("the diverged disk has %d bytes, %v", len(raw), err)
 	}
 	if err := s.RemoveDivergedDisks(list[i], "of the test"); err != nil {
 		t.Fatal(err)
 	}
 	if files := dirNames(t, dir); slices.Contains(files, "web-d1.qcow2") || !slices.Contains(files, "web-d1.raw") {
-		t.Errorf("left are %v", files)
+		t.Errorf("leftover files: %v", files)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestRelocationLeftoverIsDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if files := dirNames(t, dir); slices.Contains(files, "web-d0.raw") || !slices.Contains(files, "web-d1.raw") || len(s.place().Unused) != 0 {
-		t.Errorf("there are %v, on record %+v", files, s.place())
+		t.Errorf("the files are %v, the local state is %+v", files, s.place())
 	}
 }
 
@@ -113,7 +113,7 @@ func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := filepath.Join(s.guest.Layout.DisksDir(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Moved) != 0 {
-		t.Errorf("the replica's disk is %s, moved are %v", s.replicaDisk("d1"), s.place().Moved)
+		t.Errorf("the replica's disk is %s, the relocated disks are %v", s.replicaDisk("d1"), s.place().Moved)
 	}
 }
 
@@ -132,13 +132,13 @@ func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 	}
 	s.put(func(p *records.LocalState) { p.Unused = []string{filepath.Join(dir, "unused.raw")} })
 	if files := dirNames(t, dir); len(files) < 5 {
-		t.Errorf("there are only %v", files)
+		t.Errorf("too few files: %v", files)
 	}
 	if err := s.RemoveRelocatedAndDivergedDisks(); err != nil {
 		t.Fatal(err)
 	}
 	if files := dirNames(t, dir); fmt.Sprint(files) != "[users.raw]" {
-		t.Errorf("left are %v", files)
+		t.Errorf("leftover files: %v", files)
 	}
 }
 
@@ -149,7 +149,7 @@ func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
 	s.discardUnneededCopy()
 	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Moved) != 0 {
-		t.Errorf("left are %v, on record %+v", files, s.place())
+		t.Errorf("leftover files: %v, local state %+v", files, s.place())
 	}
 }
 
@@ -174,13 +174,13 @@ func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.open(t.Context()); !errors.Is(err, vm.ErrMissingPrerequisite) || !strings.Contains(err.Error(), dir+" is in /etc/fstab and not mounted") {
-		t.Errorf("opened without its disk: %v", err)
+		t.Errorf("opening without the file system mounted: %v", err)
 	}
 	if _, err := s.prepare(t.Context(), "b", request); err == nil || !strings.Contains(err.Error(), "not mounted") {
-		t.Errorf("prepared without its disk: %v", err)
+		t.Errorf("preparing without the file system mounted: %v", err)
 	}
 	if files := dirNames(t, dir); slices.Contains(files, "web-d1.raw") {
-		t.Errorf("in the directory are %v", files)
+		t.Errorf("the directory contains %v", files)
 	}
 	if err := os.Rename(away, s.replicaDisk("d1")); err != nil {
 		t.Fatal(err)

@@ -86,13 +86,13 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 			inPlace := s.divergedLog(s.place(), "d1") != ""
 			isKept := hasOldData(t, kept) || inPlace && bytes.Contains(s.exported(t, "d1"), []byte{7})
 			if isKept != c.keeps || hasOldData(t, s.guest.Layout.DisksDir()) != (inPlace || !c.keeps) {
-				t.Errorf("kept: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.DisksDir()))
+				t.Errorf("retained as diverged: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.DisksDir()))
 			}
 			if content := replica.DiskConsistency(); content.Consistent == c.keeps || content.Held || content.Consistent && !content.Time.Equal(switchoverTime) {
-				t.Errorf("its content is %+v", content)
+				t.Errorf("the replica's consistency is %+v", content)
 			}
 			if s.place().Left != nil || s.place().Epoch != 0 || s.place().Prepared != 4 || s.place().From != nil {
-				t.Errorf("the place is %+v", s.place())
+				t.Errorf("the local state is %+v", s.place())
 			}
 		})
 	}
@@ -134,7 +134,7 @@ func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		if replica.DiskConsistency().Consistent != consistent || s.place().Left != nil {
-			t.Errorf("whole: %t, want %t; the place is %+v", replica.DiskConsistency().Consistent, consistent, s.place())
+			t.Errorf("consistent: %t, want %t; the local state is %+v", replica.DiskConsistency().Consistent, consistent, s.place())
 		}
 		s.Close()
 		if err := os.RemoveAll(s.replicaDir()); err != nil { // simulates a torn replica that has lost its metadata
@@ -157,18 +157,18 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 	}
 	d.Journal.Flush()
 	if d.Notified == nil || !slices.Contains(d.Notified, "web/disks-unflushed") {
-		t.Errorf("told was %q", d.Notified)
+		t.Errorf("notified %q", d.Notified)
 	}
 	if s.place().From == nil || *s.place().From != (records.SwitchoverPoint{Epoch: 4, Sequence: 0}) || s.place().Left != nil || s.place().Epoch != 5 {
-		t.Errorf("the place is %+v", s.place())
+		t.Errorf("the local state is %+v", s.place())
 	}
 	// The agent that promoted the disks may have been killed before the lease core stored the
 	// failover.
 	if err := s.promoteDisks(t.Context(), 5); err != nil {
-		t.Errorf("the same takeover, once more: %v", err)
+		t.Errorf("repeating the same failover: %v", err)
 	}
 	if err := s.promoteDisks(t.Context(), 6); !errors.Is(err, errNoReplica) {
-		t.Errorf("another takeover, without a replica: %v", err)
+		t.Errorf("another failover, without a replica: %v", err)
 	}
 }
 
@@ -183,6 +183,6 @@ func TestNoUnflushedWarningWithoutReboot(t *testing.T) {
 	}
 	d.Journal.Flush()
 	if len(d.Notified) != 0 {
-		t.Errorf("told was %q", d.Notified)
+		t.Errorf("notified %q", d.Notified)
 	}
 }

@@ -33,7 +33,7 @@ func TestCandidateAfterHostReboot(t *testing.T) {
 			}
 			got := s.candidate(t.Context())
 			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.State().ReplicaMemoryLost() {
-				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.State().ReplicaMemoryLost())
+				t.Errorf("%s, %s: %+v, memory lost: %t", level, name, got, s.guest.State().ReplicaMemoryLost())
 			}
 			s.Close()
 		}

@@ -116,7 +116,7 @@ func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
 		t.Fatal(err)
 	}
 	if kept, err := s.ListDivergedDisks(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
-		t.Errorf("the replica is in %s; kept are %v, %v", s.replicaDisk("d1"), kept, err)
+		t.Errorf("the replica is in %s; the diverged disks are %v, %v", s.replicaDisk("d1"), kept, err)
 	}
 	wantContent(t, path, content)
 }

@@ -62,7 +62,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	select {
 	case <-client.Dead():
 	case <-time.After(10 * time.Second):
-		t.Fatal("a guest whose guard is stopped runs on beyond its lease")
+		t.Fatal("a guest whose guard is stopped still runs after its lease expired")
 	}
 	t.Logf("killed %v after the deadline", time.Duration(guard.BoottimeNS()-deadline))
 	if guard.BoottimeNS() < deadline {
@@ -72,7 +72,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	attachCtx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if _, err := guard.Attach(attachCtx, path("json")); !errors.Is(err, guard.ErrGone) {
-		t.Errorf("the stopped guard is still there: %v", err)
+		t.Errorf("the stopped guard still exists: %v", err)
 	}
 	g.Desk.WantAlarmsAndNotifications(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
 }

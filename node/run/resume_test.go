@@ -90,15 +90,15 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 			})
 			if refused {
 				if !errors.Is(err, vm.ErrMissingPrerequisite) || committed || server.RunState() == qmp.StateRunning {
-					t.Errorf("it is %s, its state is used up: %t, %v", server.RunState(), committed, err)
+					t.Errorf("the run state is %s, resume committed: %t, %v", server.RunState(), committed, err)
 				}
 				return
 			}
 			if err != nil || server.RunState() != qmp.StateRunning {
-				t.Fatalf("it is %s, %v", server.RunState(), err)
+				t.Fatalf("the run state is %s, %v", server.RunState(), err)
 			}
 			if got := held == 2 && m.Gate != nil; got != want {
-				t.Errorf("what it sends is held: %t, want %t", got, want)
+				t.Errorf("output blocked: %t, want %t", got, want)
 			}
 		})
 	}

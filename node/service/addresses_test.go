@@ -16,7 +16,7 @@ func TestGuestAddresses(t *testing.T) {
 		CloudInit: &cloudinit.CloudInit{IP: []string{"fd00::5/64,10.0.0.5/24"}},
 	}
 	if got := guestAddresses(spec, nil); !slices.Equal(got, []string{"10.0.0.5", "fd00::5"}) {
-		t.Errorf("as it was told: %q", got)
+		t.Errorf("the configured addresses are %q", got)
 	}
 	nic := func(mac string, addresses ...string) (c qga.NIC) {
 		c.MAC = mac
@@ -27,6 +27,6 @@ func TestGuestAddresses(t *testing.T) {
 	}
 	reported := []qga.NIC{nic("", "127.0.0.1"), nic("52:54:00:FF:00:01", "fe80::1", "2001:db8::1", "10.0.0.6"), nic("52:54:00:ff:00:02", "10.0.2.15"), nic("02:42:00:00:00:01", "172.17.0.1")}
 	if got := guestAddresses(spec, reported); !slices.Equal(got, []string{"10.0.0.6", "2001:db8::1"}) {
-		t.Errorf("as its agent says: %q", got)
+		t.Errorf("the addresses reported by the guest agent are %q", got)
 	}
 }

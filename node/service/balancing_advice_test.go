@@ -43,7 +43,7 @@ func TestLastSeenOnPeer(t *testing.T) {
 	}
 	for tried, want := range map[int64]int64{0: 2, 3: 3} {
 		if got := lastSeenOnPeer(api.VM{Name: "web", Owner: "a"}, time.Unix(tried, 0), past); got.Unix() != want {
-			t.Errorf("tried at %d: %d, want %d", tried, got.Unix(), want)
+			t.Errorf("last attempt at %d: got %d, want %d", tried, got.Unix(), want)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func TestJoin(t *testing.T) {
 			t.Errorf("the lease core of b has the nodes %v", status.Cluster.Nodes)
 		}
 		if b.DB.View(func(tx *store.Tx) error { return errorOf(records.SharedSettings.Get(tx, "user/eve")) }) == nil {
-			t.Error("a user of the joining node has entered the cluster")
+			t.Error("an account of the joining node was added to the cluster")
 		}
 		if !strings.Contains(strings.Join(b.logged("cluster-joined"), " "), "user/eve") {
 			t.Error("the discarded user is not reported")
@@ -134,7 +134,7 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 		synctest.Wait()
 
 		if !n.leaseStatus().Guests[0].Outdated {
-			t.Error("the empty host may take the guest over")
+			t.Error("the empty replacement host is eligible for failover")
 		}
 		mustSucceed(t, n.Peer.CheckAcceptsGuests())
 	})
@@ -234,7 +234,7 @@ func TestAddAndRemoveWitness(t *testing.T) {
 			t.Errorf("after the removal the peer has %+v", config)
 		}
 		if !slices.ContainsFunc(n.logged("witness-removed"), func(m string) bool { return strings.Contains(m, "failover") }) {
-			t.Error("no event says that automatic failover has ended")
+			t.Error("no event reports that automatic failover is disabled")
 		}
 	})
 }

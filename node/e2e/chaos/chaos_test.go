@@ -126,7 +126,7 @@ func (c *chaos) setUp() {
 	c.must(err)
 	t.Cleanup(func() {
 		for _, overlap := range c.recorder.Stop() {
-			t.Error("the guest ran twice, or is broken:", overlap)
+			t.Error("the guest ran twice or is corrupt:", overlap)
 		}
 	})
 	_, err = c.WaitForGuestResponse(ctx, time.Minute)
@@ -201,6 +201,6 @@ func (c *chaos) saveLogs() {
 			_ = os.WriteFile(filepath.Join(dir, h.Name+"-events.txt"), []byte(out), 0o644)
 		}
 	}
-	c.t.Logf("seed %d: logs of the hosts and of the faults are kept in %s", *seed, dir)
+	c.t.Logf("seed %d: the host and fault logs are saved in %s", *seed, dir)
 	fmt.Println("kept in", dir)
 }

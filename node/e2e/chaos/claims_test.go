@@ -150,7 +150,7 @@ func TestClaimsCheck(t *testing.T) {
 			t.Errorf("%s: %v", name, violations)
 		}
 		if again := l.check(runPeriods, counterAt); len(again) != 0 {
-			t.Errorf("%s: judged twice: %v", name, again)
+			t.Errorf("%s: reported twice: %v", name, again)
 		}
 	}
 }

@@ -47,9 +47,9 @@ func TestLogin(t *testing.T) {
 	}); err != nil {
 		t.Fatalf("%v\n%s", err, console())
 	}
-	t.Logf("she is in after %v: %s", time.Since(began).Round(time.Second), out)
+	t.Logf("logged in after %v: %s", time.Since(began).Round(time.Second), out)
 	if fields := strings.Fields(out); len(fields) < 3 || fields[0] != "web" || fields[1] != "anna" || fields[2] != "root" || !strings.Contains(out, lab.GuestAddr+"/24") {
-		t.Errorf("the guest is %q", out)
+		t.Errorf("the guest reports %q", out)
 	}
 	if _, err := anna.ssh(l.A, "web", "echo kept > /run/user/$(id -u)/note || echo kept > /dev/shm/note"); err != nil {
 		t.Fatal(err)
@@ -65,7 +65,7 @@ func TestLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(v.Addresses) == 0 || v.Addresses[0] != lab.GuestAddr {
-		t.Errorf("its addresses are %q", v.Addresses)
+		t.Errorf("the guest's addresses are %q", v.Addresses)
 	}
 	cut := time.Now()
 	if err := l.A.PowerCut(t.Context()); err != nil {
@@ -77,8 +77,8 @@ func TestLogin(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("she is in again after %v", time.Since(cut).Round(time.Second/10))
+	t.Logf("logged in again after %v", time.Since(cut).Round(time.Second/10))
 	if out != "kept" {
-		t.Errorf("what only its memory had is %q", out)
+		t.Errorf("the data stored only in guest memory is %q after the failover", out)
 	}
 }

@@ -59,7 +59,7 @@ func newSSHUser(t *testing.T) sshUser {
 	t.Helper()
 	p := sshUser{t, t.TempDir()}
 	if out, err := exec.CommandContext(t.Context(), "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", `anna's "desk": #1`, "-f", p.keyPath()).CombinedOutput(); err != nil {
-		t.Fatalf("make a key: %v: %s", err, out)
+		t.Fatalf("generate a key: %v: %s", err, out)
 	}
 	return p
 }

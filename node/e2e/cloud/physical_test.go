@@ -107,10 +107,10 @@ func TestP2VAndV2P(t *testing.T) {
 		return err
 	}))
 	if want += "\nens160\nlo\nUUID=\nUTC"; out != want {
-		t.Errorf("it has\n%s\nand not\n%s", out, want)
+		t.Errorf("got\n%s\nwant\n%s", out, want)
 	}
 	if again := d.vmctl("vm tune root@new --restart -i", d.keyPath()); strings.Count(again, " fine ") != 6 {
-		t.Errorf("tuned again, by ssh:\n%s", again)
+		t.Errorf("tuned again over ssh:\n%s", again)
 	}
 }
 

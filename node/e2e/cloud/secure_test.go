@@ -54,7 +54,7 @@ func TestSecureBoot(t *testing.T) {
 	vmctl(l.A, "vm", "create", lab.GuestName, "--memory", "512M", "--image", image, "--nic", "bridge=br0", "--secure-boot", "--tpm", "--tablet", "--display", "vnc",
 		"--user", "anna", "--ssh-key", anna.keyPath()+".pub", "--ip", lab.GuestAddr+"/24", "--gateway", lab.SwitchAddr, "--protection", "resume", "--interval", "2", "--start")
 	if out := run(l.A, "sudo dmesg | grep -i 'secure boot'"); !strings.Contains(out, "Secure boot enabled") {
-		t.Errorf("its kernel says %q", out)
+		t.Errorf("the guest's kernel reports %q", out)
 	}
 	awaitProtected(l.A)
 	first := run(l.A, "sudo sh -c '"+seal+"' && "+bootID)
@@ -62,7 +62,7 @@ func TestSecureBoot(t *testing.T) {
 
 	must(l.A.PowerCut(ctx))
 	if out := run(l.B, unseal+"; "+bootID); out != "the-secret\n"+first {
-		t.Errorf("after a takeover, of boot %s: %q", first, out)
+		t.Errorf("after a failover, want the secret and boot ID %s, got %q", first, out)
 	}
 
 	must(l.A.PowerOn(ctx))
@@ -70,6 +70,6 @@ func TestSecureBoot(t *testing.T) {
 	vmctl(l.B, "vm", "set", lab.GuestName, "--recovery", "restart")
 	must(l.B.PowerCut(ctx))
 	if out := run(l.A, unseal+"; "+bootID); !strings.HasPrefix(out, "the-secret\n") || strings.Contains(out, first) {
-		t.Errorf("after another boot than %s: %q", first, out)
+		t.Errorf("after a reboot, want the secret and a boot ID other than %s, got %q", first, out)
 	}
 }

@@ -25,7 +25,7 @@ const noLoadAlarms = "thresholds: {host-cpu: 100, guest-cpu: 100, memory-pressur
 // each other, so the test ends at the first step that fails fatally.
 func TestConsole(t *testing.T) {
 	if *axeCore == "" {
-		t.Fatal("`make test-console` brings a browser and axe-core, and runs this")
+		t.Fatal("run this test with `make test-console`, which provides a browser and axe-core")
 	}
 	root, err := filepath.Abs("../../..")
 	must(t, err)

@@ -46,7 +46,7 @@ func (u *user) testCreateGuest() {
 	u.awaitElement("form [role=alert]", "name")
 	u.awaitNoElement("main img", "")
 	if logged := u.browserErrors(); len(logged) != 1 || !strings.Contains(logged[0], "status of 400") {
-		u.t.Errorf("of a name that is refused, the browser's log has %q", logged)
+		u.t.Errorf("after a rejected name, the browser's log has %q", logged)
 	}
 	u.click("summary", "")
 	u.awaitElement("details[open]", "")
@@ -67,7 +67,7 @@ func (u *user) testCreateGuest() {
 		u.t.Fatalf("%s: %v: %s", command, err, out)
 	}
 	if form, typed := u.normalizedSpec("till"), u.normalizedSpec("twin"); form != typed {
-		u.t.Errorf("the form has made\n%s\nits command\n%s", form, typed)
+		u.t.Errorf("the form created\n%s\nthe equivalent command created\n%s", form, typed)
 	}
 }
 
@@ -122,7 +122,7 @@ func (u *user) testScreen() {
 	u.runInGuest(`cat /keys; echo end:$kept`, "end:42")
 	// Ignore spaces, because a wrapped terminal row may lose its trailing space.
 	if shown := u.readText(terminalSelector); !strings.Contains(strings.Join(strings.Fields(shown), ""), strings.ReplaceAll(text+"by hand", " ", "")) {
-		u.t.Errorf("the guest has got %s", shown)
+		u.t.Errorf("the guest received %s", shown)
 	}
 	u.vmctl(u.B, "vm", "set", "till", "--interval", "0.5")
 }

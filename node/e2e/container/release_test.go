@@ -70,6 +70,6 @@ func TestPairOfARelease(t *testing.T) {
 	must(l.B.PowerCut(ctx))
 	expectSameGuest("a power cut")
 	if qemuLog := a.run("cat /var/lib/vmctl/guests/*/qemu.log"); strings.Contains(qemuLog, "deprecated") {
-		t.Logf("a later QEMU may refuse what this one takes:\n%s", qemuLog)
+		t.Logf("QEMU logs deprecation warnings:\n%s", qemuLog)
 	}
 }

@@ -29,7 +29,7 @@ func TestService(t *testing.T) {
 	s.run("vmctl vm create web --memory 32M --kernel /root/kernel --append hello --start")
 	before := s.identify()
 	if !strings.HasPrefix(before.unit, "vmctl-guest-"+before.uuid[:8]) {
-		t.Errorf("QEMU and its guard run in %q, not in a unit of their own", before.unit)
+		t.Errorf("QEMU and its guard run in %q, not in their own unit", before.unit)
 	}
 	for _, act := range []string{
 		"systemctl restart vmctl",
@@ -49,11 +49,11 @@ func TestService(t *testing.T) {
 	s.run("systemctl stop " + before.unit)
 	s.waitUntil("a guest that its user has not stopped is started again", func() bool { return s.isGuestRunning() && s.identify().qemu != before.qemu })
 	if out := s.run("vmctl events"); !strings.Contains(out, "ended-outside") {
-		t.Errorf("the events do not say why the guest was started again:\n%s", out)
+		t.Errorf("no event explains why the guest was restarted:\n%s", out)
 	}
 	s.run("vmctl vm kill web")
 	if out := s.run("systemctl list-units --all --plain --no-legend 'vmctl-guest-*'"); strings.Contains(out, before.unit) {
-		t.Errorf("the unit stayed behind:\n%s", out)
+		t.Errorf("the unit was left behind:\n%s", out)
 	}
 
 	s.checkWitness()

@@ -95,7 +95,7 @@ func TestNothingIsSilentlyDisabled(t *testing.T) {
 				s.t.Fatal(problem)
 			}
 			if out, code := s.vmctl(s.A, "vm", "create", "chosen", "--memory", "32M", "--nic", "bridge=br0,filter=off"); code != 0 || strings.Contains(out, "MAC filter") {
-				s.t.Errorf("a NIC whose user chose filter=off: %s", out)
+				s.t.Errorf("a NIC with filter=off: %s", out)
 			}
 			for _, args := range [][]string{{"vm", "create", "web", "--memory", "32M", "--nic", "bridge=br0"}, {"vm", "nic", "add", "chosen", "bridge=br0"}, {"events"}} {
 				if problem := expectOutput("has no MAC filter", args...)(s); problem != "" {

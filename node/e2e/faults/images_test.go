@@ -84,7 +84,7 @@ func TestUntrustedImages(t *testing.T) {
 			s.t.Fatalf("copies of the CD: %q", copies)
 		}
 		if data, err := os.ReadFile(copies[0]); err != nil || bytes.Contains(data, []byte("PRIVATE")) {
-			s.t.Fatalf("a CD is not copied as it is: %v", err)
+			s.t.Fatalf("the CD was not copied verbatim: %v", err)
 		}
 	}, []fault{
 		{"a backing file by --image", "it is done", run(refusal, "vm create a --memory 32M --image URL/a.qcow2")},

@@ -116,7 +116,7 @@ func runFaults(t *testing.T, program string, prepare func(*site), faults []fault
 			case !s.isRelease() && problem != "":
 				t.Error(problem)
 			case s.isRelease() && (problem == "" || !strings.Contains(problem, f.symptom)):
-				t.Errorf("the released version does not show %q, but %q", f.symptom, problem)
+				t.Errorf("want the released version to show %q, got %q", f.symptom, problem)
 			}
 		})
 	}

@@ -58,7 +58,7 @@ func expectStateLoads(guest string, flags ...string) func(*site) string {
 // TestNewerQEMU checks that protection keeps working during a rolling upgrade from QEMU 7.2 to 10.
 func TestNewerQEMU(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
-		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
+		t.Fatal("VMCTL_NEWER_QEMU does not name a second QEMU")
 	}
 	regressFirstRelease(t, func(s *site) {
 		s.must(s.FormCluster(s.t.Context()))

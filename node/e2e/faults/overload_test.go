@@ -111,7 +111,7 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 		}
 		readers.Wait()
 		peak := s.agentPeakRSS()
-		s.t.Logf("answers %v, peak %d MiB, %s of processor time in %s", statuses, peak, s.agentCPUTime()-cpu, time.Since(began))
+		s.t.Logf("responses %v, peak %d MiB, %s of CPU time in %s", statuses, peak, s.agentCPUTime()-cpu, time.Since(began))
 		if statuses[http.StatusTooManyRequests]+statuses[http.StatusServiceUnavailable] == 0 {
 			problems = append(problems, "the agent refused none")
 		}

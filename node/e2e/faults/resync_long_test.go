@@ -307,7 +307,7 @@ func TestResyncFallsBack(t *testing.T) {
 // VMCTL_NEWER_QEMU names.
 func TestRandomCrashes(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
-		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
+		t.Fatal("VMCTL_NEWER_QEMU does not name a second QEMU")
 	}
 	runFaults(t, currentBinary, func(s *site) { formWithLongLeases(s); s.useNewerQEMU(s.B) }, []fault{{name: "the copies are equal", reproduce: func(s *site) string {
 		u := startWritingGuest(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")

@@ -123,7 +123,7 @@ func TestSystemd(t *testing.T) {
 				s.must(err)
 				s.t.Log(out)
 				if out = s.debianShell("needrestart -r a"); !strings.Contains(out, unit) {
-					s.t.Errorf("needrestart has not seen that %s runs a program that was replaced", unit)
+					s.t.Errorf("needrestart did not detect that %s runs a replaced binary", unit)
 				}
 			})
 		}},

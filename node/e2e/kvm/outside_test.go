@@ -70,7 +70,7 @@ func TestKVM(t *testing.T) {
 	for i, s := range selectedSteps() {
 		t.Run(s.name, func(t *testing.T) {
 			if i > len(result.logs)-1 {
-				t.Fatal("not taken, because the step before it failed")
+				t.Fatal("not run, because the previous step failed")
 			}
 			t.Log(result.logs[i])
 			if i < result.passed {

@@ -29,7 +29,7 @@ func TestExitTimeIsNotExecution(t *testing.T) {
 			}
 			before := w.sampleVCPUs(pid)
 			if before.state == vcpuExiting || (before.state == vcpuStopped) != test.want {
-				t.Fatalf("halt %d before the end", before.state)
+				t.Fatalf("the vCPU state is %d before the kill", before.state)
 			}
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 				t.Fatal(err)
@@ -37,9 +37,9 @@ func TestExitTimeIsNotExecution(t *testing.T) {
 			for range 3 { // the first sample may still find the process, the last does not
 				now := w.sampleVCPUs(pid)
 				if now.state != vcpuExiting || now.onlyExitedSince(before) != test.want {
-					t.Fatalf("after the kill: %+v, ended %t", now, now.onlyExitedSince(before))
+					t.Fatalf("after the kill: %+v, only exited: %t", now, now.onlyExitedSince(before))
 				}
-				t.Logf("%v of processor time to end so far", time.Duration(now.ns-before.ns))
+				t.Logf("exiting has used %v of CPU time so far", time.Duration(now.ns-before.ns))
 				if before.state == vcpuRunning {
 					break // later samples would already start from the exiting state
 				}

@@ -22,12 +22,12 @@ func TestReadCPUUsage(t *testing.T) {
 	}
 	parts, all := after.since(before)
 	if parts[0] < 5*time.Millisecond || parts[0] > 10*time.Second || all < parts[0] || all != parts[0]+parts[1] {
-		t.Errorf("%v of %v after 50 ms of counting to %d", parts, all, sum)
+		t.Errorf("CPU times %v, total %v, after 50 ms of counting to %d", parts, all, sum)
 	}
 	if _, err := readCPUUsage([]process{{"nobody", 1 << 22}}); err == nil {
-		t.Error("a process that does not exist has a processor time")
+		t.Error("a nonexistent process has CPU time")
 	}
 	if text := after.format([]time.Duration{3 * time.Millisecond, time.Microsecond}, 10); text != "this 300, init 0" {
-		t.Errorf("told as %q", text)
+		t.Errorf("formatted as %q", text)
 	}
 }

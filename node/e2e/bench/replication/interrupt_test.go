@@ -49,7 +49,7 @@ func TestInterrupted(t *testing.T) {
 			t.Fatal(err)
 		}
 		late := time.AfterFunc(40*time.Second, func() {
-			t.Errorf("in %q: it does not end", when)
+			t.Errorf("in %q: the benchmark did not exit", when)
 			_ = cmd.Process.Kill()
 		})
 		for lines.Scan() {
@@ -57,16 +57,16 @@ func TestInterrupted(t *testing.T) {
 		err = cmd.Wait()
 		late.Stop()
 		if err == nil {
-			t.Errorf("in %q: it says that it is done", when)
+			t.Errorf("in %q: the benchmark reported success", when)
 		}
 		if when != "" && strings.Contains(stderr.String(), "killed") { // during startup, children are killed by design
-			t.Errorf("in %q: a child did not end by itself:\n%s", when, &stderr)
+			t.Errorf("in %q: a child did not exit by itself:\n%s", when, &stderr)
 		}
 		if left := processesWithEnv(t, benchVariable+"="+dir); len(left) > 0 {
-			t.Errorf("in %q: left are %q", when, left)
+			t.Errorf("in %q: leftovers %q", when, left)
 		}
 		if left, err := filepath.Glob(filepath.Join(dir, "bench-replication-*")); err != nil || len(left) > 0 {
-			t.Errorf("in %q: left are %q, %v", when, left, err)
+			t.Errorf("in %q: leftovers %q, %v", when, left, err)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func TestReport(t *testing.T) {
 // TestSlowdown proves that ratios do not depend on the machine's speed in a round.
 func TestSlowdown(t *testing.T) {
 	if got := slowdown(testSamples(2.5), random1, armVmctl, armNone); math.Abs(got-2.5) > 1e-9 {
-		t.Errorf("ours takes %v times as long, want 2.5", got)
+		t.Errorf("the slowdown is %v, want 2.5", got)
 	}
 }
 
@@ -47,9 +47,9 @@ func TestResultOf(t *testing.T) {
 		took = append(took, time.Duration(100-i)*time.Millisecond)
 	}
 	if got := resultOf(took, 10*time.Second); got.rate() != 10 || got.Median != 50000 || got.P99 != 99000 {
-		t.Errorf("got %+v, %v a second", got, got.rate())
+		t.Errorf("got %+v, %v per second", got, got.rate())
 	}
 	if got := resultOf(nil, time.Second); got.rate() != 0 {
-		t.Errorf("nothing was done: %+v", got)
+		t.Errorf("the result of no operations is %+v", got)
 	}
 }

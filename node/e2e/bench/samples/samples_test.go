@@ -27,7 +27,7 @@ func TestQuantile(t *testing.T) {
 		}
 	}
 	if !math.IsNaN(Median(nil)) {
-		t.Error("the median of nothing is a number")
+		t.Error("the median of an empty list is not NaN")
 	}
 }
 
@@ -41,7 +41,7 @@ type sample struct {
 func TestSamplesPersist(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "samples")
 	if none, err := ReadFile[sample](path); err != nil || len(none) != 0 {
-		t.Fatalf("a file that is not there: %v, %v", none, err)
+		t.Fatalf("a missing file: %v, %v", none, err)
 	}
 	want := []sample{{"a", 1}, {"b", 2}, {"a", 3}}
 	for _, s := range want {
@@ -61,7 +61,7 @@ func TestSamplesPersist(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := ReadFile[sample](path); err == nil {
-		t.Error("a torn file is read")
+		t.Error("a torn file was accepted")
 	}
 }
 
