@@ -25,15 +25,15 @@ func (n *Node) backend() *api.Backend {
 		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.FailureForecaster{Commands: n.commands},
 		Adopted:  n.adopted,
 		Alarmer:  service.AlarmCollector{Commands: n.commands},
-		Fitter:   &service.HardwareEditor{Commands: service.InternalAPI{GuestCommands: n.commands}},
+		Fitter:   &service.HardwareEditor{Commands: n.commands},
 		Images:   &service.ImageCache{Library: &disk.ImageLibrary{Dir: filepath.Join(n.config.StateDir, "images")}},
-		Exporter: &backup.ImportExporter{Commands: service.InternalAPI{GuestCommands: n.commands}, Snapshots: n.snapshotter},
+		Exporter: &backup.ImportExporter{Commands: n.commands, Snapshots: n.snapshotter},
 	}
 }
 
 // newMeasures returns the source of metrics for this node and its guests.
 func newMeasures(n *Node) *service.Monitor {
-	return &service.Monitor{Commands: service.InternalAPI{GuestCommands: n.commands}}
+	return &service.Monitor{Commands: n.commands}
 }
 
 // advertisedInfo returns the capabilities, resources and guest states that this node advertises to

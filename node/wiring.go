@@ -101,10 +101,10 @@ func (n *Node) wireServices() {
 		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
 		Planner: n.planner, Guests: n.guests, NodeStatus: n.describe, PeerClient: n.peerClient,
 	}
-	n.snapshotter = &backup.SnapshotManager{Commands: service.InternalAPI{GuestCommands: n.commands}, Local: n.snapshots, QEMU: n.qemuVersion,
+	n.snapshotter = &backup.SnapshotManager{Commands: n.commands, Local: n.snapshots, QEMU: n.qemuVersion,
 		Peer: snapshotSharing{n}.peer(), Alarms: n.alarms,
 	}
-	n.backups = &backup.Manager{Commands: service.InternalAPI{GuestCommands: n.commands}, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, SyncSoon: n.exchange.TriggerSync}}
+	n.backups = &backup.Manager{Commands: n.commands, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, SyncSoon: n.exchange.TriggerSync}}
 	n.commands.Backup = n.backups.GuestBackupStatus
 	n.migration = &service.Migrator{Commands: n.commands}
 	n.register = &service.Registrar{Commands: n.commands, Alarms: n.alarms}

@@ -17,7 +17,7 @@ import (
 
 // Manager copies guests to backup targets and restores them. It implements api.BackupKeeper.
 type Manager struct {
-	Commands  service.InternalAPI
+	Commands  *service.GuestCommands
 	Snapshots *SnapshotManager
 	Catalog   *Catalog
 	Alarms    *events.Alarms

@@ -50,7 +50,7 @@ func newFixture(t *testing.T) *fixture {
 	desk, log := eventstest.NewFixture(t, db), slog.New(slog.DiscardHandler)
 	layout := func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) }
 	host := &guest.NodeDeps{Planner: guest.NewStartPlanner("a"), State: state.NodeDeps{Name: "a", Layout: layout, DB: db, Log: log}, Secondary: &replication.SecondaryService{}, Primary: &replication.PrimaryDeps{}}
-	beside := service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host)}}
+	beside := &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host)}
 	b := &fixture{t: t, desk: desk, dir: dir, Manager: &Manager{
 		Commands: beside, Alarms: desk.Alarms, Catalog: &Catalog{DB: db, SyncSoon: func() {}},
 		Snapshots: &SnapshotManager{Commands: beside, Local: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Name: func() string { return "" }}},

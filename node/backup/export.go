@@ -22,7 +22,7 @@ import (
 
 // ImportExporter exports guests to files and imports guests. It implements api.Exporter.
 type ImportExporter struct {
-	Commands  service.InternalAPI
+	Commands  *service.GuestCommands
 	Snapshots *SnapshotManager
 }
 

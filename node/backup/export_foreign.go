@@ -147,7 +147,7 @@ func portabilityWarnings(s vm.Spec) (warnings []string) {
 	}
 	for i, n := range s.NICs {
 		if n.VLAN != 0 {
-			warnings = append(warnings, fmt.Sprintf("NIC %d must be put in VLAN %d on the destination", i+1, n.VLAN))
+			warnings = append(warnings, fmt.Sprintf("nic %d must be put in VLAN %d on the destination", i, n.VLAN))
 		}
 	}
 	if s.Kernel != "" {

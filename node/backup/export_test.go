@@ -49,7 +49,9 @@ func TestPortabilityWarnings(t *testing.T) {
 // guest cannot be created.
 func TestFailedImportLeavesNoSnapshot(t *testing.T) {
 	source, path := newFixture(t), filepath.Join(t.TempDir(), "web.vmctl")
-	snap := source.snapshot("web", "exported", randomBytes(1, 1<<16))
+	snap := source.snapshot("web", "exported", randomBytes(1, 1<<16), func(r *snapshot.Record) {
+		r.Spec.Disks = []vm.Disk{{Name: "disk0", Size: 1 << 16}}
+	})
 	from, err := source.Snapshots.Local.Open(t.Context())
 	source.must(err)
 	file, err := repository.CreateArchive(path, archivePreamble("web", snap.VM))

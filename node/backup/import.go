@@ -60,6 +60,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 			update.DoneBytes, update.Progress = read, float64(read)/float64(max(snap.Bytes, 1))
 			progress(update)
 		}); err != nil {
+			e.Snapshots.needsPrune.Store(true) // an aborted copy leaves its packs
 			return work, fileError("import", o.Path, err)
 		}
 	}

@@ -23,7 +23,7 @@ import (
 // SnapshotManager takes, restores and clones snapshots of this node's guests. It implements
 // api.Snapshotter.
 type SnapshotManager struct {
-	Commands service.InternalAPI
+	Commands *service.GuestCommands
 	Local    *snapshot.LocalStore
 	QEMU     string // QEMU version, for display
 	Peer     *PeerSnapshotStore

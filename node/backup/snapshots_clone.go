@@ -44,7 +44,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 	for i, nic := range spec.NICs {
 		if options.Memory && (nic.Filter != "" || len(nic.IP) > 0) {
 			spec.NICs[i].Filter, spec.NICs[i].IP = "", nil
-			work.Warnings = append(work.Warnings, fmt.Sprintf("NIC %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i+1, options.Name, snap.Spec.Name))
+			work.Warnings = append(work.Warnings, fmt.Sprintf("nic %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, snap.Spec.Name))
 		}
 	}
 	v, err := s.Commands.CreateKeepingHardware(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))

@@ -32,7 +32,7 @@ func withDamage(t *testing.T) (s *SnapshotManager, goodKey string) {
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	s = &SnapshotManager{
-		Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal}},
+		Commands: &service.GuestCommands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal},
 		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &PeerSnapshotStore{Name: func() string { return "" }},
 	}
 	_, err := s.Local.Open(t.Context())

@@ -21,7 +21,7 @@ func TestCrashAfterRestore(t *testing.T) {
 		}
 	}
 	s := &SnapshotManager{
-		Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", Guests: guest.NewManager(&guest.NodeDeps{})}},
+		Commands: &service.GuestCommands{Node: "a", Guests: guest.NewManager(&guest.NodeDeps{})},
 		Local:    snapshot.NewLocalStore(t.TempDir()), Peer: &PeerSnapshotStore{Name: func() string { return "" }},
 	}
 	r, err := repository.Init(t.Context(), s.Local.Backend(), repository.Options{})

@@ -30,7 +30,7 @@ func TestSnapshotSpaceAlarm(t *testing.T) {
 	t.Cleanup(func() { _ = db.Close() })
 	desk := eventstest.NewFixture(t, db)
 	s := &SnapshotManager{
-		Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal}},
+		Commands: &service.GuestCommands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal},
 		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Alarms: desk.Alarms,
 	}
 	const total = 40 << 20
@@ -112,7 +112,7 @@ func TestCloneRespectsSpaceReserve(t *testing.T) {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	s := &SnapshotManager{Commands: service.InternalAPI{GuestCommands: &service.GuestCommands{StateDir: dir}}}
+	s := &SnapshotManager{Commands: &service.GuestCommands{StateDir: dir}}
 	fill := s.diskWriter(snap, spec, &api.SnapshotWork{}, func(api.SnapshotWork) {})
 	if err := fill(t.Context(), layout); err != nil {
 		t.Errorf("with enough free space: %v", err)

@@ -61,15 +61,16 @@ type Guest struct {
 	Primary   *replication.Primary   // replication role while this node owns the guest
 	OpLock    sync.Mutex             // serializes operator commands
 
-	host         *NodeDeps
-	removal      model.Removal           // the files that the guest's removal deleted and left; set by clean
-	cleaned      chan struct{}           // closed when the cleanup of a removed guest has finished
-	probed       chan struct{}           // closed after the check for a QEMU process that a previous agent left
-	markProbed   func()                  // closes probed; reconcile goroutine only
-	attempt      *scheduler.AttemptStart // the current or last start attempt; reconcile goroutine only
-	lastLabel    labelInputs             // inputs of the last label written; guarded by WithStoreLock
-	retainedAt   time.Time               // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
-	retainedTaps vm.Spec                 // spec of the tap devices kept for that restore; reconcile goroutine only
+	host             *NodeDeps
+	removal          model.Removal           // the files that the guest's removal deleted and left; set by clean
+	cleaned          chan struct{}           // closed when the cleanup of a removed guest has finished
+	probed           chan struct{}           // closed after the check for a QEMU process that a previous agent left
+	leaseRecordStale chan struct{}           // capacity 1; see MarkLeaseRecordStale
+	markProbed       func()                  // closes probed; reconcile goroutine only
+	attempt          *scheduler.AttemptStart // the current or last start attempt; reconcile goroutine only
+	lastLabel        labelInputs             // inputs of the last label written; guarded by WithStoreLock
+	retainedAt       time.Time               // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
+	retainedTaps     vm.Spec                 // spec of the tap devices kept for that restore; reconcile goroutine only
 }
 
 // New returns a Guest for the given stored state. Its goroutine starts when it is added to a
@@ -78,7 +79,8 @@ func New(host *NodeDeps, uuid string, record records.Guest, local records.LocalS
 	s := state.New(host.State, uuid, record, local, plannerObserver(host.Planner, uuid))
 	return &Guest{
 		Guest: s, Secondary: replication.NewSecondary(host.Secondary, s), Primary: replication.NewPrimary(host.Primary, s), host: host,
-		cleaned: make(chan struct{}), probed: make(chan struct{}),
+		leaseRecordStale: make(chan struct{}, 1),
+		cleaned:          make(chan struct{}), probed: make(chan struct{}),
 	}
 }
 

@@ -9,14 +9,47 @@ import (
 	"vmctl/node/task"
 )
 
+// leaseRecordRetryInterval is the time between attempts to correct a lease record while the store
+// fails.
+const leaseRecordRetryInterval = 2 * time.Second
+
+// MarkLeaseRecordStale reports that a failed command may have left the lease record different from
+// the guest record. The lease record is corrected as soon as the guest runs and the store works.
+func (g *Guest) MarkLeaseRecordStale() {
+	select {
+	case g.leaseRecordStale <- struct{}{}:
+	default:
+	}
+}
+
+// maintainLeaseRecord corrects the lease record now and after each MarkLeaseRecordStale, until ctx
+// is done.
+func (g *Guest) maintainLeaseRecord(ctx context.Context) {
+	for warned := false; ctx.Err() == nil; {
+		if err := g.reconcileLeaseRecord(ctx); err != nil && ctx.Err() == nil {
+			if !warned {
+				g.Log.Warn("cannot correct the guest's lease record after an interrupted command; retrying", "error", err)
+			}
+			warned = true
+			task.Sleep(ctx, leaseRecordRetryInterval)
+			continue
+		}
+		warned = false
+		select {
+		case <-g.leaseRecordStale:
+		case <-ctx.Done():
+		}
+	}
+}
+
 // reconcileLeaseRecord copies a running guest's protection level and desired state from its guest
 // record to its lease record. A command changes the lease record first, so the two differ if the
 // agent died in between. The guest could then be shown as protected although the peer would not
 // take it over.
-func (g *Guest) reconcileLeaseRecord(ctx context.Context) {
+func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 	for {
 		if !g.leaseRecordDiffers(ctx) {
-			return
+			return nil
 		}
 		if g.OpLock.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
@@ -31,9 +64,7 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) {
 	if record.Run {
 		err = errors.Join(err, g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: true} }))
 	}
-	if err != nil && ctx.Err() == nil {
-		g.Log.Warn("cannot correct the guest's lease record after an interrupted command", "error", err)
-	}
+	return err
 }
 
 func (g *Guest) leaseRecordDiffers(ctx context.Context) bool {

@@ -2,9 +2,11 @@ package guest
 
 import (
 	"testing"
+	"testing/synctest"
 
 	"vmctl/ha"
 	"vmctl/node/state/statetest"
+	"vmctl/node/task"
 )
 
 func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
@@ -22,7 +24,9 @@ func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			g.reconcileLeaseRecord(t.Context())
+			if err := g.reconcileLeaseRecord(t.Context()); err != nil {
+				t.Fatal(err)
+			}
 			var got ha.GuestStatus
 			err = g.host.Core.WithCore(t.Context(), func(c *ha.LeaseCore) { got = c.Status().Guests[0] })
 			if err != nil || got.Level != ha.LevelResume || !got.Run {
@@ -30,4 +34,33 @@ func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestStaleLeaseRecordIsCorrected checks that a running guest's lease record is corrected after a
+// command that could neither finish nor undo its change.
+func TestStaleLeaseRecordIsCorrected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newTestGuest(t, "a")
+		request := func(newEvent func(uint64, ha.GuestID) ha.Event) {
+			if err := g.RequestFromLeaseCore(t.Context(), newEvent); err != nil {
+				t.Fatal(err)
+			}
+		}
+		request(func(id uint64, guest ha.GuestID) ha.Event {
+			return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.LevelResume, Run: true}}
+		})
+		defer task.Start(t.Context(), g.maintainLeaseRecord)()
+		synctest.Wait()
+		request(func(id uint64, guest ha.GuestID) ha.Event {
+			return ha.SetLevel{ID: id, Guest: guest, Level: ha.LevelNone}
+		})
+		if !g.leaseRecordDiffers(t.Context()) {
+			t.Fatal("the lease record still has the stored level")
+		}
+		g.MarkLeaseRecordStale()
+		synctest.Wait()
+		if g.leaseRecordDiffers(t.Context()) {
+			t.Error("the lease record was not corrected")
+		}
+	})
 }

@@ -42,7 +42,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	tasks.Go(func() { watchForHang(tasksCtx, g, m) })
 	tasks.Go(func() { g.watchConnections(tasksCtx, m) })
 	tasks.Go(func() { g.confirmAdoptedFailover(tasksCtx, m) })
-	tasks.Go(func() { g.reconcileLeaseRecord(tasksCtx) })
+	tasks.Go(func() { g.maintainLeaseRecord(tasksCtx) })
 	tasks.Go(func() { g.Secondary.CleanUpAfterFailover(tasksCtx) })
 	select {
 	case <-m.Done():

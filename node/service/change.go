@@ -16,7 +16,7 @@ import (
 // Change applies a partial spec, in YAML or JSON, to a guest. skipAdmission turns failed checks of
 // failover capacity and MAC addresses into warnings.
 func (c *GuestCommands) Change(ctx context.Context, guestName string, specPatch []byte, skipAdmission bool) (api.VM, error) {
-	return InternalAPI{c}.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
+	return c.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec, err := vm.PatchSpec(g.Spec(), specPatch)
 		spec.Disks = storedDisks(spec.Disks, shownSpec(g).Disks, g.Spec().Disks)
 		return SpecChange{Spec: vm.InheritNICSettings(g.Spec(), spec)}, err
@@ -25,9 +25,8 @@ func (c *GuestCommands) Change(ctx context.Context, guestName string, specPatch 
 
 // Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
 // operation lock held.
-func (b InternalAPI) Reconfigure(ctx context.Context, guestName string, skipAdmission bool, planChange func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
-	c := b.GuestCommands
-	g, err := c.ownGuest(guestName)
+func (c *GuestCommands) Reconfigure(ctx context.Context, guestName string, skipAdmission bool, planChange func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
+	g, err := c.OwnedGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -64,7 +63,7 @@ func (b InternalAPI) Reconfigure(ctx context.Context, guestName string, skipAdmi
 		}
 		warnings = append(warnings, more...)
 	}
-	if change := func() error { return b.applySpec(ctx, g, old, spec) }; requested.Wrap == nil {
+	if change := func() error { return c.applySpec(ctx, g, old, spec) }; requested.Wrap == nil {
 		err = change()
 	} else {
 		var more []string
@@ -92,9 +91,9 @@ func (b InternalAPI) Reconfigure(ctx context.Context, guestName string, skipAdmi
 }
 
 // applySpec applies a new spec to the guest and stores it.
-func (b InternalAPI) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+func (c *GuestCommands) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
 	if err := g.InsertCDs(ctx, spec); err != nil {
-		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, b.Node, err)
+		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, c.Node, err)
 	}
 	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
 		return err
@@ -117,8 +116,8 @@ func storeWithLevel(ctx context.Context, g *guest.Guest, level string, update fu
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
-		if undoErr := changeLeaseLevel(ctx, g, level, before); undoErr != nil {
-			g.Log.Warn("cannot restore the protection level in the guest's lease record", "error", undoErr)
+		if changeLeaseLevel(ctx, g, level, before) != nil {
+			g.MarkLeaseRecordStale() // the lease core uses the same store
 		}
 	}
 	return err
@@ -174,7 +173,7 @@ func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old 
 			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 	}
 	if records.HardwareDiffers(old, spec) {
-		if err := (InternalAPI{c}).checkHardwareChange(ctx, g, old, spec); err != nil {
+		if err := c.checkHardwareChange(ctx, g, old, spec); err != nil {
 			return spec, nil, err
 		}
 	}

@@ -82,7 +82,7 @@ func TestChangeKeepsLeaseLevelIfTheStoreFails(t *testing.T) {
 	old := job.guest.Spec()
 	spec := old
 	spec.Protection.Level = vm.ProtectRestart
-	if (InternalAPI{job.Commands}).applySpec(t.Context(), job.guest, old, spec) == nil {
+	if job.Commands.applySpec(t.Context(), job.guest, old, spec) == nil {
 		t.Fatal("the change succeeded without a store")
 	}
 	if level := leaseLevel(); level != vm.ProtectNone {

@@ -22,7 +22,7 @@ import (
 // Create creates a guest. skipAdmission turns failed checks of failover capacity, disk space and
 // MAC addresses into warnings.
 func (c *GuestCommands) Create(ctx context.Context, spec vm.Spec, skipAdmission bool) (api.VM, error) {
-	return InternalAPI{c}.CreateWithDefaults(ctx, spec, skipAdmission, nil)
+	return c.CreateWithDefaults(ctx, spec, skipAdmission, nil)
 }
 
 // createOptions controls how a guest is created.
@@ -57,7 +57,7 @@ func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spe
 // registered.
 func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOptions, fill func(context.Context, vm.Layout) error) (api.VM, error) {
 	force := opts.force
-	if err := c.refuseIfUnavailable("create", spec.Name); err != nil {
+	if err := c.CheckNodeAcceptsGuests("create", spec.Name); err != nil {
 		return api.VM{}, err
 	}
 	uuidRetiring, err := isUUIDRetiring(ctx, c, spec.UUID)
@@ -85,7 +85,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	}
 	release := c.LockAdmission()
 	defer func() { release() }()
-	if err := c.refuseIfUnavailable("create", spec.Name); err != nil { // the node's state may have changed meanwhile
+	if err := c.CheckNodeAcceptsGuests("create", spec.Name); err != nil { // the node's state may have changed meanwhile
 		return api.VM{}, err
 	}
 	if c.Core.IsPeerReachable() {
@@ -118,7 +118,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if err != nil {
 		return api.VM{}, specError(err)
 	}
-	if err := (InternalAPI{c}).CheckUserDiskPaths("create "+spec.Name, spec.Disks...); err != nil {
+	if err := c.CheckUserDiskPaths("create "+spec.Name, spec.Disks...); err != nil {
 		return api.VM{}, err
 	}
 	warnings, err := c.admit(spec, images, force)
@@ -312,8 +312,8 @@ func specError(err error) error {
 	return err
 }
 
-// ownGuest returns the named guest, or an error if this node does not own it.
-func (c *GuestCommands) ownGuest(name string) (*guest.Guest, error) {
+// OwnedGuest returns the named guest, or an error if this node does not own it.
+func (c *GuestCommands) OwnedGuest(name string) (*guest.Guest, error) {
 	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return nil, err
@@ -328,9 +328,9 @@ func (c *GuestCommands) ownGuest(name string) (*guest.Guest, error) {
 	return g, nil
 }
 
-// refuseIfUnavailable returns an error if this node is shutting down or in maintenance, when users
+// CheckNodeAcceptsGuests returns an error if this node is shutting down or in maintenance, when users
 // may not create or start guests on it.
-func (c *GuestCommands) refuseIfUnavailable(verb, name string) error {
+func (c *GuestCommands) CheckNodeAcceptsGuests(verb, name string) error {
 	switch record := c.Self.Record(); {
 	case record.Down:
 		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, c.Node)

@@ -91,7 +91,7 @@ func TestCreateConsidersPeer(t *testing.T) {
 // name but blocks neither other guests nor maintenance.
 func TestCommandsDuringCreate(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
-		v, err := InternalAPI{n.GuestCommands}.CreateWithDefaults(t.Context(), guestSpec("web", vm.ProtectNone), false, func(context.Context, vm.Layout) error {
+		v, err := n.GuestCommands.CreateWithDefaults(t.Context(), guestSpec("web", vm.ProtectNone), false, func(context.Context, vm.Layout) error {
 			if !n.admitMu.TryLock() {
 				return errors.New("no other guest can be created meanwhile")
 			}
@@ -112,14 +112,14 @@ func TestCommandsDuringCreate(t *testing.T) {
 func TestInterruptedCreate(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		spec, failure := guestSpec("web", vm.ProtectNone), errors.New("the image is damaged")
-		if _, err := (InternalAPI{n.GuestCommands}).CreateWithDefaults(t.Context(), spec, false, func(context.Context, vm.Layout) error { return failure }); !errors.Is(err, failure) {
+		if _, err := n.GuestCommands.CreateWithDefaults(t.Context(), spec, false, func(context.Context, vm.Layout) error { return failure }); !errors.Is(err, failure) {
 			t.Errorf("got %v, want %v", err, failure)
 		}
 		n.wantGuestDirs(0)
 
 		ctx, disconnect := context.WithCancel(t.Context())
 		defer disconnect()
-		mustSucceed(t, errorOf(InternalAPI{n.GuestCommands}.CreateWithDefaults(ctx, spec, false, func(context.Context, vm.Layout) error { disconnect(); return nil })))
+		mustSucceed(t, errorOf(n.GuestCommands.CreateWithDefaults(ctx, spec, false, func(context.Context, vm.Layout) error { disconnect(); return nil })))
 		mustSucceed(t, n.do("web", api.Start))
 	})
 }

@@ -28,7 +28,7 @@ type DiskMover struct{ Commands *GuestCommands }
 // user may stop or start it meanwhile.
 func (d *DiskMover) MoveDisk(ctx context.Context, guestName, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
 	c := d.Commands
-	g, err := c.ownGuest(guestName)
+	g, err := c.OwnedGuest(guestName)
 	if err != nil {
 		return api.DiskMove{}, err
 	}

@@ -4,7 +4,7 @@
 //
 // GuestCommands creates, starts, stops, changes, resizes, removes and describes guests. It only
 // records the desired state and waits: each guest is started by its own goroutine, once the lease
-// core and the planner allow it. InternalAPI exposes the same operations to package backup.
+// core and the planner allow it. Package backup builds on the same operations.
 //
 // Migrator runs live and offline migrations, DiskMover relocates disks within a host, and
 // HardwareEditor adds and removes disks and NICs. Creating disks can take hours and other commands

@@ -35,7 +35,7 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api
 	if span < minFTBenchmark || span > maxFTBenchmark {
 		return result, api.Errorf(api.Usage, "the measurement must last from %v to %v, not %v", minFTBenchmark, maxFTBenchmark, span)
 	}
-	g, err := h.ownGuest(guestName)
+	g, err := h.OwnedGuest(guestName)
 	if err != nil {
 		return result, err
 	}

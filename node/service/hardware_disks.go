@@ -18,7 +18,7 @@ import (
 
 // HardwareEditor adds and removes disks and NICs, and tunes guests through the guest agent. It
 // implements api.Fitter.
-type HardwareEditor struct{ Commands InternalAPI }
+type HardwareEditor struct{ Commands *GuestCommands }
 
 // AddDisk attaches a disk to a guest.
 func (h *HardwareEditor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipAdmission bool) (api.VM, error) {

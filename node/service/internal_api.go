@@ -11,57 +11,46 @@ import (
 	"vmctl/vm"
 )
 
-// InternalAPI exposes the building blocks of GuestCommands to other features, such as snapshots,
-// backups and imports.
-type InternalAPI struct{ *GuestCommands }
-
-// OwnedGuest returns the named guest, or an error if this node does not own it.
-func (b InternalAPI) OwnedGuest(guestName string) (*guest.Guest, error) { return b.ownGuest(guestName) }
-
-// CheckNodeAcceptsGuests returns an error if users may not create or start guests on this node,
-// because it is in maintenance or shutting down.
-func (b InternalAPI) CheckNodeAcceptsGuests(operation, guestName string) error {
-	return b.refuseIfUnavailable(operation, guestName)
-}
+// This file has the building blocks of GuestCommands that snapshots, backups and imports also use.
 
 // CreateWithDefaults creates a guest, choosing the best hardware where the spec leaves it open. If
 // writeDisks is not nil, it is called to write the disks before the guest is registered.
-func (b InternalAPI) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
-	return create(ctx, b.GuestCommands, b.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
+func (c *GuestCommands) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+	return create(ctx, c, c.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }
 
 // CreateKeepingHardware creates a cloned or restored guest, which keeps the hardware in spec. If
 // writeDisks is not nil, it is called to write the disks before the guest is registered.
-func (b InternalAPI) CreateKeepingHardware(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
-	return create(ctx, b.GuestCommands, spec, createOptions{force: skipAdmission}, writeDisks)
+func (c *GuestCommands) CreateKeepingHardware(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+	return create(ctx, c, spec, createOptions{force: skipAdmission}, writeDisks)
 }
 
 // CheckHardwareRestorable returns an error if a restore on this host cannot change a guest's
 // hardware from currentSpec back to snapshotSpec.
-func (b InternalAPI) CheckHardwareRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
-	host, _ := b.hostFor(ctx, snapshotSpec)
+func (c *GuestCommands) CheckHardwareRestorable(ctx context.Context, snapshotSpec, currentSpec vm.Spec) error {
+	host, _ := c.hostFor(ctx, snapshotSpec)
 	return specError(snapshotSpec.ValidateChange(currentSpec, host))
 }
 
 // CheckMemoryToStart returns an error if this host lacks the memory to start a stopped guest with
 // spec.
-func (b InternalAPI) CheckMemoryToStart(operation string, spec vm.Spec) error {
-	_, err := b.admitHere(operation, spec, false)
+func (c *GuestCommands) CheckMemoryToStart(operation string, spec vm.Spec) error {
+	_, err := c.admitHere(operation, spec, false)
 	return err
 }
 
 // CheckHostNetwork returns an error if this host lacks something that the guest's NICs need, such
 // as a bridge. Call it before copying large amounts of data. Forwarded ports are not checked,
 // because this guest or another may still be using them.
-func (b InternalAPI) CheckHostNetwork(operation string, spec vm.Spec, skipCheck bool) error {
-	if skipCheck || b.CheckHost == nil {
+func (c *GuestCommands) CheckHostNetwork(operation string, spec vm.Spec, skipCheck bool) error {
+	if skipCheck || c.CheckHost == nil {
 		return nil
 	}
 	needs := vm.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
 	for i := range needs.NICs {
 		needs.NICs[i].Forward = nil
 	}
-	if err := b.CheckHost(needs); err != nil {
+	if err := c.CheckHost(needs); err != nil {
 		return api.Errorf(api.Unsafe, "%s: %v", operation, err).WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
 	}
 	return nil
@@ -70,7 +59,7 @@ func (b InternalAPI) CheckHostNetwork(operation string, spec vm.Spec, skipCheck 
 // CheckGuestNotBusy returns an error if the guest cannot be captured or changed now, because it is
 // frozen, migrating or streaming its disks from a backup. If the guest has just stopped,
 // CheckGuestNotBusy first waits for the cleanup to finish.
-func (b InternalAPI) CheckGuestNotBusy(ctx context.Context, g *guest.Guest, operation string) error {
+func (c *GuestCommands) CheckGuestNotBusy(ctx context.Context, g *guest.Guest, operation string) error {
 	if err := refuseIfFrozen(ctx, g, operation); err != nil {
 		return err
 	}
@@ -91,39 +80,39 @@ func (b InternalAPI) CheckGuestNotBusy(ctx context.Context, g *guest.Guest, oper
 
 // StartGuest starts a guest and waits until it runs. alreadyMeantToRun says that the guest's
 // desired state was "running" before this call.
-func (b InternalAPI) StartGuest(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool) error {
-	return b.StartGuestWithin(ctx, g, alreadyMeantToRun, guest.StartTimeout)
+func (c *GuestCommands) StartGuest(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool) error {
+	return c.StartGuestWithin(ctx, g, alreadyMeantToRun, guest.StartTimeout)
 }
 
 // StartGuestWithin is like StartGuest with a custom timeout.
-func (b InternalAPI) StartGuestWithin(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool, timeout time.Duration) error {
-	if err := b.awaitLease(ctx, g); err != nil {
+func (c *GuestCommands) StartGuestWithin(ctx context.Context, g *guest.Guest, alreadyMeantToRun bool, timeout time.Duration) error {
+	if err := c.awaitLease(ctx, g); err != nil {
 		return err
 	}
-	err := b.orderStart(ctx, g, func() (err error) {
+	err := c.orderStart(ctx, g, func() (err error) {
 		if !alreadyMeantToRun { // a guest that is meant to run is already counted in the memory check
-			_, err = b.admitHere("start", g.Spec(), false)
+			_, err = c.admitHere("start", g.Spec(), false)
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return b.awaitStarted(ctx, g, alreadyMeantToRun, timeout)
+	return c.awaitStarted(ctx, g, alreadyMeantToRun, timeout)
 }
 
 // OwnedVMs describes the guests that this node owns, without specs or IP addresses. It does not
 // contact the peer.
-func (b InternalAPI) OwnedVMs(ctx context.Context) []api.VM {
+func (c *GuestCommands) OwnedVMs(ctx context.Context) []api.VM {
 	var owned []*guest.Guest
-	for _, g := range b.Guests.List() {
+	for _, g := range c.Guests.List() {
 		if g.IsOwner() {
 			owned = append(owned, g)
 		}
 	}
 	list := make([]api.VM, len(owned))
 	forEachParallel(len(owned), func(i int) {
-		list[i] = viewBrief(ctx, b.GuestCommands, owned[i], queryStateCached)
+		list[i] = viewBrief(ctx, c, owned[i], queryStateCached)
 		list[i].Spec = nil
 	})
 	return list

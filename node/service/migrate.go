@@ -47,7 +47,7 @@ type migrationJob struct {
 // Migrate migrates a guest to the peer or, in a dry run, only checks that the guest can be
 // migrated.
 func (m *Migrator) Migrate(ctx context.Context, guestName string, options api.MigrationOptions, progress func(api.Migration)) (api.Migration, error) {
-	g, err := m.Commands.ownGuest(guestName)
+	g, err := m.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return api.Migration{}, err
 	}

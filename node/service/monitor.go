@@ -23,7 +23,7 @@ const usageQueryTimeout = time.Second
 // Monitor reports the status and resource usage of this node. It implements api.Measurer and feeds
 // the Prometheus exporter.
 type Monitor struct {
-	Commands InternalAPI
+	Commands *GuestCommands
 	useCache bool // recent QEMU statistics may be reused
 }
 

@@ -20,7 +20,7 @@ const DefaultStopTimeout = time.Minute
 
 // Act starts, stops, kills, resets, pauses or unpauses a guest.
 func (c *GuestCommands) Act(ctx context.Context, guestName string, verb api.Verb, option api.Option) (api.VM, error) {
-	g, err := c.ownGuest(guestName)
+	g, err := c.OwnedGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -85,7 +85,7 @@ func (c *GuestCommands) start(ctx context.Context, g *guest.Guest, force bool) (
 	if err := refuseIfMigratingOffline("start", g); err != nil {
 		return nil, err
 	}
-	if err := c.refuseIfUnavailable("start", g.Name()); err != nil {
+	if err := c.CheckNodeAcceptsGuests("start", g.Name()); err != nil {
 		return nil, err
 	}
 	if err := c.awaitLease(ctx, g); err != nil {

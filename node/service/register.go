@@ -125,7 +125,7 @@ func (r *Registrar) Unregistered(context.Context) ([]api.Unregistered, error) {
 // Register creates a stopped guest from files that are already on this node.
 func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.Registration) (api.VM, error) {
 	c := r.Commands
-	if err := c.refuseIfUnavailable("register", nameOrUUID); err != nil {
+	if err := c.CheckNodeAcceptsGuests("register", nameOrUUID); err != nil {
 		return api.VM{}, err
 	}
 	defer c.LockAdmission()()

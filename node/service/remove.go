@@ -27,7 +27,7 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 			return report, err
 		}
 	}
-	g, err := c.ownGuest(guestName)
+	g, err := c.OwnedGuest(guestName)
 	if err != nil {
 		return report, err
 	}

@@ -22,7 +22,7 @@ func (c *GuestCommands) ResizeDisk(ctx context.Context, guestName, diskName, siz
 	if err != nil {
 		return api.VM{}, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, guestName, err)
 	}
-	g, err := c.ownGuest(guestName)
+	g, err := c.OwnedGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}

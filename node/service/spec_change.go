@@ -20,9 +20,9 @@ type SpecChange struct {
 
 // WithNewGuestDefaults applies the defaults for new guests (see vm.WithCreationDefaults). In a
 // cluster, it does so only if the peer is known to support them.
-func (b InternalAPI) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
-	if _, paired := b.Members.Peer(); paired {
-		if peerInfo, _ := b.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithCreationDefaults(vm.Spec{})) != nil {
+func (c *GuestCommands) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
+	if _, paired := c.Members.Peer(); paired {
+		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithCreationDefaults(vm.Spec{})) != nil {
 			return spec
 		}
 	}
@@ -31,18 +31,18 @@ func (b InternalAPI) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 
 // CheckDiskSpace returns an error if new disks do not fit on this host or, if replicated, on the
 // peer.
-func (b InternalAPI) CheckDiskSpace(spec vm.Spec, images vm.SourceImages, allowOvercommit bool) ([]string, error) {
-	return b.admitDisks(spec, images, allowOvercommit)
+func (c *GuestCommands) CheckDiskSpace(spec vm.Spec, images vm.SourceImages, allowOvercommit bool) ([]string, error) {
+	return c.admitDisks(spec, images, allowOvercommit)
 }
 
 // checkHardwareChange returns an error if the guest's hardware cannot be changed in its current
 // state.
-func (b InternalAPI) checkHardwareChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+func (c *GuestCommands) checkHardwareChange(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
 	m, err := g.WaitForStart(ctx) // a starting guest still has the old hardware
 	if err != nil || m == nil && len(old.Disks) == len(spec.Disks) {
 		return err
 	}
-	if err := cmp.Or(refuseIfDisksBusy("change", g), b.CheckGuestNotBusy(ctx, g, "change")); err != nil || m == nil {
+	if err := cmp.Or(refuseIfDisksBusy("change", g), c.CheckGuestNotBusy(ctx, g, "change")); err != nil || m == nil {
 		return cmp.Or(err, checkDisksChangeable(g, "add or remove"))
 	}
 	why := vm.WhyChangeNeedsRestart(old, spec)

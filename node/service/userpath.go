@@ -26,8 +26,8 @@ func isWithin(path, dir string) bool {
 
 // CheckOutsideGuestDirs returns an error if a user-supplied path is inside a guest's directory. vmctl
 // deletes such a directory entirely, with the guest or after a migration.
-func (b InternalAPI) CheckOutsideGuestDirs(operation, path string) error {
-	if isWithin(path, filepath.Dir(vm.NewLayout(b.StateDir, "", "", "any").State)) {
+func (c *GuestCommands) CheckOutsideGuestDirs(operation, path string) error {
+	if isWithin(path, filepath.Dir(vm.NewLayout(c.StateDir, "", "", "any").State)) {
 		return api.Errorf(api.Conflict, "%s: %s is in the directory of a guest, whose files vmctl deletes", operation, path).WithHint("Use another directory.")
 	}
 	return nil
@@ -35,16 +35,16 @@ func (b InternalAPI) CheckOutsideGuestDirs(operation, path string) error {
 
 // CheckUserDiskPaths rejects new path= disks that vmctl would delete, and those that another disk
 // uses as its backing file or data file.
-func (b InternalAPI) CheckUserDiskPaths(operation string, added ...vm.Disk) error {
+func (c *GuestCommands) CheckUserDiskPaths(operation string, added ...vm.Disk) error {
 	added = slices.DeleteFunc(slices.Clone(added), func(d vm.Disk) bool { return d.Path == "" })
 	if len(added) == 0 {
 		return nil
 	}
-	all, used := slices.Clone(added), b.Guests.UsedDiskPaths("")
-	for _, g := range b.Guests.List() {
+	all, used := slices.Clone(added), c.Guests.UsedDiskPaths("")
+	for _, g := range c.Guests.List() {
 		all = append(all, g.Spec().Disks...)
 	}
-	for _, spec := range b.Provisioning.Specs() {
+	for _, spec := range c.Provisioning.Specs() {
 		all = append(all, spec.Disks...)
 	}
 	for _, d := range added {
@@ -52,7 +52,7 @@ func (b InternalAPI) CheckUserDiskPaths(operation string, added ...vm.Disk) erro
 			continue // the caller reports a file that is already in use as a disk
 		}
 		const hint = "Use image= for a copy of it, or move the file to a directory of your own."
-		if b.CheckOutsideGuestDirs(operation, d.Path) != nil || disk.IsLibraryDownload(d.Path) {
+		if c.CheckOutsideGuestDirs(operation, d.Path) != nil || disk.IsLibraryDownload(d.Path) {
 			return api.Errorf(api.Conflict, "%s: %s is in a directory whose files vmctl deletes", operation, d.Path).WithHint(hint)
 		}
 		for _, overlay := range all {

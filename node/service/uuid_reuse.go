@@ -19,8 +19,8 @@ const uuidReleaseTimeout = 5 * time.Second
 
 // AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or the peer
 // and the witness know that its guest was removed. It waits briefly for a removal to propagate.
-func (b InternalAPI) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
-	if free, err = b.isUUIDFree(ctx, uuid); free || err != nil || b.Guests.Get(uuid) != nil {
+func (c *GuestCommands) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
+	if free, err = c.isUUIDFree(ctx, uuid); free || err != nil || c.Guests.Get(uuid) != nil {
 		return free, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, uuidReleaseTimeout)
@@ -28,13 +28,13 @@ func (b InternalAPI) AwaitUUIDFree(ctx context.Context, uuid string) (free bool,
 	for !free && err == nil {
 		select {
 		case <-time.After(uuidReleaseTimeout / 50):
-			free, err = b.isUUIDFree(ctx, uuid)
+			free, err = c.isUUIDFree(ctx, uuid)
 		case <-ctx.Done():
 			return false, nil
 		}
 	}
 	if err == nil {
-		err = b.Guests.WaitForCleanup(ctx, uuid)
+		err = c.Guests.WaitForCleanup(ctx, uuid)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return false, nil
@@ -51,16 +51,16 @@ func isUUIDRetiring(ctx context.Context, c *GuestCommands, uuid string) (taken b
 	if err != nil || alive || epoch == 0 {
 		return false, err
 	}
-	free, err := InternalAPI{c}.AwaitUUIDFree(ctx, uuid)
+	free, err := c.AwaitUUIDFree(ctx, uuid)
 	return !free, err
 }
 
-func (b InternalAPI) isUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
-	if _, alive, err := lastRecordedEpoch(b.GuestCommands, uuid); alive || err != nil {
+func (c *GuestCommands) isUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
+	if _, alive, err := lastRecordedEpoch(c, uuid); alive || err != nil {
 		return false, err
 	}
 	free = true
-	err = b.Core.WithCore(ctx, func(c *ha.LeaseCore) {
+	err = c.Core.WithCore(ctx, func(c *ha.LeaseCore) {
 		for _, g := range c.Status().Guests { // a removed guest is listed until the peer and the witness know
 			free = free && string(g.Guest) != uuid
 		}

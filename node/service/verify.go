@@ -13,7 +13,7 @@ import (
 
 // Verify compares a guest's replica with the owner's copy and repairs any differences.
 func (c *GuestCommands) Verify(ctx context.Context, guestName string, progress func(api.Verification)) (api.Verification, error) {
-	g, err := c.ownGuest(guestName)
+	g, err := c.OwnedGuest(guestName)
 	if err != nil {
 		return api.Verification{}, err
 	}
