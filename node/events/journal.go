@@ -245,13 +245,13 @@ func (j *Journal) storePending(cursorsAlone bool) {
 const maxRetriedEvents = 1000
 
 // entriesToRetry returns the entries of a failed batch that the next write tries again, in order:
-// the newest maxRetriedEvents, and the last change of each alarm. Without that change, the next
-// agent would inherit an alarm that is over, or miss one that is active.
+// the newest maxRetriedEvents that are not low-priority, and the last change of each alarm. Without
+// that change, the next agent would inherit an alarm that is over, or miss one that is active.
 func entriesToRetry(batch []entry) (retry []entry) {
 	changed := map[string]bool{}
 	for _, e := range slices.Backward(batch) {
 		isAlarm := e.Event.State != Plain
-		if len(retry) < maxRetriedEvents || isAlarm && !changed[e.alarm.key()] {
+		if len(retry) < maxRetriedEvents && !e.expendable || isAlarm && !changed[e.alarm.key()] {
 			retry = append(retry, e)
 		}
 		if isAlarm {

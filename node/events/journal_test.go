@@ -78,6 +78,7 @@ func TestFailedWriteIsRetried(t *testing.T) {
 	alarms.Set("over", "web", false, "")
 	for i := range 2 * maxRetriedEvents {
 		j.Record(Info, "noise", "", strconv.Itoa(i))
+		j.RecordExpendable(Info, "request-refused", "", "low priority")
 	}
 	j.Flush()
 	if len(j.Pending) != maxRetriedEvents+2 {
