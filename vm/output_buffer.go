@@ -31,7 +31,7 @@ func connectOutputBuffer(ctx context.Context, nics []redirectorSockets) (*Output
 	for i, sockets := range nics {
 		c, err := newNICBuffer(ctx, sockets, &g.delays, g.pending)
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("buffer the output of NIC %d: %w", i+1, err), g.Close())
+			return nil, errors.Join(fmt.Errorf("buffer the output of nic %d: %w", i, err), g.Close())
 		}
 		g.nics = append(g.nics, c)
 		g.workers.Go(func() { g.fail(c.receive()) })
