@@ -33,7 +33,7 @@ func TestLeaseCountsFromSending(t *testing.T) {
 	b.actions[nodeA] = nil
 	b.feed(nodeA, Received{Message: ackFor(b, hb, witness1)})
 	if _, ok := last[Renew](b, nodeA); ok {
-		t.Error("an acknowledgement of a heartbeat older than a lease gave one")
+		t.Error("an acknowledgement of a heartbeat older than the lease length granted a lease")
 	}
 }
 
@@ -52,7 +52,7 @@ func TestForeignAcknowledgementsDoNotCount(t *testing.T) {
 	} {
 		b.feed(nodeA, Received{Message: m})
 		if _, ok := last[Renew](b, nodeA); ok {
-			t.Errorf("an acknowledgement by %s gave a lease", name)
+			t.Errorf("an acknowledgement by %s granted a lease", name)
 		}
 	}
 }
@@ -94,11 +94,11 @@ func TestInheritedOwnerWaitsForOldLeases(t *testing.T) {
 		}
 		b.run(100 * time.Millisecond)
 		if b.now-granted > Time(10*second) {
-			t.Fatal("it never took over")
+			t.Fatal("no failover happened")
 		}
 	}
 	if waited := b.now - granted; waited <= b.core[nodeB].window {
-		t.Errorf("took over %v after its own acknowledgement", time.Duration(waited))
+		t.Errorf("failover %v after the standby's own acknowledgement", time.Duration(waited))
 	}
 }
 
@@ -116,7 +116,7 @@ func TestLateSwitchoverMessageEndsWait(t *testing.T) {
 	b.feed(nodeB, Received{Message: Heartbeat{From: nodeA, Boot: 1, Seq: 1 << 20, Cluster: b.core[nodeB].cluster, Handovers: []GuestRecord{r}}})
 	b.run(300 * time.Millisecond)
 	if _, ok := last[TakeOver](b, nodeB); !ok {
-		t.Errorf("not taken over %v after its owner gave it away", time.Duration(b.now-granted))
+		t.Errorf("the peer has not taken ownership %v after the switchover", time.Duration(b.now-granted))
 	}
 }
 
@@ -134,12 +134,12 @@ func TestSwitchoverIsRepeated(t *testing.T) {
 		b.run(20 * time.Millisecond)
 	}
 	if r := b.disk[nodeB]["web"]; r.Owner != nodeB {
-		t.Fatalf("the witness has not told of it: %+v", r)
+		t.Fatalf("the witness has not reported the switchover: %+v", r)
 	}
 	b.cut[aToB] = false
 	b.run(400 * time.Millisecond)
 	if _, ok := last[TakeOver](b, nodeB); !ok {
-		t.Errorf("not taken over %v after its owner gave it away", time.Duration(b.now-switchedAt))
+		t.Errorf("the peer has not taken ownership %v after the switchover", time.Duration(b.now-switchedAt))
 	}
 }
 
@@ -158,12 +158,12 @@ func TestOldLeaseWaitSurvivesRestart(t *testing.T) {
 	b.restart(nodeB)
 	b.run(4 * second)
 	if _, ok := last[TakeOver](b, nodeB); !ok {
-		t.Fatal("the takeover was forgotten")
+		t.Fatal("the pending failover was lost")
 	}
 	for _, line := range strings.Split(b.log.String(), "\n") {
 		if strings.Contains(line, "TakeOver web epoch 2") {
 			if after := strings.TrimSpace(line[:8]); after < "5.90" {
-				t.Errorf("took over at %s, %v after the start", after, time.Duration(b.now-start))
+				t.Errorf("failover at %s, %v after the start", after, time.Duration(b.now-start))
 			}
 		}
 	}
@@ -198,7 +198,7 @@ func TestPromiseSurvivesRestart(t *testing.T) {
 		b.run(second)
 		rec := b.disk[nodeB]["web"]
 		if rec.Promised != 0 || (rec.Owner == nodeB) != grant {
-			t.Errorf("grant %v: ended as %+v", grant, rec)
+			t.Errorf("grant %v: final record %+v", grant, rec)
 		}
 	}
 }
@@ -220,17 +220,17 @@ func TestEngineEventsSurviveStoreFailure(t *testing.T) {
 	}
 	b.run(second)
 	if b.disk[witness1]["web"].Outdated {
-		t.Fatal("the witness heard what was never stored")
+		t.Fatal("the witness received a record that was never stored")
 	}
 	b.storeFails[nodeA] = false
 	b.feed(nodeA, ReplicaState{Guest: "web", Epoch: 1, InSync: true})
 	b.run(second)
 	r := b.disk[nodeA]["web"]
 	if r.Outdated || !r.Run || b.core[nodeA].Status().StorageOK == false {
-		t.Errorf("ended as %+v, want in sync and running", r)
+		t.Errorf("final record %+v, want in sync and running", r)
 	}
 	if r.Rev != 4 {
-		t.Errorf("revision %d, want 4: both words, in order", r.Rev)
+		t.Errorf("revision %d, want 4: both events, in order", r.Rev)
 	}
 }
 
@@ -240,17 +240,17 @@ func TestPersistPrecedesSend(t *testing.T) {
 	b.addProtectedGuest()
 	list := b.core[nodeA].Step(b.now, ReplicaState{Guest: "web", Epoch: 1})
 	if _, ok := list[0].(Persist); !ok {
-		t.Fatalf("the list begins with %T", list[0])
+		t.Fatalf("the action list begins with %T", list[0])
 	}
 	for _, a := range b.core[nodeA].Step(b.now, PersistFailed{Err: "x"}) {
 		if _, ok := a.(Send); ok {
-			t.Error("a message left after a failed store")
+			t.Error("a message was sent after a failed store write")
 		}
 	}
 	list = b.core[nodeA].Step(b.now, Tick{})
 	p, ok := list[0].(Persist)
 	if !ok || !p.Record.Outdated || p.Record.Rev != 3 {
-		t.Errorf("the next list begins with %+v", list[0])
+		t.Errorf("the next action list begins with %+v", list[0])
 	}
 }
 
@@ -267,25 +267,25 @@ func TestRequests(t *testing.T) {
 		code ReplyCode
 		text string
 	}{
-		"own twice":              {nodeA, own("web"), CodeConflict, "exists"},
-		"own without id":         {nodeA, own(""), CodeInvalid, "id"},
-		"forget unknown":         {nodeA, RemoveGuest{ID: 5, Guest: "x"}, CodeNotFound, ""},
-		"forget the peer's":      {nodeB, RemoveGuest{ID: 5, Guest: "web"}, CodeNotOwner, "node-a"},
-		"level unknown":          {nodeA, SetLevel{ID: 5, Guest: "web", Level: "gold"}, CodeInvalid, "gold"},
-		"level":                  {nodeA, SetLevel{ID: 5, Guest: "web", Level: LevelFT}, OK, ""},
-		"promote own":            {nodeA, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeConflict, "already"},
-		"promote unconfirmed":    {nodeB, Promote{ID: 5, Guest: "web"}, CodeUnsafe, "confirm"},
-		"promote, owner alive":   {nodeB, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeUnsafe, "alive"},
-		"handover of the peer's": {nodeB, Switchover{ID: 5, Guest: "web"}, CodeNotOwner, ""},
-		"unknown mode":           {nodeA, cluster(func(c *ClusterConfig) { c.Mode = "luck" }), CodeConflict, "luck"},
-		"bias of a stranger":     {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.Bias = ModeBias, witness1 }), CodeConflict, "needs one of"},
-		"endless fence delay":    {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.FenceDelay = ModeFence, 2*time.Hour }), CodeConflict, "fence delay"},
-		"witness without name":   {nodeA, cluster(func(c *ClusterConfig) { c.Witness = "" }), CodeConflict, "needs"},
-		"node as witness":        {nodeA, cluster(func(c *ClusterConfig) { c.Witness = nodeB }), CodeConflict, "cannot"},
-		"without itself":         {nodeA, cluster(func(c *ClusterConfig) { c.Nodes[0] = "x" }), CodeConflict, "not among"},
-		"old generation":         {nodeA, cluster(func(c *ClusterConfig) { c.Gen = 1 }), CodeConflict, "newer"},
-		"another peer":           {nodeA, cluster(func(c *ClusterConfig) { c.Nodes[1] = "node-c" }), CodeConflict, "set the mode none first"},
-		"leave with peer's":      {nodeB, cluster(func(c *ClusterConfig) { c.Nodes[0] = "" }), CodeConflict, "still owns"},
+		"add twice":               {nodeA, own("web"), CodeConflict, "exists"},
+		"add without id":          {nodeA, own(""), CodeInvalid, "id"},
+		"remove unknown guest":    {nodeA, RemoveGuest{ID: 5, Guest: "x"}, CodeNotFound, ""},
+		"remove peer's guest":     {nodeB, RemoveGuest{ID: 5, Guest: "web"}, CodeNotOwner, "node-a"},
+		"level unknown":           {nodeA, SetLevel{ID: 5, Guest: "web", Level: "gold"}, CodeInvalid, "gold"},
+		"level":                   {nodeA, SetLevel{ID: 5, Guest: "web", Level: LevelFT}, OK, ""},
+		"promote own guest":       {nodeA, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeConflict, "already"},
+		"promote unconfirmed":     {nodeB, Promote{ID: 5, Guest: "web"}, CodeUnsafe, "confirm"},
+		"promote, owner alive":    {nodeB, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeUnsafe, "alive"},
+		"switchover by non-owner": {nodeB, Switchover{ID: 5, Guest: "web"}, CodeNotOwner, ""},
+		"unknown mode":            {nodeA, cluster(func(c *ClusterConfig) { c.Mode = "luck" }), CodeConflict, "luck"},
+		"bias for a non-member":   {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.Bias = ModeBias, witness1 }), CodeConflict, "needs one of"},
+		"fence delay too long":    {nodeA, cluster(func(c *ClusterConfig) { c.Mode, c.FenceDelay = ModeFence, 2*time.Hour }), CodeConflict, "fence delay"},
+		"witness without name":    {nodeA, cluster(func(c *ClusterConfig) { c.Witness = "" }), CodeConflict, "needs"},
+		"node as witness":         {nodeA, cluster(func(c *ClusterConfig) { c.Witness = nodeB }), CodeConflict, "cannot"},
+		"local node missing":      {nodeA, cluster(func(c *ClusterConfig) { c.Nodes[0] = "x" }), CodeConflict, "not among"},
+		"old generation":          {nodeA, cluster(func(c *ClusterConfig) { c.Gen = 1 }), CodeConflict, "newer"},
+		"another peer":            {nodeA, cluster(func(c *ClusterConfig) { c.Nodes[1] = "node-c" }), CodeConflict, "set the mode none first"},
+		"remove peer with guests": {nodeB, cluster(func(c *ClusterConfig) { c.Nodes[0] = "" }), CodeConflict, "still owns"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newHarness(t, ModeWitness)
@@ -321,7 +321,7 @@ func TestJoin(t *testing.T) {
 		}
 	}
 	if !forever {
-		t.Fatal("a lone node's guest may not run at once")
+		t.Fatal("a guest on a single node did not get an unlimited lease immediately")
 	}
 	c.Step(2, SetCluster{Cluster: ClusterConfig{Gen: 1, Nodes: [2]NodeID{nodeA, nodeB}, Mode: ModeNone}})
 	g := c.Status().Guests[0]
@@ -343,21 +343,21 @@ func TestReAddLostGuest(t *testing.T) {
 		b.restart(nodeA)
 		b.run(second)
 		if list := b.core[nodeA].Status().Guests; len(list) != 0 {
-			t.Fatalf("it knows %+v", list)
+			t.Fatalf("the node still has records: %+v", list)
 		}
 		b.partition(nodeA, nodeB)
 		b.partition(nodeA, witness1)
 		b.feed(nodeA, AddGuest{Record: GuestRecord{Guest: "web", Level: level, Epoch: 3}})
 		if at := b.core[nodeA].Status().Guests[0]; at.Deadline != 0 {
-			t.Errorf("nobody has heard of it, and it may run: %+v", at)
+			t.Errorf("the guest may run although no voter has acknowledged it: %+v", at)
 		}
 		b.reconnect(nodeA, nodeB)
 		b.run(second)
 		if at := b.core[nodeA].Status().Guests[0]; at.Owner != nodeA || at.Epoch != 3 || at.Deadline <= b.now {
-			t.Errorf("the owner: %+v", at)
+			t.Errorf("status on the owner: %+v", at)
 		}
 		if at := b.core[nodeB].Status().Guests[0]; at.Owner != nodeA || at.Epoch != 3 {
-			t.Errorf("the peer: %+v", at)
+			t.Errorf("status on the peer: %+v", at)
 		}
 	}
 }
@@ -423,11 +423,11 @@ func TestLateHeartbeatAfterRemoval(t *testing.T) {
 	ack := lastSent(b.step(nodeA, Received{Message: removal}), func(m Message) bool { _, ok := m.(Ack); return ok })
 	b.step(nodeB, Received{Message: ack})
 	if b.core[nodeB].find("web") != nil {
-		t.Fatal("b still knows the removed guest")
+		t.Fatal("node-b still has a record of the removed guest")
 	}
 	b.step(nodeB, Received{Message: late})
 	if g := b.core[nodeB].find("web"); g != nil {
-		t.Errorf("it is back: %+v", g.rec)
+		t.Errorf("the removed guest reappeared: %+v", g.rec)
 	}
 }
 

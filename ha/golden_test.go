@@ -54,7 +54,7 @@ func TestDecisions(t *testing.T) {
 			b.feed(nodeB, Promote{ID: 3, Guest: "web", ConfirmPeerOff: true, AcceptOutdated: true})
 			b.run(second)
 		}},
-		"outdated-only-the-witness-knows": {ModeWitness, func(b *harness) {
+		"outdated-at-witness-only": {ModeWitness, func(b *harness) {
 			b.addProtectedGuest()
 			b.partition(nodeA, nodeB)
 			b.feed(nodeA, ReplicaState{Guest: "web", Epoch: 1})
@@ -66,7 +66,7 @@ func TestDecisions(t *testing.T) {
 			b.feed(nodeB, Promote{ID: 3, Guest: "web", ConfirmPeerOff: true, AcceptOutdated: true})
 			b.run(second)
 		}},
-		"no-third-vote": {ModeNone, func(b *harness) {
+		"no-tiebreaker": {ModeNone, func(b *harness) {
 			b.addProtectedGuest()
 			b.feed(nodeB, Promote{ID: 2, Guest: "web", ConfirmPeerOff: true})
 			b.stop(nodeA)
@@ -77,7 +77,7 @@ func TestDecisions(t *testing.T) {
 			b.restart(nodeA)
 			b.run(second)
 		}},
-		"no-third-vote-cold-start": {ModeNone, func(b *harness) {
+		"no-tiebreaker-cold-start": {ModeNone, func(b *harness) {
 			b.addProtectedGuest()
 			b.stop(nodeA)
 			b.stop(nodeB)
@@ -117,7 +117,7 @@ func TestDecisions(t *testing.T) {
 			b.run(second)
 			b.feed(nodeB, SetCluster{ID: 4, Cluster: c})
 		}},
-		"handover": {ModeWitness, func(b *harness) {
+		"switchover": {ModeWitness, func(b *harness) {
 			b.addProtectedGuest()
 			b.feed(nodeA, Switchover{ID: 2, Guest: "web"})
 			b.run(second)

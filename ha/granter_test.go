@@ -56,16 +56,16 @@ func TestRenewalRule(t *testing.T) {
 		want            LeaseVerdict
 		wantRev         uint64 // revision stored afterwards
 	}{
-		"unknown guest is adopted":         {GuestRecord{}, stored, nodeA, Granted, 3},
-		"same version":                     {stored, stored, nodeA, Granted, 3},
-		"newer revision is stored":         {stored, with(func(r *GuestRecord) { r.Rev = 4; r.Outdated = true }), nodeA, Granted, 4},
-		"delayed revision is refused":      {stored, with(func(r *GuestRecord) { r.Rev = 2 }), nodeA, StaleRevision, 3},
-		"lower epoch is refused":           {stored, with(func(r *GuestRecord) { r.Epoch = 4; r.Rev = 9 }), nodeA, StaleEpoch, 3},
-		"higher epoch is adopted":          {stored, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
-		"same epoch of another is refused": {stored, with(func(r *GuestRecord) { r.Owner = nodeB; r.Rev = 9 }), nodeB, WrongOwner, 3},
-		"for somebody else":                {stored, stored, nodeB, WrongOwner, 3},
-		"promised away":                    {promised, with(func(r *GuestRecord) { r.Rev = 4 }), nodeA, EpochPromised, 3},
-		"promise ends with the epoch":      {promised, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
+		"unknown guest is adopted":        {GuestRecord{}, stored, nodeA, Granted, 3},
+		"same version":                    {stored, stored, nodeA, Granted, 3},
+		"newer revision is stored":        {stored, with(func(r *GuestRecord) { r.Rev = 4; r.Outdated = true }), nodeA, Granted, 4},
+		"delayed revision is refused":     {stored, with(func(r *GuestRecord) { r.Rev = 2 }), nodeA, StaleRevision, 3},
+		"lower epoch is refused":          {stored, with(func(r *GuestRecord) { r.Epoch = 4; r.Rev = 9 }), nodeA, StaleEpoch, 3},
+		"higher epoch is adopted":         {stored, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
+		"other owner in epoch is refused": {stored, with(func(r *GuestRecord) { r.Owner = nodeB; r.Rev = 9 }), nodeB, WrongOwner, 3},
+		"sender is not the owner":         {stored, stored, nodeB, WrongOwner, 3},
+		"next epoch is promised":          {promised, with(func(r *GuestRecord) { r.Rev = 4 }), nodeA, EpochPromised, 3},
+		"promise ends with the epoch":     {promised, with(func(r *GuestRecord) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := granterWith(c.stored)
@@ -78,7 +78,7 @@ func TestRenewalRule(t *testing.T) {
 				t.Errorf("revision %d is stored, want %d", g.rec.Rev, c.wantRev)
 			}
 			if renewed := g.lastGranted == v.now; renewed != grant.OK {
-				t.Errorf("acknowledged %v but the wait was restarted: %v", grant.OK, renewed)
+				t.Errorf("acknowledged %v but wait restarted is %v", grant.OK, renewed)
 			}
 			if !grant.OK && c.from == c.renewal.Owner && grant.Record != g.rec.shared() {
 				t.Errorf("a refusal shows %+v, want %+v", grant.Record, g.rec)
@@ -111,7 +111,7 @@ func TestClaimRule(t *testing.T) {
 		"owner without lease":    {func(r *GuestRecord) { r.Arbiter = "" }, nodeB, 6, window + 1, false, OwnerUnleased},
 		"owner's other witness":  {func(r *GuestRecord) { r.Arbiter = "w2" }, nodeB, 6, window + 1, false, OwnerUnleased},
 		"a former peer":          {nil, "node-c", 6, window + 1, false, NotStandby},
-		"its own":                {nil, nodeA, 6, window + 1, false, WrongOwner},
+		"claim by the owner":     {nil, nodeA, 6, window + 1, false, WrongOwner},
 		"an epoch skipped":       {nil, nodeB, 7, window + 1, false, WrongEpoch},
 		"removed, even by force": {func(r *GuestRecord) { r.Gone = true }, nodeB, 6, window + 1, true, Removed},
 	} {
@@ -153,7 +153,7 @@ func TestOldMessagesAreDropped(t *testing.T) {
 		}
 	}
 	if !v.acceptSeq(nodeB, 1, 1) {
-		t.Error("another sender's messages are counted together")
+		t.Error("different senders share one sequence counter")
 	}
 }
 

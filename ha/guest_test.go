@@ -22,10 +22,10 @@ func TestCopiesOfGuestsShareNothing(t *testing.T) {
 			for i := range v.guests {
 				g := &v.guests[i]
 				if g.rec.Guest != GuestID(want[i]) || g.hold.settledRev != uint64(want[i]) {
-					t.Errorf("%s: guest %d is %s with the part of %c", what, i, g.rec.Guest, rune(g.hold.settledRev))
+					t.Errorf("%s: guest %d is %s with the role state of %c", what, i, g.rec.Guest, rune(g.hold.settledRev))
 				}
 				if owners[g.nodeRoles] {
-					t.Errorf("%s: a part of two guests", what)
+					t.Errorf("%s: two guests share one role state", what)
 				}
 				owners[g.nodeRoles] = true
 			}
@@ -33,15 +33,15 @@ func TestCopiesOfGuestsShareNothing(t *testing.T) {
 	}
 	check("four", "abcd")
 	table.remove("b")
-	check("one less", "acd")
+	check("after a removal", "acd")
 	copied.remove("a") // the next copy reuses the spare capacity
 	copied.remove("d")
 	check("after removals in the copy", "acd")
 	table.add("b").hold.settledRev = 'b'
 	table.add("e").hold.settledRev = 'e'
-	check("more again", "abcde")
+	check("after additions", "abcde")
 	witness := voter{}
 	if witness.add("a"); witness.guests[0].nodeRoles != nil || cap(witness.guests) != 1 {
-		t.Error("a witness has more than it needs")
+		t.Error("a witness allocates node role state")
 	}
 }

@@ -30,7 +30,7 @@ func TestModes(t *testing.T) {
 		}},
 		"fence-device-fails": {ModeFence, func(b *harness) {
 			b.addProtectedGuest()
-			b.fenceDevice = func(NodeID) string { return "the management board does not answer" }
+			b.fenceDevice = func(NodeID) string { return "the BMC does not respond" }
 			b.stop(nodeA)
 			b.run(12 * second)
 			b.fenceDevice = func(NodeID) string { return "" }
@@ -38,7 +38,7 @@ func TestModes(t *testing.T) {
 		}},
 		"fence-device-fails-owner-back": {ModeFence, func(b *harness) { // the alarm clears when the peer returns
 			b.addProtectedGuest()
-			b.fenceDevice = func(NodeID) string { return "the management board does not answer" }
+			b.fenceDevice = func(NodeID) string { return "the BMC does not respond" }
 			b.partition(nodeA, nodeB)
 			b.run(9 * second)
 			b.reconnect(nodeA, nodeB)
@@ -101,7 +101,7 @@ func TestModes(t *testing.T) {
 			b.reconnect(nodeA, nodeB)
 			b.run(second)
 		}},
-		"bias-handover": {ModeBias, func(b *harness) {
+		"bias-switchover": {ModeBias, func(b *harness) {
 			b.addProtectedGuest()
 			b.feed(nodeA, Switchover{ID: 2, Guest: "web"})
 			b.run(second)

@@ -36,50 +36,50 @@ type mutation struct {
 // Expected violation texts, with alternatives separated by "|".
 const (
 	splitBrain = "runs on|after epoch|was node-" // the guest runs on two nodes, or under a stale epoch
-	lostWrites = "was acknowledged|was outdated|void checkpoint"
-	noRecovery = "after healing"
+	lostWrites = "was acknowledged|was outdated|invalidated checkpoint"
+	noRecovery = "after the last fault"
 	notDurable = "but stored|comes after an action"
 )
 
 var mutations = []mutation{
 	{name: "lease counted from receipt", rule: ha.MutantLeaseFromReceipt, want: splitBrain},
 	{name: "lease counted from receipt, mode bias", rule: ha.MutantLeaseFromReceipt, mode: ha.ModeBias, want: splitBrain},
-	{name: "window without the drift of clocks", window: "drift", want: splitBrain},
-	{name: "window without the time to stop", window: "stop", want: splitBrain},
-	{name: "window without the time between two looks", window: "tick", mode: ha.ModeWitness, want: splitBrain, seed: 627},
-	{name: "window without the time to stop, mode bias", window: "stop", mode: ha.ModeBias, want: splitBrain},
-	{name: "said before it is stored", rule: ha.MutantSendBeforePersist, want: notDurable},
+	{name: "window without the clock drift", window: "drift", want: splitBrain},
+	{name: "window without the stop time", window: "stop", want: splitBrain},
+	{name: "window without the tick interval", window: "tick", mode: ha.ModeWitness, want: splitBrain, seed: 627},
+	{name: "window without the stop time, mode bias", window: "stop", mode: ha.ModeBias, want: splitBrain},
+	{name: "message sent before its state is stored", rule: ha.MutantSendBeforePersist, want: notDurable},
 	{name: "no promise before the claim", rule: ha.MutantNoPromise, mode: ha.ModeWitness, races: true, want: splitBrain + "|" + lostWrites, seed: 509},
 	{name: "renewals acknowledged after the promise", rule: ha.MutantAckAfterPromise, want: splitBrain + "|" + lostWrites},
-	{name: "no restart wait at all", rule: ha.MutantNoRestartWait, races: true, want: splitBrain},
+	{name: "no restart wait at any voter", rule: ha.MutantNoRestartWait, races: true, want: splitBrain},
 	{name: "no restart wait at the witness", witness: ha.MutantNoRestartWait, races: true, want: splitBrain},
 	{name: "no restart wait at the nodes", node: ha.MutantNoRestartWait, want: splitBrain, seed: 3359},
-	{name: "acknowledgements not noted by the granter", rule: ha.MutantGrantNotRecorded, races: true, want: splitBrain},
+	{name: "acknowledgements not recorded by the granter", rule: ha.MutantGrantNotRecorded, races: true, want: splitBrain},
 	{name: "acknowledgement of another incarnation", rule: ha.MutantAckOfOtherBoot, mode: ha.ModeWitness, races: true, want: splitBrain, seed: 213},
 	{name: "revisions not compared", rule: ha.MutantOldRevision, mode: ha.ModeWitness, mix: delayFaults, want: lostWrites, seed: 3685},
 	{name: "replica not durably outdated", rule: ha.MutantDetachAtOnce, want: lostWrites},
 	{name: "replica not durably outdated, mode fence", rule: ha.MutantDetachAtOnce, mode: ha.ModeFence, want: lostWrites},
 	{name: "any revision counts as known", rule: ha.MutantKnownAnyRevision, want: lostWrites},
 	{name: "outdated ignored by claims", rule: ha.MutantOutdatedClaims, want: lostWrites},
-	{name: "the answer to a question is enough", rule: ha.MutantAskIsEnough, races: true, want: splitBrain + "|" + lostWrites, seed: 474},
+	{name: "a reply to Ask counts as a grant", rule: ha.MutantAskIsEnough, races: true, want: splitBrain + "|" + lostWrites, seed: 474},
 	{name: "a refusal is not final, and no quiet wait", rule: ha.MutantRefusalNotFinal | ha.MutantNoQuietWait, mode: ha.ModeWitness, want: splitBrain + "|" + lostWrites, seed: 1266},
 	{name: "a record of the same epoch is learned (< for <=)", rule: ha.MutantLearnSameEpoch, want: noRecovery + "|" + splitBrain + "|" + lostWrites},
-	{name: "bound by an announcement, not by the guard", rule: ha.MutantArmAtOnce, want: splitBrain},
+	{name: "guest recorded as bound before the guard is armed", rule: ha.MutantArmAtOnce, want: splitBrain},
 	{name: "witness removed in one step", rule: ha.MutantForeverAtOnce, want: splitBrain},
 	{name: "tombstone dropped before all voters know", rule: ha.MutantPurgeEarly, mode: ha.ModeWitness, mix: removalFaults, want: "it was removed|" + splitBrain},
-	{name: "handover without a new epoch", rule: ha.MutantSwitchoverKeepsEpoch, want: noRecovery + "|" + splitBrain},
+	{name: "switchover without a new epoch", rule: ha.MutantSwitchoverKeepsEpoch, want: noRecovery + "|" + splitBrain},
 	{name: "promotion without a new epoch", rule: ha.MutantPromoteKeepsEpoch, want: splitBrain},
-	{name: "an operator's order breaks leases", rule: ha.MutantForceBreaksLeases, mode: ha.ModeWitness, falseConfirm: true, want: splitBrain, seed: 1538},
+	{name: "a forced promotion ignores live leases", rule: ha.MutantForceBreaksLeases, mode: ha.ModeWitness, falseConfirm: true, want: splitBrain, seed: 1538},
 	{name: "no wait after a cold start", rule: ha.MutantNoColdStartWait, races: true, want: splitBrain},
-	{name: "owner goes on alone after a start, mode fence", rule: ha.MutantFencedColdStart, mode: ha.ModeFence, races: true, want: splitBrain},
-	{name: "a shot counts without confirmation", rule: ha.MutantUnconfirmedFence, mode: ha.ModeFence, want: splitBrain + "|" + lostWrites},
-	{name: "leases are shortened while longer ones live", rule: ha.MutantShortenAtOnce, varyLease: true, want: splitBrain},
-	{name: "an acknowledgement of the shorter record counts for longer", rule: ha.MutantAnyLength, varyLease: true, want: splitBrain},
-	{name: "an owner need not have been heard, mode fence", rule: ha.MutantUnseenOwner, mode: ha.ModeFence, want: splitBrain + "|" + lostWrites, seed: 1051},
-	{name: "a failed store is trusted", rule: ha.MutantTrustFailedWrite, want: noRecovery + "|" + notDurable},
+	{name: "owner runs alone after a cold start, mode fence", rule: ha.MutantFencedColdStart, mode: ha.ModeFence, races: true, want: splitBrain},
+	{name: "a fence operation counts without confirmation", rule: ha.MutantUnconfirmedFence, mode: ha.ModeFence, want: splitBrain + "|" + lostWrites},
+	{name: "lease length reduced before longer leases expire", rule: ha.MutantShortenAtOnce, varyLease: true, want: splitBrain},
+	{name: "acknowledgement from before a lease length change counts", rule: ha.MutantAnyLength, varyLease: true, want: splitBrain},
+	{name: "failover from an owner that was never seen, mode fence", rule: ha.MutantUnseenOwner, mode: ha.ModeFence, want: splitBrain + "|" + lostWrites, seed: 1051},
+	{name: "a failed store write is trusted", rule: ha.MutantTrustFailedWrite, want: noRecovery + "|" + notDurable},
 }
 
-var onlyMutant = flag.String("ha.mutant", "", "hunt only mutants whose name holds this")
+var onlyMutant = flag.String("ha.mutant", "", "test only the mutants whose name contains this string")
 
 // maxSchedules is the number of schedules within which a mutant must be caught.
 const maxSchedules = 4000
@@ -130,16 +130,16 @@ func (m *mutation) detect(t *testing.T) string {
 		}
 		text := strings.SplitN(err.Error(), "\n", 2)[0]
 		if !m.isExpected(text) {
-			t.Errorf("%s: %s: not what such a mutant does, want %q", m.name, text, m.want)
+			t.Errorf("%s: %s: unexpected violation for this mutant, want %q", m.name, text, m.want)
 			return ""
 		}
 		if _, err := sim.Run(m.options(seed, false)); err != nil {
-			t.Errorf("%s: its schedule fails without it, too: %v", m.name, err)
+			t.Errorf("%s: the schedule also fails without the mutation: %v", m.name, err)
 			return ""
 		}
 		return fmt.Sprintf("%-55s schedule %4d: %s", m.name, seed, text)
 	}
-	t.Errorf("%s: not noticed in %d schedules", m.name, maxSchedules)
+	t.Errorf("%s: not detected in %d schedules", m.name, maxSchedules)
 	return ""
 }
 

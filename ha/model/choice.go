@@ -43,12 +43,12 @@ const (
 )
 
 var kindNames = [...]string{
-	"a second passes", "write to %s that the peer cannot get", "links %s and %s again", "a held message arrives: %s",
-	"%s starts", "%s goes on", "room in the store of %s",
-	"the shot of %s takes the other node's power", "%s hears that the other node is off", "cut %s and %s", "cut %s off from everybody", "lose what %s sends to %s",
-	"hold what %s sends to %s", "a held message arrives, and will again: %s", "the agent of %s crashes", "the agent of %s is restarted",
-	"%s loses power", "the agent of %s is paused", "%s is suspended", "the store of %s is full", "clock rates %s",
-	"hand %s over", "mode %s", "leases of %s", "the shot of %s fails",
+	"one second passes", "unreplicated write to %s", "restore the link between %s and %s", "deliver delayed %s",
+	"%s starts", "%s resumes", "the store of %s has free space again",
+	"fence operation of %s powers off the peer", "%s receives the fence confirmation", "cut the link between %s and %s", "isolate %s", "drop messages from %s to %s",
+	"delay messages from %s to %s", "deliver a duplicate of delayed %s", "the agent of %s crashes", "the agent of %s is restarted",
+	"%s loses power", "the agent of %s is paused", "%s is suspended", "the store of %s is full", "set the clock rates to %s",
+	"switchover of %s", "set the mode to %s", "set the lease length to %s", "fence operation of %s fails",
 }
 
 // Transition is one transition from a state of the model. The meaning of its operands A and B depends

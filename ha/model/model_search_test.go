@@ -37,7 +37,7 @@ func TestUnsafe(t *testing.T) {
 			}
 			if r.States < 20_000 { // larger searches are too expensive to run twice
 				if safe := SearchForViolation(SearchBounds{Mode: u.mode, Depth: r.Depth, Faults: 2, Only: only}); safe.Violation != "" {
-					t.Errorf("the whole protocol fails too: %s", strings.Join(safe.Trace, "\n"))
+					t.Errorf("the unmodified protocol also fails: %s", strings.Join(safe.Trace, "\n"))
 				}
 			}
 			t.Logf("%d transitions, %d states: %s", len(r.Trace)-2, r.States, r.Violation)

@@ -11,8 +11,8 @@ import (
 )
 
 var (
-	depth  = flag.Int("ha.model.depth", 0, "transitions to search; 0: what a test run has time for")
-	faults = flag.Int("ha.model.faults", 2, "faults on one path, with -ha.model.depth")
+	depth  = flag.Int("ha.model.depth", 0, "search depth in transitions; 0 selects the default bounds")
+	faults = flag.Int("ha.model.faults", 2, "maximum number of faults on one path, with -ha.model.depth")
 )
 
 // deep is set by the build tag "long".
@@ -49,13 +49,13 @@ func TestSafe(t *testing.T) {
 			t.Parallel()
 			at := time.Now()
 			r := SearchForViolation(b)
-			t.Logf("%d states, %d transitions, depth %d, at most %d at once, %v",
+			t.Logf("%d states, %d transitions, depth %d, largest frontier %d, %v",
 				r.States, r.Transitions, r.Depth, r.MaxWidth, time.Since(at).Round(time.Millisecond))
 			if r.Violation != "" {
 				t.Errorf("%s", strings.Join(r.Trace, "\n"))
 			}
 			if r.States < 1000 {
-				t.Errorf("only %d states: the search proves too little", r.States)
+				t.Errorf("only %d states: the search covers too little", r.States)
 			}
 		})
 	}

@@ -124,7 +124,7 @@ func trace(b SearchBounds, path []pathNode) []string {
 		choices = append(choices, path[at].choice)
 	}
 	w := initialState(b)
-	text := []string{w.summary("everything is well")}
+	text := []string{w.summary("initial state")}
 	for i := len(choices) - 1; i >= 0; i-- {
 		what := w.describe(choices[i])
 		w.apply(choices[i])

@@ -87,7 +87,7 @@ func (w *world) feed(i int, ev ha.Event) {
 	for n := 0; len(w.queue) > 0; n++ {
 		d := w.queue[0]
 		if n > 200 {
-			w.violate("messages without end: %v", d)
+			w.violate("endless message exchange: %v", d)
 			w.queue = nil
 			return
 		}
@@ -248,7 +248,7 @@ func (w *world) renew(i int, a ha.Renew) {
 
 func (w *world) checkExecution(g int, epoch uint64, i int) {
 	if epoch < w.topEpoch[g] {
-		w.violate("%s runs %s at epoch %d after epoch %d was taken over", ids[i], guests[g], epoch, w.topEpoch[g])
+		w.violate("%s runs %s at stale epoch %d after epoch %d began", ids[i], guests[g], epoch, w.topEpoch[g])
 	}
 	w.check()
 }
@@ -257,7 +257,7 @@ func (w *world) takeOver(i int, a ha.TakeOver) {
 	h, g := &w.host[i], guestIndex(a.Guest)
 	r := &h.replica[g]
 	if a.Epoch > w.topEpoch[g] && r.outdated {
-		w.violate("%s takes %s over at epoch %d without acknowledged writes", ids[i], a.Guest, a.Epoch)
+		w.violate("%s becomes the owner of %s at epoch %d and loses acknowledged writes", ids[i], a.Guest, a.Epoch)
 	}
 	w.topEpoch[g] = max(w.topEpoch[g], a.Epoch)
 	r.complete = false

@@ -16,14 +16,14 @@ func (w *world) summary(what string) string {
 			state := "-"
 			switch {
 			case w.executes(i, g) && m.deadline == ha.Forever:
-				state = fmt.Sprintf("executes epoch %d without a lease", m.epoch)
+				state = fmt.Sprintf("runs at epoch %d without a lease", m.epoch)
 			case w.executes(i, g):
-				state = fmt.Sprintf("executes epoch %d, lease %.1f s", m.epoch, float64(m.deadline-w.host[i].now)/1e9)
+				state = fmt.Sprintf("runs at epoch %d, lease %.1f s", m.epoch, float64(m.deadline-w.host[i].now)/1e9)
 			case m.alive:
 				state = fmt.Sprintf("frozen at epoch %d", m.epoch)
 			}
 			parts = append(parts, fmt.Sprintf("%s %s: %s", ids[i], guests[g], state))
 		}
 	}
-	return fmt.Sprintf("%-46s | %s", what, strings.Join(parts, " | "))
+	return fmt.Sprintf("%-48s | %s", what, strings.Join(parts, " | "))
 }

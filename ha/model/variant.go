@@ -11,9 +11,9 @@ const (
 	LeaseFromReceipt UnsafeVariant = "lease-from-receipt"      // leases count from receipt, not from the send time
 	RelativeTimer    UnsafeVariant = "relative-timer"          // the guard's timer stops while the host is suspended
 	AgentEnforced    UnsafeVariant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
-	ForgetfulWitness UnsafeVariant = "witness-forgets"         // the witness loses its records when it restarts
-	GatewayArbiter   UnsafeVariant = "gateway-as-arbiter"      // the tiebreaker is a stateless ping target
-	NoArbiter        UnsafeVariant = "no-arbiter"              // an unreachable peer is assumed to be dead
+	ForgetfulWitness UnsafeVariant = "witness-loses-records"   // the witness loses its records when it restarts
+	GatewayArbiter   UnsafeVariant = "gateway-as-tiebreaker"   // the tiebreaker is a stateless ping target
+	NoArbiter        UnsafeVariant = "no-tiebreaker"           // an unreachable peer is assumed to be dead
 	UnconfirmedFence UnsafeVariant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
 	OldHeartbeat     UnsafeVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
 )

@@ -178,7 +178,7 @@ func (w *world) executes(i, g int) bool {
 func (w *world) check() {
 	for g := range w.guestCount {
 		if w.executes(0, g) && w.executes(1, g) {
-			w.violate("%s executes on node-a at epoch %d and on node-b at epoch %d",
+			w.violate("split brain: %s runs on node-a at epoch %d and on node-b at epoch %d",
 				guests[g], w.host[0].machine[g].epoch, w.host[1].machine[g].epoch)
 		}
 	}

@@ -98,13 +98,13 @@ func TestBalanceOverADay(t *testing.T) {
 		simulateDay(seed, &ours, func(p, _ BalanceInput, now time.Time) int {
 			a := p.ChooseMigration(now)
 			if a.Guest >= 0 && max(p.LoadToThresholdRatio(p.Hosts[0]), p.LoadToThresholdRatio(p.Hosts[1])) <= 1 {
-				t.Errorf("day %d: a move below the thresholds", seed)
+				t.Errorf("day %d: a migration below the thresholds", seed)
 			}
 			return a.Guest
 		})
 	}
 	for name, o := range map[string]outcome{"nothing": nothing, "by CPU": cpu, "by mean": byMean, "ours": ours} {
-		t.Logf("%-8s a day: %.1f moves, %.1f to and fro, %.1f forbidden, %.0f GiB, %.0f minutes above a threshold, processors %.0f points apart", name, o.moves/days, o.bounces/days, o.forbidden/days, o.gigabytes/days, o.above/days, o.imbalance/days)
+		t.Logf("%-8s per day: %.1f migrations, %.1f reversed, %.1f forbidden, %.0f GiB, %.0f minutes above a threshold, CPU imbalance %.0f points", name, o.moves/days, o.bounces/days, o.forbidden/days, o.gigabytes/days, o.above/days, o.imbalance/days)
 	}
 	if ours.bounces+ours.forbidden > 0 || cpu.bounces == 0 || cpu.forbidden == 0 || ours.moves > cpu.moves/3 || ours.moves > byMean.moves || ours.above > nothing.above/2 || ours.imbalance > nothing.imbalance {
 		t.Errorf("ours %+v, by CPU %+v, nothing %+v", ours, cpu, nothing)

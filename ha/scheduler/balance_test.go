@@ -18,16 +18,16 @@ func TestDecide(t *testing.T) {
 		"short of memory": {func(p *BalanceInput, web *BalanceGuest) {
 			p.Hosts[0].Used, web.Usage = CPUAndMemory{3, 62 * giga}, CPUAndMemory{0, 8 * giga}
 		}, true, "a is above", ""},
-		"at its threshold": {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[0].Used.CPU = 8 }, false, "both hosts are below", ""},
-		"both are busy":    {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[1].Used.CPU = 7 }, false, "none of its guests", "no better off"},
-		"no memory there":  {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[1].Used.Memory = 56 * giga }, false, "none of its guests", "short of memory"},
-		"large disks":      {func(_ *BalanceInput, web *BalanceGuest) { web.CopyBytes = 500 * giga }, false, "none of its guests", "cost more"},
-		"held":             {func(_ *BalanceInput, web *BalanceGuest) { web.PinReason = "it is pinned" }, false, "none of its guests", "pinned"},
-		"apart":            {func(_ *BalanceInput, web *BalanceGuest) { web.AntiAffinity = []string{"db"} }, false, "none of its guests", "apart from db"},
-		"the other's word": {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].AntiAffinity = []string{"web"} }, false, "none of its guests", "apart from db"},
-		"moved today":      {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-5 * time.Hour) }, false, "none of its guests", "last 6 hours"},
-		"moved yesterday":  {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-GuestCooldown) }, true, "a is above", ""},
-		"one at a time":    {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].LastMigrated = now.Add(-9 * time.Minute) }, false, "db was migrated a moment ago", ""},
+		"at its threshold":                 {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[0].Used.CPU = 8 }, false, "both hosts are below", ""},
+		"both are busy":                    {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[1].Used.CPU = 7 }, false, "none of its guests", "no better off"},
+		"target lacks RAM":                 {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[1].Used.Memory = 56 * giga }, false, "none of its guests", "short of memory"},
+		"large disks":                      {func(_ *BalanceInput, web *BalanceGuest) { web.CopyBytes = 500 * giga }, false, "none of its guests", "cost more"},
+		"pinned":                           {func(_ *BalanceInput, web *BalanceGuest) { web.PinReason = "it is pinned" }, false, "none of its guests", "pinned"},
+		"anti-affinity":                    {func(_ *BalanceInput, web *BalanceGuest) { web.AntiAffinity = []string{"db"} }, false, "none of its guests", "apart from db"},
+		"anti-affinity of the other guest": {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].AntiAffinity = []string{"web"} }, false, "none of its guests", "apart from db"},
+		"migrated today":                   {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-5 * time.Hour) }, false, "none of its guests", "last 6 hours"},
+		"migrated yesterday":               {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-GuestCooldown) }, true, "a is above", ""},
+		"one at a time":                    {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].LastMigrated = now.Add(-9 * time.Minute) }, false, "db was migrated a moment ago", ""},
 	} {
 		p := BalanceInput{
 			Hosts:      [2]HostLoad{{"a", CPUAndMemory{10, 64 * giga}, CPUAndMemory{9.5, 20 * giga}}, {"b", CPUAndMemory{10, 64 * giga}, CPUAndMemory{1, 20 * giga}}},

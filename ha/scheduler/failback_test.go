@@ -10,14 +10,14 @@ func TestFailbackNeverClearsState(t *testing.T) {
 	b.takeOver("web")
 	b.run(2 * second)
 	if state := b.planner.RecoveryStatus("web"); state.Phase != PhaseRunning || state.Text == "" {
-		t.Fatalf("away from home: %+v", state)
+		t.Fatalf("after the failover: %+v", state)
 	}
 	b.change("web", func(g *GuestReport) { g.Policy.Failback = FailbackNever })
 	if state := b.planner.RecoveryStatus("web"); state != (RecoveryStatus{Phase: PhaseRunning}) {
-		t.Errorf("its user lets it stay: %+v", state)
+		t.Errorf("after disabling failback: %+v", state)
 	}
 	b.change("web", func(g *GuestReport) { g.Policy.Failback = FailbackWhenSynced })
 	if state := b.planner.RecoveryStatus("web"); state.Text == "" {
-		t.Errorf("and has it move home again: %+v", state)
+		t.Errorf("after enabling failback again: %+v", state)
 	}
 }

@@ -34,7 +34,7 @@ func TestDecisions(t *testing.T) {
 			b.takeOver("web") // a switchover: the peer is up
 			b.run(2 * second)
 		},
-		"priority-of-the-waiting": func(b *harness) {
+		"priority-of-waiting-guests": func(b *harness) {
 			b.addPeerGuest("db", priority(-1))
 			b.addPeerGuest("web", func(p *RecoveryPolicy) { p.Priority, p.After = 100, []string{"db"} })
 			b.addPeerGuest("mid", priority(50))
@@ -42,21 +42,21 @@ func TestDecisions(t *testing.T) {
 			b.takeOver("mid", "web", "db")
 			b.run(5 * second)
 		},
-		"higher-never-comes": func(b *harness) {
+		"higher-priority-never-starts": func(b *harness) {
 			b.addPeerGuest("db", priority(10))
 			b.addPeerGuest("web", nil)
 			b.peerDies()
 			b.takeOver("web")
 			b.run(4 * second)
 		},
-		"wait-has-a-bound": func(b *harness) {
+		"dependency-timeout": func(b *harness) {
 			b.addPeerGuest("db", nil)
 			b.addPeerGuest("web", after("db"))
 			b.peerDies()
 			b.takeOver("web")
 			b.run(125 * second)
 		},
-		"halves-of-a-cycle": func(b *harness) {
+		"dependency-cycle": func(b *harness) {
 			b.addPeerGuest("egg", after("hen"))
 			b.addPeerGuest("hen", after("egg"))
 			b.peerDies()
@@ -66,7 +66,7 @@ func TestDecisions(t *testing.T) {
 		"fails-on-every-start": func(b *harness) {
 			b.addPeerGuest("db", nil)
 			b.addPeerGuest("web", after("db"))
-			b.fails["db"] = "QEMU says no"
+			b.fails["db"] = "QEMU failed to start"
 			b.peerDies()
 			b.takeOver("db", "web")
 			b.run(60 * second)
@@ -82,7 +82,7 @@ func TestDecisions(t *testing.T) {
 			b.takeOver("db")
 			b.run(4 * second)
 		},
-		"dies-right-after-the-resume": func(b *harness) {
+		"crash-after-resume": func(b *harness) {
 			b.addPeerGuest("db", nil)
 			b.peerDies()
 			b.takeOver("db")
@@ -92,7 +92,7 @@ func TestDecisions(t *testing.T) {
 			b.report("db")
 			b.feed(StartFailed{ID: "db", How: Resume, Reason: "it panicked after 1 s"})
 			b.run(15 * second)
-			b.logf("-- db crashes: its restart policy has the word")
+			b.logf("-- db crashes: its restart policy applies")
 			b.change("db", func(g *GuestReport) { g.Running = false })
 			b.feed(GuestExited{ID: "db"})
 			b.run(2 * second)
@@ -108,13 +108,13 @@ func TestDecisions(t *testing.T) {
 			b.feed(UserRequestedStart{ID: "app"})
 			b.run(3 * second)
 		},
-		"handed-over": func(b *harness) {
+		"switchover": func(b *harness) {
 			b.addPeerGuest("db", func(p *RecoveryPolicy) { p.Action = Restart })
 			b.addPeerGuest("app", func(p *RecoveryPolicy) { p.Action = Leave })
 			b.takeOver("db", "app")
 			b.run(2 * second)
 		},
-		"user-does-not-wait": func(b *harness) {
+		"manual-start-does-not-wait": func(b *harness) {
 			b.addPeerGuest("db", nil)
 			b.addPeerGuest("web", after("db"))
 			b.peerDies()
@@ -132,7 +132,7 @@ func TestDecisions(t *testing.T) {
 			for _, id := range []string{"bad", "db", "run", "web"} {
 				b.change(id, func(*GuestReport) {})
 			}
-			b.logf("-- web and bad: nothing runs here; run: adopted")
+			b.logf("-- web and bad: not running here; run: adopted")
 			b.change("web", func(g *GuestReport) { g.Looking = false })
 			b.change("bad", func(g *GuestReport) { g.Looking = false })
 			b.change("run", func(g *GuestReport) { g.Looking, g.Running = false, true })
@@ -159,15 +159,15 @@ func TestDecisions(t *testing.T) {
 				b.change(name, func(g *GuestReport) { g.Synced = true })
 			}
 			b.run(30 * second)
-			b.logf("-- an alarm comes and goes: the settling time begins anew")
-			b.feed(NodeAlarmReport{Alarm: "the witness is not heard"})
+			b.logf("-- an alarm is raised and cleared: the settling time restarts")
+			b.feed(NodeAlarmReport{Alarm: "the witness is unreachable"})
 			b.run(second)
 			b.feed(NodeAlarmReport{})
 			b.run(70 * second)
 		},
 		"failback-fails": func(b *harness) {
 			b.addPeerGuest("one", withFailback)
-			b.failbackErr = "its last checkpoint was refused"
+			b.failbackErr = "its final checkpoint was refused"
 			b.peerDies()
 			b.takeOver("one")
 			b.run(2 * second)
@@ -177,7 +177,7 @@ func TestDecisions(t *testing.T) {
 			b.failbackErr = ""
 			b.run(10 * time.Minute)
 		},
-		"home-that-fails-again": func(b *harness) {
+		"home-node-fails-again": func(b *harness) {
 			b.addPeerGuest("one", withFailback)
 			for range 3 {
 				b.peerDies()

@@ -80,7 +80,7 @@ func (b *harness) peerDies() { b.changePeer(func(p *PeerReport) { p.Up, p.Runnin
 // takeOver makes this node the owner of the guests, in order, as the lease core would.
 func (b *harness) takeOver(names ...string) {
 	for _, name := range names {
-		b.logf("-- %s is taken over", name)
+		b.logf("-- %s fails over", name)
 		b.change(name, func(g *GuestReport) { g.Mine, g.Epoch, g.Taking, g.Resumable = true, g.Epoch+1, true, true })
 	}
 }
@@ -99,14 +99,14 @@ func (b *harness) execute(action Action) {
 		b.starts = append(b.starts, a)
 		b.later(b.startTime, func() { b.finishStart(a) })
 	case PersistGiveUpReason:
-		b.logf("%s: remember %q", a.ID, a.GaveUp)
+		b.logf("%s: persist give-up reason %q", a.ID, a.GaveUp)
 		b.guests[a.ID].GaveUp = a.GaveUp
 	case Alarm:
 		b.logf("%s: alarm %s on=%v %s", a.ID, a.Kind, a.On, a.Text)
 	case DecisionNote:
 		b.logf("%s: %s: %s", a.ID, a.Word, a.Text)
 	case StartFailback:
-		b.logf("%s: go home to %s", a.ID, a.To)
+		b.logf("%s: fail back to %s", a.ID, a.To)
 		b.later(second, func() { b.finishFailback(a) })
 	}
 }

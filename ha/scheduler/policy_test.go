@@ -37,7 +37,7 @@ func TestBackOffIsCapped(t *testing.T) {
 	}
 	g.Policy.Backoff = 0
 	if got := p.backOffFor(g); got != 0 {
-		t.Errorf("no back-off asked for: %v", got)
+		t.Errorf("with back-off disabled: %v", got)
 	}
 }
 

@@ -120,9 +120,9 @@ func (w *world) check(action Action) string {
 		g := w.find(a.ID)
 		switch {
 		case w.failingBack != "":
-			return "another one is on its way"
+			return "another failback is in progress"
 		case !g.Mine || !g.Running || !g.Synced || g.Home != a.To || a.To != w.peer.Name || !w.peer.Up || w.peer.Maintenance || g.Policy.Failback != FailbackWhenSynced:
-			return "it is not fit to go"
+			return "the guest is not eligible for failback"
 		}
 		w.failingBack = a.ID
 	}
@@ -132,18 +132,18 @@ func (w *world) check(action Action) string {
 func (w *world) checkStart(a AttemptStart) string {
 	g := w.find(a.ID)
 	if old := w.pendingStarts[a.ID]; old != nil && old.Epoch == a.Epoch {
-		return "a second start"
+		return "a start is already pending in this epoch"
 	}
 	w.pendingStarts[a.ID] = &a
 	switch {
 	case !g.Mine || !g.Run || g.Running || g.Looking || a.Epoch != g.Epoch:
-		return "it is not to be started"
+		return "the guest must not be started"
 	case g.Taking && !w.switchedOver[a.ID] && g.Policy.Action == Leave && !w.ordered[a.ID] && w.resumed[a.ID] != g.Epoch:
-		return "it is to be left"
+		return "the guest's recovery action is leave"
 	case g.GaveUp != "" && !w.ordered[a.ID]:
-		return "it was given up"
+		return "the guest's start attempts are exhausted"
 	case a.How == Resume && (!g.Taking || !g.Resumable || w.resumed[a.ID] == g.Epoch || g.Policy.Action == Restart && !w.switchedOver[a.ID]):
-		return "there is nothing to resume"
+		return "there is no checkpoint to resume from"
 	}
 	if a.How == Resume {
 		w.resumed[a.ID] = g.Epoch
@@ -202,7 +202,7 @@ func (w *world) answer(g *GuestReport, succeed bool) {
 		g.Running = true
 		w.ordered[g.ID] = false
 	default:
-		w.feed(StartFailed{ID: g.ID, How: s.How, Reason: "no luck"})
+		w.feed(StartFailed{ID: g.ID, How: s.How, Reason: "simulated start failure"})
 	}
 	w.feed(*g)
 }
@@ -216,7 +216,7 @@ func (w *world) changeOwner(g *GuestReport, mine bool) {
 	w.feed(*g)
 	if w.failingBack == g.ID {
 		w.failingBack = ""
-		w.feed(FailbackDone{ID: g.ID, Err: []string{"", "it did not work"}[w.rand.IntN(2)]})
+		w.feed(FailbackDone{ID: g.ID, Err: []string{"", "simulated failback failure"}[w.rand.IntN(2)]})
 	}
 }
 

@@ -21,17 +21,17 @@ func TestBrokenWorlds(t *testing.T) {
 		mix    []FaultKind
 		want   []string
 	}{
-		"agent enforces the deadline":                         {broken: BrokenAssumptions{NoGuard: true}, races: true, want: []string{splitBrain}},
-		"witness forgets over a restart":                      {broken: BrokenAssumptions{ForgetfulVoter: true}, mode: ha.ModeWitness, races: true, want: []string{splitBrain, lostWrites, "stores epoch", "after epoch", "outdated"}},
-		"guard and agent stopped together":                    {broken: BrokenAssumptions{BothStopped: true}, mode: ha.ModeWitness, mix: []FaultKind{StopGuard, PauseAgent, CutLink}, want: []string{splitBrain}},
-		"guest before guard after a suspension":               {broken: BrokenAssumptions{LateGuard: true}, mode: ha.ModeWitness, mix: []FaultKind{Suspend, CrashAgent, CutLink}, want: []string{splitBrain}},
-		"voter's store loses writes":                          {broken: BrokenAssumptions{LossyStore: true}, mode: ha.ModeWitness, mix: []FaultKind{LossyStore, PowerOff, CutLink, Switchover}, want: []string{splitBrain, lostWrites, "after epoch", "now node-", "outdated", "checkpoint", "after healing"}},
-		"clock jumps forward":                                 {broken: BrokenAssumptions{JumpingClock: true}, mode: ha.ModeWitness, mix: []FaultKind{ClockJump, CutLink}, want: []string{splitBrain, "after epoch"}},
-		"output leaves before the standby has its checkpoint": {broken: BrokenAssumptions{EarlyOutput: true}, want: []string{"others have heard"}},
-		"checkpoint counts before it is complete":             {broken: BrokenAssumptions{TornCheckpoint: true}, want: []string{"not complete"}},
-		"disks are not rolled back":                           {broken: BrokenAssumptions{MixedCheckpoint: true}, want: []string{"the disks of write"}},
-		"number of a checkpoint is used again":                {broken: BrokenAssumptions{ReusedNumber: true}, want: []string{"again"}},
-		"boot before the replica is outdated":                 {broken: BrokenAssumptions{SilentBoot: true}, mix: []FaultKind{KillQEMU, PowerOff, CutLink, StopGuest}, want: []string{"void checkpoint", lostWrites}},
+		"agent enforces the deadline":                        {broken: BrokenAssumptions{NoGuard: true}, races: true, want: []string{splitBrain}},
+		"witness loses its records in a restart":             {broken: BrokenAssumptions{ForgetfulVoter: true}, mode: ha.ModeWitness, races: true, want: []string{splitBrain, lostWrites, "stores epoch", "after epoch", "outdated"}},
+		"guard and agent stopped together":                   {broken: BrokenAssumptions{BothStopped: true}, mode: ha.ModeWitness, mix: []FaultKind{StopGuard, PauseAgent, CutLink}, want: []string{splitBrain}},
+		"guest runs before its guard after a suspension":     {broken: BrokenAssumptions{LateGuard: true}, mode: ha.ModeWitness, mix: []FaultKind{Suspend, CrashAgent, CutLink}, want: []string{splitBrain}},
+		"voter's store loses writes":                         {broken: BrokenAssumptions{LossyStore: true}, mode: ha.ModeWitness, mix: []FaultKind{LossyStore, PowerOff, CutLink, Switchover}, want: []string{splitBrain, lostWrites, "after epoch", "now node-", "outdated", "checkpoint", "after the last fault"}},
+		"clock jumps forward":                                {broken: BrokenAssumptions{JumpingClock: true}, mode: ha.ModeWitness, mix: []FaultKind{ClockJump, CutLink}, want: []string{splitBrain, "after epoch"}},
+		"output released before its checkpoint is committed": {broken: BrokenAssumptions{EarlyOutput: true}, want: []string{"clients have seen"}},
+		"incomplete checkpoint is committed":                 {broken: BrokenAssumptions{TornCheckpoint: true}, want: []string{"not complete"}},
+		"disks are not rolled back":                          {broken: BrokenAssumptions{MixedCheckpoint: true}, want: []string{"the disks of write"}},
+		"checkpoint number is reused":                        {broken: BrokenAssumptions{ReusedNumber: true}, want: []string{"reuses sequence number"}},
+		"boot before the replica is outdated":                {broken: BrokenAssumptions{SilentBoot: true}, mix: []FaultKind{KillQEMU, PowerOff, CutLink, StopGuest}, want: []string{"invalidated checkpoint", lostWrites}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -41,12 +41,12 @@ func TestBrokenWorlds(t *testing.T) {
 					checkViolation(t, err.Error(), c.want)
 					opt.Broken = BrokenAssumptions{}
 					if _, err := Run(opt); err != nil && !c.broken.LossyStore && !c.broken.JumpingClock {
-						t.Errorf("the schedule fails in a sound world, too: %v", err)
+						t.Errorf("the schedule also fails with all assumptions intact: %v", err)
 					}
 					return
 				}
 			}
-			t.Fatal("not noticed in 2000 schedules")
+			t.Fatal("not detected in 2000 schedules")
 		})
 	}
 }
@@ -58,5 +58,5 @@ func checkViolation(t *testing.T, text string, want []string) {
 			return
 		}
 	}
-	t.Errorf("%s: not what a world broken like that does, want one of %q", text, want)
+	t.Errorf("%s: unexpected violation for this broken assumption, want one of %q", text, want)
 }

@@ -13,7 +13,7 @@ func (w *world) check() {
 }
 
 func (v *volume) reportSplitBrain(h, other *host) {
-	v.w.violate("%s runs on %s (epoch %d) and on %s (epoch %d)", v.id,
+	v.w.violate("split brain: %s runs on %s (epoch %d) and on %s (epoch %d)", v.id,
 		h.id, h.machine[v.index].epoch, other.id, other.machine[v.index].epoch)
 }
 
@@ -24,11 +24,11 @@ func (v *volume) checkExecution(h *host, epoch uint64) {
 		v.reportSplitBrain(h, other)
 	}
 	if owner, ok := v.owners[epoch]; ok && owner != h.id {
-		v.w.violate("epoch %d of %s was %s's and is now %s's", epoch, v.id, owner, h.id)
+		v.w.violate("the owner of epoch %d of %s was %s and is now %s", epoch, v.id, owner, h.id)
 	}
 	v.owners[epoch] = h.id
 	if epoch < v.topEpoch && !v.revived {
-		v.w.violate("%s runs %s at epoch %d after epoch %d was taken over", h.id, v.id, epoch, v.topEpoch)
+		v.w.violate("%s runs %s at stale epoch %d after epoch %d began", h.id, v.id, epoch, v.topEpoch)
 	}
 }
 
@@ -39,15 +39,15 @@ func (v *volume) checkTakeOver(h *host, epoch uint64) {
 	switch {
 	case v.manual:
 	case r.version != v.acked:
-		v.w.violate("%s took %s over at epoch %d with version %d, but %d was acknowledged", h.id, v.id, epoch, r.version, v.acked)
+		v.w.violate("%s became the owner of %s at epoch %d with version %d, but %d was acknowledged", h.id, v.id, epoch, r.version, v.acked)
 	case e.host != nil && e.host != h && e.epoch+1 == epoch && e.detached:
-		v.w.violate("%s took %s over at epoch %d with a replica that was outdated", h.id, v.id, epoch)
+		v.w.violate("%s became the owner of %s at epoch %d with a replica that was outdated", h.id, v.id, epoch)
 	}
 }
 
 func (v *volume) checkRestart(h *host, epoch uint64) {
 	if r := v.replica[h.index]; !v.manual && !r.complete {
-		v.w.violate("%s starts %s at epoch %d from images that are not whole", h.id, v.id, epoch)
+		v.w.violate("%s starts %s at epoch %d from inconsistent disk images", h.id, v.id, epoch)
 	}
 }
 
@@ -65,9 +65,9 @@ func (v *volume) checkResume(h *host, epoch uint64, c checkpoint) {
 	case v.engine.epoch+1 == epoch && v.engine.host != h && (c.epoch != v.engine.epoch || c.number < v.engine.lastAcked):
 		v.w.violate("%s resumes %s from checkpoint %+v, but number %d was acknowledged", h.id, v.id, c, v.engine.lastAcked)
 	case c.ram < v.released:
-		v.w.violate("%s resumes %s as it was at write %d, and others have heard of %d", h.id, v.id, c.ram, v.released)
+		v.w.violate("%s resumes %s at write %d, but clients have seen the output of write %d", h.id, v.id, c.ram, v.released)
 	case c.boot != v.currentBoot:
-		v.w.violate("%s resumes %s from a void checkpoint: the guest was booted since (%d, now %d)", h.id, v.id, c.boot, v.currentBoot)
+		v.w.violate("%s resumes %s from an invalidated checkpoint: it is from boot %d, and the current boot is %d", h.id, v.id, c.boot, v.currentBoot)
 	}
 }
 

@@ -96,7 +96,7 @@ func (v *volume) capture(h *host) (checkpoint, bool) {
 	*n++
 	c := checkpoint{epoch: m.epoch, number: *n, ram: m.ram, disk: v.replica[h.index].version, boot: m.boot}
 	if c.epoch < v.numbered.epoch || (c.epoch == v.numbered.epoch && c.number <= v.numbered.number) {
-		v.w.violate("%s uses the number %d of epoch %d again", v.id, c.number, c.epoch)
+		v.w.violate("%s reuses sequence number %d of epoch %d", v.id, c.number, c.epoch)
 	}
 	v.numbered = c
 	return c, true

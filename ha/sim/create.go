@@ -57,7 +57,7 @@ func (w *world) onCreateReply(h *host, n int, r ha.Reply) {
 		a.done = true
 		a.v.wantRunning, a.v.exists, a.v.lastUp, a.v.level = true, true, w.now, a.v.protectedLevel
 	case r.Code != ha.CodeStorage:
-		w.violate("%s does not create %s, which is new: %s", h.id, a.id, r.Text)
+		w.violate("%s refuses to create the new guest %s: %s", h.id, a.id, r.Text)
 	}
 }
 
@@ -71,7 +71,7 @@ func (w *world) abandonCreate(n int) {
 	w.retryUntil(func() bool {
 		for _, h := range w.hosts[:nodes] {
 			if r, ok := h.records[id]; ok && r.Owner == h.id && !r.Gone && h.running() && !h.busy {
-				w.logf("the user removes %s, of which nobody said that it is there, from %s", id, h.id)
+				w.logf("the user removes %s, whose creation was not confirmed, from %s", id, h.id)
 				h.deliver(ha.RemoveGuest{Guest: id})
 			}
 		}
@@ -84,7 +84,7 @@ func (w *world) findOrphan() string {
 	for _, id := range w.orphans {
 		for _, h := range w.hosts[:nodes] {
 			if r, ok := h.records[id]; ok && !r.Gone {
-				return fmt.Sprintf("%s still has %s, whose creation nobody confirmed: %+v", h.id, id, r)
+				return fmt.Sprintf("%s still has %s, whose creation was never confirmed: %+v", h.id, id, r)
 			}
 		}
 	}

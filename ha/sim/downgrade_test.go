@@ -24,7 +24,7 @@ func runSeeds(t *testing.T, races bool, seeds ...uint64) {
 			t.Error(err)
 		}
 		if stats.Upgrades == 0 {
-			t.Errorf("seed %d: nobody was upgraded", seed)
+			t.Errorf("seed %d: no host was upgraded", seed)
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (h *host) act(a ha.Action) {
 		}
 	case ha.TakeOver:
 		if w.removed[a.Guest] {
-			w.violate("%s takes over %s, of which every voter knows that it was removed", h.id, a.Guest)
+			w.violate("%s becomes the owner of %s, although every voter knows that it was removed", h.id, a.Guest)
 		}
 		if v := w.volume(a.Guest); v != nil {
 			h.takeOver(v, a)

@@ -66,7 +66,7 @@ func (f Fault) String() string {
 func (w *world) inject(f Fault) {
 	w.logf("fault %v", f)
 	if !w.applyFault(f) {
-		w.logf("nothing to do")
+		w.logf("the fault does not apply")
 		return
 	}
 	w.stats.Faults++

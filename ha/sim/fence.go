@@ -31,12 +31,12 @@ func (h *host) fence(a ha.Fence) {
 		w.after(w.between(50*time.Millisecond, 2*time.Second), func() {
 			failed := target.fenceFaults > 0 || !h.power
 			if !failed || w.chance(0.3) && h.power {
-				w.logf("%s is switched off by the device", target.id)
+				w.logf("%s is powered off by the fencing device", target.id)
 				target.powerOff()
 				w.after(w.between(200*time.Millisecond, 8*time.Second), func() { target.powerOn(); target.startAgent() })
 			}
 			if failed {
-				answer(false, "the device does not confirm")
+				answer(false, "no confirmation from the fencing device")
 				return
 			}
 			answer(true, "")

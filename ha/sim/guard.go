@@ -55,7 +55,7 @@ func (h *host) killUnguarded() {
 		m := &h.machine[i]
 		if m.alive && m.stopped > 0 && m.deadline != ha.Forever && h.local() > m.deadline {
 			h.w.stats.AgentKills++
-			h.w.logf("%s agent kills %s, whose guard does not answer", h.id, h.w.guests[i].id)
+			h.w.logf("%s agent kills %s, whose guard does not respond", h.id, h.w.guests[i].id)
 			h.machine[i] = machine{}
 		}
 	}

@@ -49,7 +49,7 @@ func (h *host) running() bool { return h.power && h.agent && h.paused <= 0 && h.
 
 func (h *host) name() ha.NodeID {
 	if h == nil {
-		return "nobody"
+		return "no host"
 	}
 	return h.id
 }
@@ -112,7 +112,7 @@ func (h *host) newStepper() error {
 
 func (h *host) stopAgent() {
 	if h.agent {
-		h.w.logf("%s agent ends", h.id)
+		h.w.logf("%s agent exits", h.id)
 	}
 	h.agent, h.core, h.inbox = false, nil, nil
 	h.agentGen++

@@ -146,7 +146,7 @@ func (w *world) onReply(h *host, r ha.Reply) {
 		w.onCreateReply(h, i-idCreate, r)
 	case i >= idUnsafe && i < idUnsafe+len(w.guests):
 		if r.Code == ha.OK {
-			w.violate("%s promotes %s without the word that the peer is off", h.id, w.guests[i-idUnsafe].id)
+			w.violate("%s promotes %s without confirmation that the peer is off", h.id, w.guests[i-idUnsafe].id)
 		}
 	case i >= idPromotion && i < idPromotion+len(w.guests):
 		v := w.guests[i-idPromotion]
@@ -237,7 +237,7 @@ func (w *world) switchOver(v *volume) bool {
 	}
 	v.engine.lastAcked = c.number
 	w.stats.Handovers++
-	w.logf("handover of %s from %s", v.id, h.id)
+	w.logf("switchover of %s from %s", v.id, h.id)
 	h.killGuest(v)
 	h.deliver(ha.Switchover{ID: idSwitchover, Guest: v.id})
 	return true

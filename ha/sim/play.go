@@ -204,7 +204,7 @@ func (w *world) awaitRecovery() {
 			return
 		}
 		if healing >= maxRecovery {
-			w.violate("%v after healing %s", healing, problem)
+			w.violate("no recovery %v after the last fault: %s", healing, problem)
 			return
 		}
 		w.until(w.now + int64(500*time.Millisecond))
@@ -215,7 +215,7 @@ func (w *world) awaitRecovery() {
 func (w *world) healthProblem() string {
 	for _, v := range w.guests {
 		if !v.exists {
-			return fmt.Sprintf("%s was not made\n%s", v.id, w.dump())
+			return fmt.Sprintf("%s was not created\n%s", v.id, w.dump())
 		}
 		n := 0
 		for _, h := range w.hosts[:nodes] {
@@ -235,11 +235,11 @@ func (w *world) healthProblem() string {
 	}
 	a, b := w.hosts[0], w.hosts[1]
 	if a.cluster != b.cluster {
-		return fmt.Sprintf("the nodes differ about the cluster: %+v, %+v", a.cluster, b.cluster)
+		return fmt.Sprintf("the nodes disagree on the cluster configuration: %+v, %+v", a.cluster, b.cluster)
 	}
 	for _, h := range w.hosts[:nodes] {
 		if h.core == nil {
-			return fmt.Sprintf("the agent of %s does not run", h.id)
+			return fmt.Sprintf("the agent of %s is not running", h.id)
 		}
 		for _, a := range h.core.(*ha.LeaseCore).Status().Alarms {
 			// Ignore removed guests: one removed while its owner was isolated may have failed over.

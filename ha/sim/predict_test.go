@@ -75,7 +75,7 @@ func TestPredictionsComeTrue(t *testing.T) {
 				for _, o := range predictions {
 					g := slices.IndexFunc(st.w.guests, func(v *volume) bool { return v.id == o.Guest })
 					if runs := st.executes(h, st.w.guests[g]); runs != (o.Outcome == ha.KeepsRunning || o.Outcome == ha.FailsOver) {
-						t.Errorf("%s, without %s: %s has said %+v; it runs there: %v", filepath.Base(dir), lost.id, h.id, o, runs)
+						t.Errorf("%s, without %s: %s predicted %+v; the guest runs there: %v", filepath.Base(dir), lost.id, h.id, o, runs)
 					}
 					seen[o.Outcome]++
 				}
@@ -83,6 +83,6 @@ func TestPredictionsComeTrue(t *testing.T) {
 		}
 	}
 	if t.Logf("compared: %v", seen); len(seen) != 4 {
-		t.Error("not every fate was foretold")
+		t.Error("the scenarios did not cover every predicted outcome")
 	}
 }

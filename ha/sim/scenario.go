@@ -65,7 +65,7 @@ func LoadScenario(dir string) (*Scenario, error) {
 		*to = string(data)
 	}
 	if strings.TrimSpace(s.Readme) == "" {
-		return nil, fmt.Errorf("scenario %s: its README is empty: say what happens and what must come of it", s.Name)
+		return nil, fmt.Errorf("scenario %s: its README is empty: describe the situation and the required outcome", s.Name)
 	}
 	if err := s.parse(script); err != nil {
 		return nil, fmt.Errorf("scenario %s: %w", s.Name, err)

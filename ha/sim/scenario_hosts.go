@@ -10,10 +10,10 @@ import (
 const uptime = 10 * time.Second
 
 var hostVerbs = []verb{
-	{pattern: "HOST power off", help: "the host loses power with all that runs on it", do: func(st *stage, a args) {
+	{pattern: "HOST power off", help: "the host loses power, and all its processes end", do: func(st *stage, a args) {
 		st.powerOff(st.host(a.hosts[0]))
 	}},
-	{pattern: "HOST power on", help: "the host boots; its clock begins anew and its agent starts", do: func(st *stage, a args) {
+	{pattern: "HOST power on", help: "the host boots; its clock restarts and its agent starts", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		if !h.power {
 			h.offset = int64(uptime) - st.w.now - st.w.now/1_000_000*h.ppm
@@ -21,29 +21,29 @@ var hostVerbs = []verb{
 		}
 		h.startAgent()
 	}},
-	{pattern: "HOST agent stop", help: "the agent ends; guests and guards stay", do: func(st *stage, a args) {
+	{pattern: "HOST agent stop", help: "the agent exits; guests and guards keep running", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).stopAgent()
 	}},
-	{pattern: "HOST agent start", help: "the agent starts and adopts what runs", do: func(st *stage, a args) {
+	{pattern: "HOST agent start", help: "the agent starts and adopts the running guests", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).startAgent()
 	}},
-	{pattern: "HOST agent restart TIME", help: "the agent is away for so long, as in an upgrade", do: func(st *stage, a args) {
+	{pattern: "HOST agent restart TIME", help: "the agent is down for that long, as in an upgrade", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		h.stopAgent()
 		st.after(a.times[0], func() {
-			st.logf(string(h.id), "the agent is back")
+			st.logf(string(h.id), "the agent has restarted")
 			h.startAgent()
 		})
 	}},
-	{pattern: "HOST agent pause", help: "the agent gets no processor time (SIGSTOP)", do: func(st *stage, a args) {
+	{pattern: "HOST agent pause", help: "the agent gets no CPU time (SIGSTOP)", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).paused++
 	}},
-	{pattern: "HOST agent continue", help: "the agent goes on with what has queued up", do: func(st *stage, a args) {
+	{pattern: "HOST agent continue", help: "the agent continues and processes its queued events", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		h.paused = 0
 		h.drain()
 	}},
-	{pattern: "NODE suspend", help: "the host sleeps: agent, guards and guests stand still, the clock goes on", do: func(st *stage, a args) {
+	{pattern: "NODE suspend", help: "the host is suspended: agent, guards and guests stop, and the clock advances", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		h.suspended = 1
 	}},
@@ -53,7 +53,7 @@ var hostVerbs = []verb{
 			h.wake()
 		}
 	}},
-	{pattern: "HOST store full", help: "nothing can be stored durably any more", do: func(st *stage, a args) {
+	{pattern: "HOST store full", help: "every durable write fails", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).full = 1
 	}},
 	{pattern: "HOST store slow", help: "storing a record takes three seconds", do: func(st *stage, a args) {
@@ -63,13 +63,13 @@ var hostVerbs = []verb{
 		h := st.host(a.hosts[0])
 		h.full, h.slow = 0, 0
 	}},
-	{pattern: "HOST clock back TIME", help: "the host's monotonic clock, which never should, goes back", do: func(st *stage, a args) {
+	{pattern: "HOST clock back TIME", help: "the host's monotonic clock goes backwards, which should never happen", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).offset -= int64(a.times[0])
 	}},
-	{pattern: "device of NODE fails", help: "the device that switches the node off does not answer", do: func(st *stage, a args) {
-		st.fenceErrs[a.hosts[0]] = "the device does not answer"
+	{pattern: "device of NODE fails", help: "the node's fencing device stops responding", do: func(st *stage, a args) {
+		st.fenceErrs[a.hosts[0]] = "the fencing device does not respond"
 	}},
-	{pattern: "device of NODE works", help: "the device answers again", do: func(st *stage, a args) {
+	{pattern: "device of NODE works", help: "the fencing device responds again", do: func(st *stage, a args) {
 		delete(st.fenceErrs, a.hosts[0])
 	}},
 }
@@ -80,12 +80,12 @@ const fenceTime = time.Second
 // fence simulates the fencing device. It powers the host off regardless of what happens to the
 // requesting node.
 func (st *stage) fence(h *host, a ha.Fence) {
-	st.logf(string(h.id), "has %s switched off", a.Node)
+	st.logf(string(h.id), "starts a fence operation against %s", a.Node)
 	agentGen := h.agentGen
 	st.after(fenceTime, func() {
 		fault := st.fenceErrs[a.Node]
 		if target := st.host(a.Node); fault == "" && target.power {
-			st.logf("device", "%s is switched off", a.Node)
+			st.logf("device", "%s is powered off", a.Node)
 			st.powerOff(target)
 		}
 		if h.agentGen == agentGen {
@@ -100,16 +100,16 @@ func (st *stage) powerOff(h *host) {
 }
 
 var linkVerbs = []verb{
-	{pattern: "link HOST HOST cut", help: "nothing passes either way", do: func(st *stage, a args) { st.link(a, 1, 1) }},
-	{pattern: "link HOST HOST restore", help: "the link works again, both ways", do: func(st *stage, a args) { st.link(a, 0, 0) }},
-	{pattern: "link HOST to HOST cut", help: "nothing passes from the first to the second", do: func(st *stage, a args) { st.link(a, 1, -1) }},
-	{pattern: "link HOST to HOST restore", help: "the link works again from the first to the second", do: func(st *stage, a args) { st.link(a, 0, -1) }},
-	{pattern: "link HOST HOST slow TIME", help: "every message takes so long", do: func(st *stage, a args) { st.lag(a, a.times[0]) }},
+	{pattern: "link HOST HOST cut", help: "the link drops all messages in both directions", do: func(st *stage, a args) { st.link(a, 1, 1) }},
+	{pattern: "link HOST HOST restore", help: "the link works again in both directions", do: func(st *stage, a args) { st.link(a, 0, 0) }},
+	{pattern: "link HOST to HOST cut", help: "the link drops all messages from the first host to the second", do: func(st *stage, a args) { st.link(a, 1, -1) }},
+	{pattern: "link HOST to HOST restore", help: "the link works again from the first host to the second", do: func(st *stage, a args) { st.link(a, 0, -1) }},
+	{pattern: "link HOST HOST slow TIME", help: "every message takes that long", do: func(st *stage, a args) { st.lag(a, a.times[0]) }},
 	{pattern: "link HOST HOST fast", help: "messages take 2 ms again", do: func(st *stage, a args) { st.lag(a, 0) }},
-	{pattern: "link HOST HOST flap TIME for TIME", help: "the link is cut and restored in turn, each for the first time", do: func(st *stage, a args) {
+	{pattern: "link HOST HOST flap TIME for TIME", help: "the link alternates between down and up; the times are one phase and the total", do: func(st *stage, a args) {
 		st.flap(a, true, st.w.now+int64(a.times[1]))
 	}},
-	{pattern: "switch off", help: "all hosts lose sight of each other", do: func(st *stage, _ args) { st.setSwitch(true) }},
+	{pattern: "switch off", help: "all hosts lose contact with each other", do: func(st *stage, _ args) { st.setSwitch(true) }},
 	{pattern: "switch on", help: "the switch works again", do: func(st *stage, _ args) { st.setSwitch(false) }},
 }
 

@@ -58,11 +58,11 @@ func (st *stage) onAction(h *host, a ha.Action) {
 	case ha.Yield:
 		st.logf(who, "%s: yields to %s at epoch %d", a.Guest, a.Owner, a.Epoch)
 	case ha.ReplicaDetached:
-		st.logf(who, "%s: the replica is durably outdated, writes go on without it", a.Guest)
+		st.logf(who, "%s: the replica is durably outdated, writes continue unreplicated", a.Guest)
 	case ha.ReplicaAttached:
-		st.logf(who, "%s: the replica is complete", a.Guest)
+		st.logf(who, "%s: the replica is in sync", a.Guest)
 	case ha.GuestRemoved:
-		st.logf(who, "%s: forgotten, its owner removed it", a.Guest)
+		st.logf(who, "%s: record deleted, the owner removed the guest", a.Guest)
 	case ha.PersistCluster:
 		st.logf(who, "cluster: %s", clusterText(a.Cluster))
 	case ha.Reply:
@@ -76,7 +76,7 @@ func alarmText(a ha.Alarm) string {
 		name += " " + string(a.Guest)
 	}
 	if !a.On {
-		return "alarm over: " + name
+		return "alarm cleared: " + name
 	}
 	return "ALARM " + name + ": " + a.Text
 }
@@ -88,10 +88,10 @@ func (st *stage) logTakeOver(h *host, a ha.TakeOver) {
 		return
 	}
 	how := map[bool]string{true: "to run", false: "to stay stopped"}[a.Run]
-	st.logGuest(h, v, "takes over at epoch %d, %s", a.Epoch, how)
+	st.logGuest(h, v, "becomes the owner at epoch %d, %s", a.Epoch, how)
 	if have := v.replica[h.index].version; a.Epoch > v.topEpoch && have < v.acked {
 		st.observed[v.index].lostWrites += v.acked - have
-		st.logGuest(h, v, "acknowledged writes are given up")
+		st.logGuest(h, v, "acknowledged writes are lost")
 	}
 }
 
@@ -167,19 +167,19 @@ func (st *stage) logTransition(h *host, v *volume, was, now state) {
 	m := h.machine[v.index]
 	switch {
 	case now == frozen && h.suspended > 0:
-		st.logGuest(h, v, "stands still with its host")
+		st.logGuest(h, v, "is suspended with its host")
 	case now == frozen:
-		st.logGuest(h, v, "the guard freezes it, the lease of epoch %d ended", m.epoch)
+		st.logGuest(h, v, "the guard freezes it, the lease of epoch %d expired", m.epoch)
 	case was == frozen && now == runs:
 		st.logGuest(h, v, "the guard thaws it, epoch %d", m.epoch)
 	case now == runs:
 		st.logGuest(h, v, "runs, epoch %d", m.epoch)
 	case st.switchingOver[v]:
-		st.logGuest(h, v, "is stopped for its last checkpoint")
+		st.logGuest(h, v, "is paused for its final checkpoint")
 	case !h.power:
-		st.logGuest(h, v, "is gone with its host")
+		st.logGuest(h, v, "is lost with its host")
 	default:
-		st.logGuest(h, v, "ended here")
+		st.logGuest(h, v, "is terminated on this node")
 	}
 }
 
@@ -200,7 +200,7 @@ func (st *stage) summary() {
 	for _, v := range st.w.guests {
 		r, known := st.newest(v.id)
 		if !known {
-			st.logf("end", "%s: nobody has it", v.id)
+			st.logf("end", "%s: exists on no node", v.id)
 			continue
 		}
 		on := "nowhere"
@@ -212,7 +212,7 @@ func (st *stage) summary() {
 			replica = "outdated"
 		}
 		s := &st.observed[v.index]
-		st.logf("end", "%s: runs %s, epoch %d of %s, replica %s, longest away %s, writes given up: %d",
+		st.logf("end", "%s: runs %s, epoch %d of %s, replica %s, longest downtime %s, writes lost: %d",
 			v.id, on, r.Epoch, r.Owner, replica, st.downtime(v), s.lostWrites)
 	}
 }

@@ -53,7 +53,7 @@ func (s *Scenario) parse(script string) error {
 		fail := func(err error) error { return fmt.Errorf("script:%d: %q: %w", i+1, strings.TrimSpace(text), err) }
 		m, rest, timed, err := parseMoment(words)
 		if err == nil && timed && m.from == fromBeginning && m.at < last {
-			err = fmt.Errorf("it is at %v, after a line that is at %v", m.at, last)
+			err = fmt.Errorf("the time %v is before the previous line's %v", m.at, last)
 		}
 		switch {
 		case err != nil:
@@ -64,7 +64,7 @@ func (s *Scenario) parse(script string) error {
 			}
 			continue
 		case !timed && words[0] != "expect":
-			return fail(fmt.Errorf("it needs a time, as in \"10s\" or \"+2s\""))
+			return fail(fmt.Errorf("the event needs a time, as in \"10s\" or \"+2s\""))
 		}
 		e := event{line: i + 1, moment: m, text: strings.Join(rest, " ")}
 		if e.verb, e.args, err = match(known, rest, s.config.guests); err != nil {
@@ -78,9 +78,9 @@ func (s *Scenario) parse(script string) error {
 	}
 	switch {
 	case len(s.config.guests) == 0:
-		return fmt.Errorf("script: no guest: say \"guest g0 on node-a\" before the first event")
+		return fmt.Errorf("script: no guest: add \"guest g0 on node-a\" before the first event")
 	case len(s.events) == 0 || s.events[len(s.events)-1].verb.check == nil:
-		return fmt.Errorf("script: it must end with what is expected")
+		return fmt.Errorf("script: the script must end with an expectation")
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func match(known []verb, words []string, guests []guestLine) (*verb, args, error
 			best, nearest = matched, fmt.Sprintf(": %v (%s)", err, known[i].pattern)
 		}
 	}
-	return nil, args{}, fmt.Errorf("there is no such verb%s", nearest)
+	return nil, args{}, fmt.Errorf("unknown verb%s", nearest)
 }
 
 // match parses a script line as this statement. matched is the number of words that fit the
@@ -124,14 +124,14 @@ func (v *verb) match(words []string, guests []guestLine) (a args, matched int, e
 		matched++
 	}
 	if len(rest) > 0 {
-		return a, matched, fmt.Errorf("%q is too much", rest[0])
+		return a, matched, fmt.Errorf("unexpected argument %q", rest[0])
 	}
 	return a, matched, nil
 }
 
 // parseArg parses one word of a line against one word of a pattern.
 func (a *args) parseArg(want, word string, guests []guestLine) (err error) {
-	bad := fmt.Errorf("%q is no %s", word, strings.ToLower(want))
+	bad := fmt.Errorf("%q is not a valid %s", word, strings.ToLower(want))
 	id := ha.NodeID(word)
 	switch want {
 	case "NODE", "HOST", "WITNESS":
@@ -184,7 +184,7 @@ func (s *Scenario) setting(words []string) error {
 	case words[0] == "guest" && len(words) >= 4 && words[2] == "on":
 		return s.guest(words)
 	}
-	return fmt.Errorf("no such setting; there are mode, guest, clock, resync")
+	return fmt.Errorf("unknown setting; the settings are mode, guest, clock and resync")
 }
 
 // mode parses "none", "witness", "bias NODE" or "fence DELAY".
@@ -197,7 +197,7 @@ func (s *Scenario) mode(words []string) (err error) {
 	case len(words) == 2 && s.config.mode == ha.ModeFence:
 		s.config.fenceDelay, err = time.ParseDuration(words[1])
 	default:
-		err = fmt.Errorf("a mode is none, witness, \"bias NODE\" or \"fence TIME\", the delay of the node that does not go first")
+		err = fmt.Errorf("a mode is none, witness, \"bias NODE\" or \"fence TIME\", the delay of the node that fences second")
 	}
 	return err
 }
@@ -207,7 +207,7 @@ func (s *Scenario) guest(words []string) error {
 		Action: scheduler.Resume, Attempts: 3, Backoff: 5 * time.Second, Failback: scheduler.FailbackNever,
 	}}
 	if !slices.Contains(nodeNames, g.on) {
-		return fmt.Errorf("%q is no node", g.on)
+		return fmt.Errorf("%q is not a valid node", g.on)
 	}
 	for rest := words[4:]; len(rest) > 0; {
 		switch {
@@ -218,7 +218,7 @@ func (s *Scenario) guest(words []string) error {
 			g.later, rest = true, rest[1:]
 			continue
 		case len(rest) == 1:
-			return fmt.Errorf("a guest is not %q", rest[0])
+			return fmt.Errorf("unknown guest flag or missing value: %q", rest[0])
 		}
 		if err := g.setOption(rest[0], rest[1]); err != nil {
 			return err
@@ -247,7 +247,7 @@ func (g *guestLine) setOption(option, value string) (err error) {
 		p.Failback = scheduler.FailbackWhenSynced
 		p.Settle, err = time.ParseDuration(value)
 	default:
-		err = fmt.Errorf("a guest has no %q", option)
+		err = fmt.Errorf("unknown guest option %q", option)
 	}
 	return err
 }
@@ -256,5 +256,5 @@ func oneOf(word string, words ...string) error {
 	if slices.Contains(words, word) {
 		return nil
 	}
-	return fmt.Errorf("%q is none of %v", word, words)
+	return fmt.Errorf("%q is not one of %v", word, words)
 }

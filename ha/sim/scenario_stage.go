@@ -99,7 +99,7 @@ func (st *stage) checkSetup() error {
 			continue
 		}
 		if !st.executes(st.host(g.on), v) || g.level != ha.LevelNone && !v.engine.attached {
-			return fmt.Errorf("%s does not run in sync on %s before the story begins", g.id, g.on)
+			return fmt.Errorf("%s is not running and in sync on %s at the start of the scenario", g.id, g.on)
 		}
 	}
 	return nil
@@ -214,7 +214,7 @@ func (st *stage) step(v *volume) {
 	switch {
 	case r.resyncDoneAt == 0:
 		r.resyncDoneAt = st.w.now + int64(st.resync)
-		st.logGuest(h, v, "the replica on %s is being completed", peer.id)
+		st.logGuest(h, v, "the resync to %s starts", peer.id)
 	case st.w.now >= r.resyncDoneAt && (e.detached || !e.detachRequested):
 		r.resyncDoneAt, r.peerAgentGen, r.lastAccepted = 0, peer.agentGen, st.w.now
 		v.resync()
@@ -226,7 +226,7 @@ func (st *stage) abortResync(v *volume) {
 	if r := &st.engines[v.index]; r.resyncDoneAt != 0 {
 		r.resyncDoneAt = 0
 		if h := v.engine.host; h != nil {
-			st.logGuest(h, v, "the completion of the replica was interrupted")
+			st.logGuest(h, v, "the resync was interrupted")
 		}
 	}
 }

@@ -40,7 +40,7 @@ func (st *stage) switchOver(text string, v *volume, streamed bool, preparation t
 		}
 		last, ok := v.capture(h)
 		if !ok {
-			done(ha.Reply{Code: ha.CodeStorage, Text: "the last checkpoint could not be numbered"})
+			done(ha.Reply{Code: ha.CodeStorage, Text: "the final checkpoint's number could not be stored"})
 			return
 		}
 		before := h.machine[v.index]
@@ -55,15 +55,15 @@ func (st *stage) switchoverBlocker(h *host, v *volume, agentGen uint64) string {
 	peer := st.other(h)
 	switch {
 	case h.agentGen != agentGen || !h.running():
-		return fmt.Sprintf("the agent of %s ended", h.id)
+		return fmt.Sprintf("the agent of %s exited", h.id)
 	case v.activeHost() != h || !st.executes(h, v):
-		return "it does not run"
+		return "the guest is not running"
 	case h.records[v.id].Level == ha.LevelNone:
-		return "it is not protected: the peer has nothing of it"
+		return "the guest is unprotected: the peer has no replica"
 	case !v.engine.attached:
-		return "its replica is not complete"
+		return "the replica is not in sync"
 	case !st.w.linked(h, peer):
-		return fmt.Sprintf("%s does not answer", peer.id)
+		return fmt.Sprintf("%s does not respond", peer.id)
 	}
 	return ""
 }
@@ -88,11 +88,11 @@ func (st *stage) finishSwitchover(h *host, v *volume, g pendingSwitchover, done 
 	problem := ""
 	switch {
 	case h.agentGen != g.agentGen:
-		problem = fmt.Sprintf("the agent of %s ended", h.id)
+		problem = fmt.Sprintf("the agent of %s exited", h.id)
 	case !st.w.linked(h, st.other(h)):
-		problem = fmt.Sprintf("%s does not answer", st.other(h).id)
+		problem = fmt.Sprintf("%s does not respond", st.other(h).id)
 	case !v.commit(st.other(h), g.last):
-		problem = fmt.Sprintf("%s has not committed the last checkpoint", st.other(h).id)
+		problem = fmt.Sprintf("%s has not committed the final checkpoint", st.other(h).id)
 	}
 	if problem != "" {
 		resume()
@@ -115,7 +115,7 @@ func (st *stage) evacuate(h *host, rest []*volume, moved, stay []string) {
 		rest = rest[1:]
 	}
 	if !h.running() {
-		st.logReply(fmt.Sprintf("maintenance on %s", h.id), ha.Reply{Code: ha.CodeUnreachable, Text: "its agent does not answer any more"})
+		st.logReply(fmt.Sprintf("maintenance on %s", h.id), ha.Reply{Code: ha.CodeUnreachable, Text: "its agent no longer responds"})
 		return
 	}
 	if len(rest) == 0 {
@@ -123,7 +123,7 @@ func (st *stage) evacuate(h *host, rest []*volume, moved, stay []string) {
 		return
 	}
 	v := rest[0]
-	st.switchOver("hand over "+string(v.id), v, false, 0, func(r ha.Reply) {
+	st.switchOver("switchover "+string(v.id), v, false, 0, func(r ha.Reply) {
 		if r.Code == ha.OK {
 			moved = append(moved, string(v.id))
 		} else {
@@ -134,12 +134,12 @@ func (st *stage) evacuate(h *host, rest []*volume, moved, stay []string) {
 }
 
 func evacuationReport(moved, stay []string) string {
-	text := "moved " + strings.Join(moved, ", ")
+	text := "switched over " + strings.Join(moved, ", ")
 	if len(moved) == 0 {
-		text = "nothing moved"
+		text = "no guest switched over"
 	}
 	if len(stay) > 0 {
-		text += "; stays: " + strings.Join(stay, ", ")
+		text += "; remaining: " + strings.Join(stay, ", ")
 	}
 	return text
 }

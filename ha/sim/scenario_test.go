@@ -53,10 +53,10 @@ func TestScenario(t *testing.T) {
 				return
 			}
 			if log != s.Log {
-				t.Errorf("the decisions differ from %s/log at line %d; read them, then write them anew with -update", dir, firstDifferingLine(log, s.Log))
+				t.Errorf("the decisions differ from %s/log at line %d; review them, then regenerate the log with -update", dir, firstDifferingLine(log, s.Log))
 			}
 			if again, _ := s.Play(); again != log {
-				t.Errorf("two plays of one script differ at line %d", firstDifferingLine(log, again))
+				t.Errorf("two runs of one script differ at line %d", firstDifferingLine(log, again))
 			}
 		})
 	}
@@ -86,7 +86,7 @@ func TestScenarioFolders(t *testing.T) {
 			continue
 		}
 		if !name.MatchString(e.Name()) {
-			t.Errorf("testdata/%s: a folder's name is of small letters, digits and hyphens", e.Name())
+			t.Errorf("testdata/%s: a directory name may contain only lower-case letters, digits and hyphens", e.Name())
 		}
 		s, err := LoadScenario(filepath.Join("testdata", e.Name()))
 		if err != nil {
@@ -94,7 +94,7 @@ func TestScenarioFolders(t *testing.T) {
 			continue
 		}
 		if s.Log == "" {
-			t.Errorf("testdata/%s has no log: play it with -update and read what it says", e.Name())
+			t.Errorf("testdata/%s has no log: run it with -update and review the log", e.Name())
 		}
 		all++
 		if s.InvolvesBothNodes() {
@@ -127,26 +127,26 @@ func TestScenarioVerbsAreDescribed(t *testing.T) {
 // TestScenarioErrors checks that a malformed script is refused, with its line number.
 func TestScenarioErrors(t *testing.T) {
 	for name, test := range map[string]struct{ script, want string }{
-		"unknown verb":   {"guest g0 on node-a\n\n1s node-a explode\n", `script:3: "1s node-a explode": there is no such verb`},
-		"unknown host":   {"guest g0 on node-a\n1s node-c power off\n", "script:2:"},
-		"unknown guest":  {"guest g0 on node-a\n1s user stop g1\n", `"g1" is no guest`},
-		"unknown alarm":  {"guest g0 on node-a\n1s expect no noise\n", "script:2:"},
-		"too much":       {"guest g0 on node-a\n1s node-a power off now\n", `"now" is too much`},
-		"missing":        {"guest g0 on node-a\n1s link node-a\n", "HOST is missing"},
-		"backwards":      {"guest g0 on node-a\n2s switch off\n1s switch on\nexpect no alarm", "script:3:"},
-		"no time":        {"guest g0 on node-a\n2s switch off\nswitch on\n", "it needs a time"},
-		"no guest":       {"2s expect no alarm\n", "no guest"},
-		"no expectation": {"guest g0 on node-a\n2s switch off\n", "must end with what is expected"},
-		"bad setting":    {"gust g0 on node-a\n", "script:1:"},
-		"bad policy":     {"guest g0 on node-a action wait\n", `"wait" is none of`},
-		"bad mode":       {"mode fence\n", "script:1:"},
-		"bad level":      {"guest g0 on node-a\n1s user level g0 high\n", `"high" is no level`},
-		"nothing at all": {"", "no guest"},
+		"unknown verb":        {"guest g0 on node-a\n\n1s node-a explode\n", `script:3: "1s node-a explode": unknown verb`},
+		"unknown host":        {"guest g0 on node-a\n1s node-c power off\n", "script:2:"},
+		"unknown guest":       {"guest g0 on node-a\n1s user stop g1\n", `"g1" is not a valid guest`},
+		"unknown alarm":       {"guest g0 on node-a\n1s expect no noise\n", "script:2:"},
+		"extra argument":      {"guest g0 on node-a\n1s node-a power off now\n", `unexpected argument "now"`},
+		"missing argument":    {"guest g0 on node-a\n1s link node-a\n", "HOST is missing"},
+		"time goes backwards": {"guest g0 on node-a\n2s switch off\n1s switch on\nexpect no alarm", "script:3:"},
+		"no time":             {"guest g0 on node-a\n2s switch off\nswitch on\n", "the event needs a time"},
+		"no guest":            {"2s expect no alarm\n", "no guest"},
+		"no expectation":      {"guest g0 on node-a\n2s switch off\n", "must end with an expectation"},
+		"bad setting":         {"gust g0 on node-a\n", "script:1:"},
+		"bad policy":          {"guest g0 on node-a action wait\n", `"wait" is not one of`},
+		"bad mode":            {"mode fence\n", "script:1:"},
+		"bad level":           {"guest g0 on node-a\n1s user level g0 high\n", `"high" is not a valid level`},
+		"empty script":        {"", "no guest"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := (&Scenario{}).parse(test.script)
 			if err == nil || !strings.Contains(err.Error(), test.want) {
-				t.Errorf("got %v, want %q in it", err, test.want)
+				t.Errorf("got %v, want an error that contains %q", err, test.want)
 			}
 		})
 	}
@@ -164,8 +164,8 @@ func TestScenarioExpectationsFail(t *testing.T) {
 		{healthy + "node-a power off\n6s ", "expect g0 runs somewhere"},
 		{healthy, "expect owner of g0 is node-b"}, {healthy, "expect epoch of g0 is 2"}, {healthy, "expect g0 outdated"},
 		{healthy, "expect g0 removed"}, {healthy, "expect g0 lost writes"}, {healthy, "expect alarm peer-lost on node-a"},
-		{faulty, "expect g0 in sync"}, {faulty, "expect g0 lost nothing"}, {faulty, "expect g0 never away"},
-		{faulty, "expect g0 away at most 1s"}, {faulty, "expect no alarm"}, {faulty, "expect no alarm on node-b"},
+		{faulty, "expect g0 in sync"}, {faulty, "expect g0 lost nothing"}, {faulty, "expect g0 never down"},
+		{faulty, "expect g0 down at most 1s"}, {faulty, "expect no alarm"}, {faulty, "expect no alarm on node-b"},
 	} {
 		s := &Scenario{}
 		if err := s.parse(test.before + test.line); err != nil {
@@ -178,7 +178,7 @@ func TestScenarioExpectationsFail(t *testing.T) {
 	}
 	for _, v := range expectations {
 		if !slices.Contains(tested, v.pattern) {
-			t.Errorf("nothing shows that %q can fail", v.pattern)
+			t.Errorf("no test case shows that %q can fail", v.pattern)
 		}
 	}
 }

@@ -47,7 +47,7 @@ func parseMoment(words []string) (m moment, rest []string, timed bool, err error
 		return moment{}, words, false, nil
 	}
 	if len(words) == 1 {
-		err = fmt.Errorf("what happens at %s?", word)
+		err = fmt.Errorf("no event follows the time %s", word)
 	}
 	return m, words[1:], true, err
 }
@@ -70,14 +70,14 @@ func (st *stage) runUntil(m moment) error {
 		st.until(now + m.at)
 	case fromBeginning:
 		if m.at < now {
-			return fmt.Errorf("it is %v already", now)
+			return fmt.Errorf("the time is already %v", now)
 		}
 		st.until(m.at)
 	case fromVerdict:
 		count := st.verdictCounts[m.verdict]
 		for end := now + verdictTimeout; st.verdictCounts[m.verdict] == count; {
 			if st.w.fail != nil || len(st.w.queue) == 0 || time.Duration(st.w.now-st.begin) > end {
-				return fmt.Errorf("nobody said %q", m.verdict)
+				return fmt.Errorf("no node reported the verdict %q", m.verdict)
 			}
 			st.w.until(st.w.queue[0].At)
 			st.observe()

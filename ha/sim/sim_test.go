@@ -13,8 +13,8 @@ import (
 )
 
 var (
-	schedules = flag.Int("ha.schedules", 0, "number of fault schedules to play; 0: 2000, with the tag long 10000, under the race detector 50")
-	seed      = flag.Uint64("ha.seed", 1, "first seed; with -ha.schedules=1 that one is replayed with its log")
+	schedules = flag.Int("ha.schedules", 0, "number of fault schedules to run; 0 means 2000, or 10000 with the tag long, or 50 under the race detector")
+	seed      = flag.Uint64("ha.seed", 1, "first seed; with -ha.schedules=1 that seed is replayed with its log")
 )
 
 // defaultSchedules is the number of random fault schedules to run. The build tag "long" raises it.
@@ -66,7 +66,7 @@ func TestSeedsThatFailedOnce(t *testing.T) {
 // checkCoverage requires that the schedules exercised every critical part of the protocol.
 func checkCoverage(t *testing.T, s Stats) {
 	if n := s.Kinds[SetLease]; n < 10 {
-		t.Errorf("the lease's length changed only %d times", n)
+		t.Errorf("the lease length changed only %d times", n)
 	}
 	for _, m := range faultWeights {
 		if n := s.Kinds[m.kind]; n < 10 && m.kind != LossyStore && m.kind != ClockJump {
@@ -74,14 +74,14 @@ func checkCoverage(t *testing.T, s Stats) {
 		}
 	}
 	for name, n := range map[string]int{
-		"takeovers": s.TakeOvers, "promotions": s.Promotions, "handovers": s.Handovers, "yields": s.Yields,
-		"detached": s.Detached, "attached": s.Attached, "claims": s.Claims, "refusals": s.Refusals,
-		"store failures": s.PersistFailures, "frozen and thawed": s.Freezes, "changes of the mode": s.Rebinds, "upgrades": s.Upgrades,
-		"resumed": s.Resumes, "restarted": s.Restarts, "checkpoints": s.Checkpoints, "boots": s.Starts,
-		"kills for a stopped guard": s.AgentKills, "suspensions": s.Suspensions, "shots": s.Shots,
+		"failovers": s.TakeOvers, "promotions": s.Promotions, "switchovers": s.Handovers, "yields": s.Yields,
+		"outdated replicas": s.Detached, "resyncs": s.Attached, "claims": s.Claims, "refusals": s.Refusals,
+		"store failures": s.PersistFailures, "thaws": s.Freezes, "mode changes": s.Rebinds, "upgrades": s.Upgrades,
+		"resumes": s.Resumes, "restarts": s.Restarts, "checkpoints": s.Checkpoints, "boots": s.Starts,
+		"kills for a stopped guard": s.AgentKills, "suspensions": s.Suspensions, "fence operations": s.Shots,
 	} {
 		if n < 10 {
-			t.Errorf("only %d %s: the schedules prove too little", n, name)
+			t.Errorf("only %d %s: the schedules cover too little", n, name)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func TestFailoverTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		if stats.LongestOutage > limit {
-			t.Errorf("seed %d: the guest was away for %v, want at most %v", s, stats.LongestOutage, limit)
+			t.Errorf("seed %d: the guest was down for %v, want at most %v", s, stats.LongestOutage, limit)
 		}
 	}
 }

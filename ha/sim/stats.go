@@ -51,13 +51,13 @@ func (s *Stats) Add(other Stats) {
 
 // Summary returns a summary of a few lines.
 func (s Stats) Summary(violations int) string {
-	text := fmt.Sprintf("%d schedules, %d faults (at least %d each), %d steps of the cores, %d violations\n",
+	text := fmt.Sprintf("%d schedules, %d faults (at least %d each), %d state machine steps, %d violations\n",
 		s.Runs, s.Faults, s.FewestFaults, s.Steps, violations)
-	text += fmt.Sprintf("  %d takeovers (%d resumed, %d restarted), %d handovers, %d orders to promote, %d yields, %d claims, %d refused, %d shots\n",
+	text += fmt.Sprintf("  %d failovers (%d resumed, %d restarted), %d switchovers, %d promotions, %d yields, %d claims, %d refused, %d fence operations\n",
 		s.TakeOvers, s.Resumes, s.Restarts, s.Handovers, s.Promotions, s.Yields, s.Claims, s.Refusals, s.Shots)
-	text += fmt.Sprintf("  %d replicas outdated, %d complete again, %d checkpoints, %d boots, %d thaws, %d changes of the mode, %d failed stores, %d creations in doubt\n",
+	text += fmt.Sprintf("  %d replicas outdated, %d resynced, %d checkpoints, %d boots, %d thaws, %d mode changes, %d store failures, %d unconfirmed creations\n",
 		s.Detached, s.Attached, s.Checkpoints, s.Starts, s.Freezes, s.Rebinds, s.PersistFailures, s.Orphans)
-	text += fmt.Sprintf("  %d guards stopped, %d guests killed by the agent for it; all was well at most %v after the faults\n",
+	text += fmt.Sprintf("  %d guards stopped, %d guests killed by the agent as a result; recovery took at most %v after the last fault\n",
 		s.GuardStops, s.AgentKills, s.LongestHealing)
 	kinds := slices.Sorted(maps.Keys(s.Kinds))
 	text += "  faults:"

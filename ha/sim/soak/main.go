@@ -28,10 +28,10 @@ const blockSize = 1000
 
 func main() {
 	from := flag.Uint64("from", 1, "the first seed")
-	count := flag.Uint64("count", 1_000_000, "how many schedules")
-	workers := flag.Int("workers", runtime.GOMAXPROCS(0), "how many at a time")
-	path := flag.String("state", "", "file that keeps the sums; empty: none")
-	resume := flag.Bool("resume", false, "go on where the state file ends")
+	count := flag.Uint64("count", 1_000_000, "number of schedules")
+	workers := flag.Int("workers", runtime.GOMAXPROCS(0), "number of schedules to run in parallel")
+	path := flag.String("state", "", "file that stores the progress and totals; empty for none")
+	resume := flag.Bool("resume", false, "resume from the state file")
 	flag.Parse()
 	debug.SetGCPercent(400) // each run allocates little and briefly, so collect garbage less often
 	if err := soak(*from, *count, *workers, *path, *resume); err != nil {
@@ -57,7 +57,7 @@ func soak(from, count uint64, workers int, path string, resume bool) error {
 			for _, f := range failures {
 				fmt.Printf("VIOLATION %v\n  replay: go test ./ha/sim -run TestSchedules -ha.schedules=1 -ha.seed=%d\n", f.Err, f.Seed)
 			}
-			return fmt.Errorf("%d violations in seeds %d..%d, after %d schedules without", len(failures), s.Next, s.Next+n-1, s.Next-s.From)
+			return fmt.Errorf("%d violations in seeds %d..%d, after %d schedules without a violation", len(failures), s.Next, s.Next+n-1, s.Next-s.From)
 		}
 		s.Stats.Add(stats)
 		s.Next += n
@@ -72,7 +72,7 @@ func soak(from, count uint64, workers int, path string, resume bool) error {
 		select {
 		case <-stop:
 			s.print()
-			return errors.New("interrupted; go on with -resume")
+			return errors.New("interrupted; continue with -resume")
 		default:
 		}
 	}
@@ -94,7 +94,7 @@ func (s *state) load(path string) error {
 		err = json.Unmarshal(data, s)
 	}
 	if err != nil {
-		return fmt.Errorf("go on from the state file: %w; remove it to begin anew", err)
+		return fmt.Errorf("resume from the state file: %w; remove it to start over", err)
 	}
 	return nil
 }
@@ -105,16 +105,16 @@ func (s *state) save(path string) error {
 	}
 	data, err := json.MarshalIndent(s, "", "\t")
 	if err != nil {
-		return fmt.Errorf("keep the sums: %w", err)
+		return fmt.Errorf("save the state file: %w", err)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return fmt.Errorf("keep the sums: %w", err)
+		return fmt.Errorf("save the state file: %w", err)
 	}
 	if err := os.WriteFile(path+".new", data, 0o644); err != nil {
-		return fmt.Errorf("keep the sums: %w", err)
+		return fmt.Errorf("save the state file: %w", err)
 	}
 	if err := os.Rename(path+".new", path); err != nil {
-		return fmt.Errorf("keep the sums: %w", err)
+		return fmt.Errorf("save the state file: %w", err)
 	}
 	return nil
 }
