@@ -2,13 +2,13 @@ package ha
 
 import "fmt"
 
-// CoreSetup is the initial state of a LeaseCore. Boot is the incarnation number, which counts the
+// LeaseCoreSetup is the initial state of a LeaseCore. Boot is the incarnation number, which counts the
 // starts of the agent: it must be higher than at every earlier start, and stored before it is used.
 // Start is the local time at startup. Cluster and Records are the persisted state.
-type CoreSetup struct {
+type LeaseCoreSetup struct {
 	Self    NodeID
 	Boot    uint64
-	Timing  Timing
+	Timing  LeaseTiming
 	Start   Time
 	Cluster ClusterConfig
 	Records []GuestRecord
@@ -46,7 +46,7 @@ type LeaseCore struct {
 }
 
 // NewLeaseCore returns a node's state machine, which holds no leases yet.
-func NewLeaseCore(setup CoreSetup) (*LeaseCore, error) {
+func NewLeaseCore(setup LeaseCoreSetup) (*LeaseCore, error) {
 	if setup.Self == "" || setup.Boot == 0 {
 		return nil, fmt.Errorf("ha core: a node name and an incarnation number are required")
 	}

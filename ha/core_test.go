@@ -310,7 +310,7 @@ func TestRequests(t *testing.T) {
 
 // A standalone node keeps running its guests when a peer joins.
 func TestJoin(t *testing.T) {
-	c, err := NewLeaseCore(CoreSetup{Self: nodeA, Boot: 1, Timing: DefaultTiming()})
+	c, err := NewLeaseCore(LeaseCoreSetup{Self: nodeA, Boot: 1, Timing: DefaultLeaseTiming()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -386,17 +386,17 @@ func TestUnprotectedGuestNeedsNoLease(t *testing.T) {
 }
 
 func TestBadSetups(t *testing.T) {
-	for name, s := range map[string]CoreSetup{
-		"no name":        {Boot: 1, Timing: DefaultTiming()},
-		"no incarnation": {Self: nodeA, Timing: DefaultTiming()},
+	for name, s := range map[string]LeaseCoreSetup{
+		"no name":        {Boot: 1, Timing: DefaultLeaseTiming()},
+		"no incarnation": {Self: nodeA, Timing: DefaultLeaseTiming()},
 		"no timing":      {Self: nodeA, Boot: 1},
-		"foreign":        {Self: nodeA, Boot: 1, Timing: DefaultTiming(), Cluster: ClusterConfig{Nodes: [2]NodeID{"x", "y"}}},
+		"foreign":        {Self: nodeA, Boot: 1, Timing: DefaultLeaseTiming(), Cluster: ClusterConfig{Nodes: [2]NodeID{"x", "y"}}},
 	} {
 		if _, err := NewLeaseCore(s); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}
-	if _, err := NewWitness(WitnessSetup{Self: witness1, Timing: DefaultTiming()}); err == nil {
+	if _, err := NewWitness(WitnessSetup{Self: witness1, Timing: DefaultLeaseTiming()}); err == nil {
 		t.Error("a witness without an incarnation is accepted")
 	}
 }

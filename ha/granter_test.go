@@ -16,7 +16,7 @@ func TestWindow(t *testing.T) {
 		{2000 * ms, 300 * ms, 100 * ms, 0, 2400 * ms},
 		{1000 * ms, 0, 100 * ms, 100_000, 1323 * ms},
 	} {
-		got := Timing{Lease: c.lease, Stop: c.stop, Tick: c.tick, DriftPPM: c.ppm}.LeaseExpiryWait()
+		got := LeaseTiming{Lease: c.lease, Stop: c.stop, Tick: c.tick, DriftPPM: c.ppm}.LeaseExpiryWait()
 		if got != c.want {
 			t.Errorf("window of %v+%v at %d ppm: %v, want %v", c.lease, c.stop, c.ppm, got, c.want)
 		}
@@ -25,16 +25,16 @@ func TestWindow(t *testing.T) {
 			t.Errorf("window %v is below the exact %v", got, time.Duration(exact))
 		}
 	}
-	if err := DefaultTiming().validate(); err != nil {
+	if err := DefaultLeaseTiming().validate(); err != nil {
 		t.Error(err)
 	}
-	if err := (Timing{Lease: time.Second}).validate(); err == nil {
+	if err := (LeaseTiming{Lease: time.Second}).validate(); err == nil {
 		t.Error("a timing without a heartbeat is accepted")
 	}
 }
 
 func granterWith(r GuestRecord) *voter {
-	v := newVoter(witness1, 1, DefaultTiming(), 0, nil)
+	v := newVoter(witness1, 1, DefaultLeaseTiming(), 0, nil)
 	v.now = Time(10 * time.Second)
 	if r.Guest != "" {
 		v.add(r.Guest).rec = r
@@ -91,7 +91,7 @@ func TestRenewalRule(t *testing.T) {
 }
 
 func TestClaimRule(t *testing.T) {
-	window := Time(DefaultTiming().LeaseExpiryWait())
+	window := Time(DefaultLeaseTiming().LeaseExpiryWait())
 	stored := GuestRecord{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}
 	for name, c := range map[string]struct {
 		change  func(*GuestRecord)
@@ -131,7 +131,7 @@ func TestClaimRule(t *testing.T) {
 }
 
 func TestRestartedGranterWaits(t *testing.T) {
-	v := newVoter(witness1, 2, DefaultTiming(), Time(50*time.Second), []GuestRecord{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}})
+	v := newVoter(witness1, 2, DefaultLeaseTiming(), Time(50*time.Second), []GuestRecord{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}})
 	v.now = Time(50*time.Second) + v.window
 	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false); got != JustStarted {
 		t.Errorf("at the end of the window: %q, want %q", got, JustStarted)
@@ -160,7 +160,7 @@ func TestOldMessagesAreDropped(t *testing.T) {
 // Once the witness has refused a Claim, it refuses every copy of that Claim, whatever changes
 // afterwards.
 func TestRefusalIsFinal(t *testing.T) {
-	w, err := NewWitness(WitnessSetup{Self: witness1, Boot: 4, Timing: DefaultTiming(), Records: []GuestRecord{
+	w, err := NewWitness(WitnessSetup{Self: witness1, Boot: 4, Timing: DefaultLeaseTiming(), Records: []GuestRecord{
 		{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume},
 	}})
 	if err != nil {

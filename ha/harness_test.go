@@ -73,9 +73,9 @@ func (b *harness) start(id NodeID) {
 	}
 	var err error
 	if id == witness1 {
-		b.witness, err = NewWitness(WitnessSetup{Self: id, Boot: b.boot[id], Timing: DefaultTiming(), Start: b.now, Records: records})
+		b.witness, err = NewWitness(WitnessSetup{Self: id, Boot: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Records: records})
 	} else {
-		b.core[id], err = NewLeaseCore(CoreSetup{Self: id, Boot: b.boot[id], Timing: DefaultTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
+		b.core[id], err = NewLeaseCore(LeaseCoreSetup{Self: id, Boot: b.boot[id], Timing: DefaultLeaseTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
 	}
 	if err != nil {
 		b.t.Fatal(err)

@@ -1,27 +1,27 @@
 package ha
 
-// LossOutcome is what happens to a guest when the peer or the witness becomes unreachable.
-type LossOutcome string
+// VoterLossOutcome is what happens to a guest when the peer or the witness becomes unreachable.
+type VoterLossOutcome string
 
 // The possible outcomes for a guest.
 const (
-	KeepsRunning LossOutcome = "goes-on"
-	Halts        LossOutcome = "halts" // the guest's lease expires
-	FailsOver    LossOutcome = "taken-over"
-	StaysDown    LossOutcome = "stays-down"
+	KeepsRunning VoterLossOutcome = "goes-on"
+	Halts        VoterLossOutcome = "halts" // the guest's lease expires
+	FailsOver    VoterLossOutcome = "taken-over"
+	StaysDown    VoterLossOutcome = "stays-down"
 )
 
-// LossPrediction is the expected outcome for one guest, with the reason.
-type LossPrediction struct {
+// VoterLossPrediction is the expected outcome for one guest, with the reason.
+type VoterLossPrediction struct {
 	Guest   GuestID
-	Outcome LossOutcome
+	Outcome VoterLossOutcome
 	Reason  string
 }
 
 // PredictVoterLoss returns what would happen to each guest if the peer became unreachable now or,
 // with peerLost false, the witness. It covers the guests that should run on this node and, if the
 // peer is lost, the peer's guests. It does not modify the core.
-func PredictVoterLoss(c *LeaseCore, peerLost bool) (predictions []LossPrediction) {
+func PredictVoterLoss(c *LeaseCore, peerLost bool) (predictions []VoterLossPrediction) {
 	c = c.Clone()
 	for i := range c.guests {
 		g := &c.guests[i]
@@ -30,13 +30,13 @@ func PredictVoterLoss(c *LeaseCore, peerLost bool) (predictions []LossPrediction
 			if own {
 				outcome, reason = predictOwned(c, g, peerLost)
 			}
-			predictions = append(predictions, LossPrediction{g.rec.Guest, outcome, reason})
+			predictions = append(predictions, VoterLossPrediction{g.rec.Guest, outcome, reason})
 		}
 	}
 	return predictions
 }
 
-func predictOwned(c *LeaseCore, g *guest, peerLost bool) (LossOutcome, string) {
+func predictOwned(c *LeaseCore, g *guest, peerLost bool) (VoterLossOutcome, string) {
 	remaining := c.peer()
 	if peerLost {
 		remaining = c.cluster.witness()
@@ -50,7 +50,7 @@ func predictOwned(c *LeaseCore, g *guest, peerLost bool) (LossOutcome, string) {
 	return Halts, "no voter would be left to confirm its lease"
 }
 
-func predictFailover(c *LeaseCore, g *guest) (LossOutcome, string) {
+func predictFailover(c *LeaseCore, g *guest) (VoterLossOutcome, string) {
 	arbiter := c.cluster.arbiter(g.rec.Owner)
 	verdict, reason := c.recordBlocker(g, arbiter)
 	if arbiter == "" {

@@ -1,7 +1,7 @@
 package ha
 
-// CoreStatus is a snapshot of a core's state, for display. All instants are local CLOCK_BOOTTIME.
-type CoreStatus struct {
+// LeaseCoreStatus is a snapshot of a core's state, for display. All instants are local CLOCK_BOOTTIME.
+type LeaseCoreStatus struct {
 	Self            NodeID
 	Boot            uint64
 	Now             Time
@@ -32,18 +32,18 @@ type AlarmStatus struct {
 }
 
 // Status returns the core's state, with the guests sorted by ID.
-func (c *LeaseCore) Status() CoreStatus { return c.status(c.guests) }
+func (c *LeaseCore) Status() LeaseCoreStatus { return c.status(c.guests) }
 
 // StatusForGuest is like Status but includes only the guest id, if the core knows it.
-func (c *LeaseCore) StatusForGuest(id GuestID) CoreStatus {
+func (c *LeaseCore) StatusForGuest(id GuestID) LeaseCoreStatus {
 	if i, ok := c.index(id); ok {
 		return c.status(c.guests[i : i+1])
 	}
 	return c.status(nil)
 }
 
-func (c *LeaseCore) status(guests []guest) CoreStatus {
-	s := CoreStatus{
+func (c *LeaseCore) status(guests []guest) LeaseCoreStatus {
+	s := LeaseCoreStatus{
 		Self: c.self, Boot: c.boot, Now: c.now, Cluster: c.cluster, StorageOK: !c.storeFailed, Lease: c.timers.lease, FailureTimeout: c.timers.failureTimeout,
 		PeerLastSeen: c.lastSeenAt(c.peer()), WitnessLastSeen: c.lastSeenAt(c.cluster.witness()),
 	}

@@ -13,10 +13,10 @@ type Time int64
 // Forever is the deadline of a guest that needs no lease.
 const Forever Time = math.MaxInt64
 
-// Timing holds the protocol's durations. Both nodes and the witness must use the same values,
+// LeaseTiming holds the protocol's durations. Both nodes and the witness must use the same values,
 // because each of them computes from its own values when another's lease has expired. The letters
 // L, D, q and r are the terms of the formula in LeaseExpiryWait.
-type Timing struct {
+type LeaseTiming struct {
 	Lease     time.Duration // default lease length (L), counted from the sending of the heartbeat
 	Stop      time.Duration // the longest that the guard takes to stop a guest after its deadline (D)
 	Tick      time.Duration // the longest regular interval between Tick events (q)
@@ -25,9 +25,9 @@ type Timing struct {
 	DriftPPM  int64         // the largest error of any clock's rate, in parts per million (r)
 }
 
-// DefaultTiming returns the timing used in production.
-func DefaultTiming() Timing {
-	return Timing{
+// DefaultLeaseTiming returns the timing used in production.
+func DefaultLeaseTiming() LeaseTiming {
+	return LeaseTiming{
 		Lease:     2 * time.Second,
 		Stop:      300 * time.Millisecond,
 		Tick:      100 * time.Millisecond,
@@ -40,7 +40,7 @@ func DefaultTiming() Timing {
 // LeaseExpiryWait returns how long a voter must wait after its last acknowledgement before it may
 // vote for a failover. The wait covers the lease L, the stop time D, the clock drift r and the tick
 // interval q: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
-func (t Timing) LeaseExpiryWait() time.Duration {
+func (t LeaseTiming) LeaseExpiryWait() time.Duration {
 	maxRun := int64(t.Lease + t.Stop)
 	up, down := 1_000_000+t.DriftPPM, 1_000_000-t.DriftPPM
 	scaled := (maxRun/1000*up + down - 1) / down * 1000
@@ -49,7 +49,7 @@ func (t Timing) LeaseExpiryWait() time.Duration {
 }
 
 // validate fails if the protocol cannot work with these values.
-func (t Timing) validate() error {
+func (t LeaseTiming) validate() error {
 	switch {
 	case t.Lease <= 0 || t.Stop <= 0 || t.Tick <= 0 || t.Heartbeat <= 0 || t.Grace < 0:
 		return fmt.Errorf("ha timing: every duration must be positive: %+v", t)

@@ -10,7 +10,7 @@ import (
 type voter struct {
 	self   NodeID
 	boot   uint64
-	timing Timing
+	timing LeaseTiming
 	window Time
 	start  Time
 	now    Time
@@ -37,7 +37,7 @@ type sender struct {
 // memory on a witness with many small clusters.
 const maxExactCapacity = 16
 
-func newVoter(self NodeID, boot uint64, t Timing, start Time, records []GuestRecord) voter {
+func newVoter(self NodeID, boot uint64, t LeaseTiming, start Time, records []GuestRecord) voter {
 	v := voter{self: self, boot: boot, timing: t, window: Time(t.LeaseExpiryWait()), start: start, now: start}
 	for _, r := range records {
 		g := v.add(r.Guest)

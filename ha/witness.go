@@ -12,7 +12,7 @@ import (
 type WitnessSetup struct {
 	Self    NodeID
 	Boot    uint64
-	Timing  Timing
+	Timing  LeaseTiming
 	Start   Time
 	Records []GuestRecord
 }

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// ConvergenceGoal sets the downtime and throttling limits of a migration.
-type ConvergenceGoal struct {
+// PreCopyLimits sets the downtime and throttling limits of a migration.
+type PreCopyLimits struct {
 	Downtime    time.Duration // target downtime
 	MaxDowntime time.Duration // maximum downtime, if the target cannot be met
 	Slowdown    float64       // maximum throttling, as a fraction of run time (0 to 1)
@@ -48,7 +48,7 @@ const (
 	slowdownStep = 0.25
 )
 
-// Convergence decides when pre-copy ends. After each round it estimates the downtime from the dirty
+// PreCopyController decides when pre-copy ends. After each round it estimates the downtime from the dirty
 // rate and the link's throughput, and continues while that estimate shrinks. When progress stalls,
 // it first throttles the guest and then allows more downtime, each in steps up to its limit, and
 // finally gives up. It therefore terminates for every guest and link.
@@ -57,8 +57,8 @@ const (
 // time indicates the link's throughput, and only that part shrinks with throttling. If the overhead
 // dominates, further rounds are useless, because each pauses the guest almost as long as the
 // switchover would. The expected downtime is then accepted at once, up to the limit.
-type Convergence struct {
-	goal      ConvergenceGoal
+type PreCopyController struct {
+	goal      PreCopyLimits
 	allowed   time.Duration
 	best      time.Duration // lowest expected downtime under the current limits
 	stalled   int
@@ -80,14 +80,14 @@ type transfer struct {
 // throughput. Below that, the difference in duration is noise.
 const minSizeDifference = 1 << 20
 
-// NewConvergence returns a Convergence that initially allows the goal's target downtime.
-func NewConvergence(goal ConvergenceGoal) *Convergence {
+// NewPreCopyController returns a Convergence that initially allows the goal's target downtime.
+func NewPreCopyController(goal PreCopyLimits) *PreCopyController {
 	goal.MaxDowntime = max(goal.MaxDowntime, goal.Downtime)
-	return &Convergence{goal: goal, allowed: goal.Downtime}
+	return &PreCopyController{goal: goal, allowed: goal.Downtime}
 }
 
 // updateLinkRate updates the estimate of the link's throughput.
-func (c *Convergence) updateLinkRate(now transfer, knownRate int64) {
+func (c *PreCopyController) updateLinkRate(now transfer, knownRate int64) {
 	if c.linkRate == 0 {
 		c.linkRate = float64(knownRate)
 	}
@@ -106,7 +106,7 @@ func (c *Convergence) updateLinkRate(now transfer, knownRate int64) {
 
 // EvaluateRound records a completed pre-copy round and returns whether to run another round, switch
 // over or give up.
-func (c *Convergence) EvaluateRound(round PreCopyRound) RoundVerdict {
+func (c *PreCopyController) EvaluateRound(round PreCopyRound) RoundVerdict {
 	now := transfer{round.Bytes, round.Sent - round.Waited}
 	c.updateLinkRate(now, round.Rate)
 	if round.Span == 0 { // the initial copy reveals no dirty rate
@@ -152,29 +152,29 @@ func rate(bytes int64, span time.Duration) float64 {
 }
 
 // SlowdownFraction returns the current throttling as a fraction of the guest's run time.
-func (c *Convergence) SlowdownFraction() float64 { return c.slowdown }
+func (c *PreCopyController) SlowdownFraction() float64 { return c.slowdown }
 
 // AllowedDowntime returns the downtime that is currently accepted.
-func (c *Convergence) AllowedDowntime() time.Duration { return c.allowed }
+func (c *PreCopyController) AllowedDowntime() time.Duration { return c.allowed }
 
 // ExpectedDowntime returns the estimated downtime of an immediate switchover.
-func (c *Convergence) ExpectedDowntime() time.Duration { return c.expected }
+func (c *PreCopyController) ExpectedDowntime() time.Duration { return c.expected }
 
 // DirtyRate returns how many bytes per second the guest dirties.
-func (c *Convergence) DirtyRate() int64 { return int64(c.dirtyRate) }
+func (c *PreCopyController) DirtyRate() int64 { return int64(c.dirtyRate) }
 
 // LinkRate returns the link's estimated throughput in bytes per second.
-func (c *Convergence) LinkRate() int64 { return int64(c.linkRate) }
+func (c *PreCopyController) LinkRate() int64 { return int64(c.linkRate) }
 
 // IsLimitedByDirtyRate reports whether the expected downtime is dominated by the guest's writes
 // rather than by the fixed overhead.
-func (c *Convergence) IsLimitedByDirtyRate() bool { return c.expected > 2*c.overhead }
+func (c *PreCopyController) IsLimitedByDirtyRate() bool { return c.expected > 2*c.overhead }
 
-// FixedDowntime returns the downtime of a guest that dirties no memory.
-func (c *Convergence) FixedDowntime() time.Duration { return c.overhead }
+// IdleGuestDowntime returns the downtime of a guest that dirties no memory.
+func (c *PreCopyController) IdleGuestDowntime() time.Duration { return c.overhead }
 
 // GiveUpError returns an error that explains a GiveUp verdict and how to proceed.
-func (c *Convergence) GiveUpError() error {
+func (c *PreCopyController) GiveUpError() error {
 	downtime := fmt.Sprintf("so the downtime would be %v instead of %v", c.expected.Round(10*time.Millisecond), c.allowed)
 	if !c.IsLimitedByDirtyRate() {
 		return fmt.Errorf("the hosts and the link add a fixed overhead of %v to every round, %s; accept that with --max-downtime",

@@ -18,8 +18,8 @@ type simulatedGuest struct {
 const guestMemory = 512 << 20
 
 // migrate simulates rounds until Convergence decides.
-func (g simulatedGuest) migrate(goal ConvergenceGoal) (verdict RoundVerdict, rounds int, c *Convergence) {
-	c = NewConvergence(goal)
+func (g simulatedGuest) migrate(goal PreCopyLimits) (verdict RoundVerdict, rounds int, c *PreCopyController) {
+	c = NewPreCopyController(goal)
 	send := func(bytes float64) time.Duration {
 		return g.delay + g.busy*time.Duration(rounds%4)/3 + time.Duration(bytes/g.link*float64(time.Second))
 	}
@@ -43,11 +43,11 @@ func (g simulatedGuest) migrate(goal ConvergenceGoal) (verdict RoundVerdict, rou
 // throttling.
 func TestConvergence(t *testing.T) {
 	const mb = 1e6
-	goal := ConvergenceGoal{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}
+	goal := PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}
 	for _, test := range []struct {
 		name            string
 		guest           simulatedGuest
-		goal            ConvergenceGoal
+		goal            PreCopyLimits
 		verdict         RoundVerdict
 		rounds          int // maximum number of rounds
 		slowed, relaxed bool
@@ -56,7 +56,7 @@ func TestConvergence(t *testing.T) {
 		{"10 MB/s", simulatedGuest{10 * mb, 500 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 1, false, false},
 		{"nearly as fast as the link", simulatedGuest{90 * mb, 2000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 20, false, false},
 		{"faster than the link", simulatedGuest{150 * mb, 4000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 60, true, false},
-		{"faster, and may not be slowed", simulatedGuest{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0}, ConvergenceGoal{goal.Downtime, goal.MaxDowntime, 0}, SwitchOver, 60, false, true},
+		{"faster, and may not be slowed", simulatedGuest{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0}, PreCopyLimits{goal.Downtime, goal.MaxDowntime, 0}, SwitchOver, 60, false, true},
 		{"much faster", simulatedGuest{1000 * mb, 8000 * mb, 117 * mb, time.Millisecond, 0}, goal, GiveUp, 100, true, true},
 		{"a far link", simulatedGuest{mb, 10 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 2, false, true},
 		{"a far link, and not idle", simulatedGuest{8 * mb, 100 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 60, false, true},

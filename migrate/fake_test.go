@@ -48,8 +48,8 @@ type fake struct {
 	changed   chan struct{}
 	steps     []string // side effects and phases, in order
 	reports   []Status
-	pace      *ReplicationPace
-	lastPace  ReplicationPace
+	pace      *ThrottleSettings
+	lastPace  ThrottleSettings
 	lastPause time.Time
 	served    int64
 	open      int // number of open connections to the destination
@@ -60,7 +60,7 @@ type fake struct {
 func newFake(t *testing.T, kind Kind) *fake {
 	f := &fake{
 		t: t, kind: kind, began: time.Now(), at: map[string]func(context.Context) error{}, changed: make(chan struct{}), served: 7000,
-		options:   Options{PostCopy: kind == KindPostCopy, Goal: ConvergenceGoal{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}},
+		options:   Options{PostCopy: kind == KindPostCopy, Goal: PreCopyLimits{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}},
 		round:     PreCopyRound{Bytes: roundBytes, Span: roundInterval, Sent: time.Millisecond},
 		reachable: func(time.Duration) bool { return true },
 		standby:   func(time.Duration) (bool, string) { return false, "" },
@@ -69,7 +69,7 @@ func newFake(t *testing.T, kind Kind) *fake {
 	f.ctx, f.cancel = context.WithCancel(t.Context())
 	f.answer(DestinationGuestState{Owned: true}, nil)
 	if kind != KindOffline {
-		f.state = SourceGuestState{Owned: true, Running: true, ShouldRun: true, InSync: true, Replication: f, Compat: CompatCheckResult{Passed: true}}
+		f.state = SourceGuestState{Owned: true, Running: true, ShouldRun: true, InSync: true, Replication: f, Compat: QEMUCompatCheckResult{Passed: true}}
 		f.answer(DestinationGuestState{Owned: true, HasProcess: true, Running: true}, nil)
 	}
 	return f
@@ -278,7 +278,7 @@ func (f *fake) Release() error {
 	return err
 }
 
-func (f *fake) SetPace(pace *ReplicationPace) {
+func (f *fake) SetThrottle(pace *ThrottleSettings) {
 	if f.pace = pace; pace == nil {
 		f.note("clear-pace")
 	} else {
@@ -286,7 +286,7 @@ func (f *fake) SetPace(pace *ReplicationPace) {
 	}
 }
 
-func (f *fake) ChangePace(change func(*ReplicationPace)) {
+func (f *fake) UpdateThrottle(change func(*ThrottleSettings)) {
 	f.note("change-pace")
 	change(f.pace)
 	f.lastPace = *f.pace

@@ -32,7 +32,7 @@ type Options struct {
 	Pause     bool          // pause the guest for the whole pre-copy migration
 	Timeout   time.Duration // limits the pre-copy phase; 0 for no limit
 	Bandwidth int64         // bytes per second while the guest runs; 0 for no limit
-	Goal      ConvergenceGoal
+	Goal      PreCopyLimits
 	// Draining is set if the migration is part of draining a node. The migration then does not wait
 	// for the guest to run on the destination, because the drain waits for all guests at its end.
 	Draining bool
@@ -46,7 +46,7 @@ type Migration struct {
 
 	Source      Source
 	Reserver    CapacityReserver
-	Pacer       ReplicationPacer
+	Pacer       Throttler
 	PreCopy     PreCopySource
 	PostCopy    PostCopySource
 	Offline     OfflineSource
@@ -89,8 +89,8 @@ func (m *machine) run(ctx context.Context) (err error) {
 		m.finish(Checked)
 		return nil
 	}
-	m.Pacer.SetPace(&ReplicationPace{Rate: m.Options.Bandwidth})
-	defer m.Pacer.SetPace(nil)
+	m.Pacer.SetThrottle(&ThrottleSettings{Rate: m.Options.Bandwidth})
+	defer m.Pacer.SetThrottle(nil)
 	if err := m.migrate(ctx); err != nil {
 		m.Observer.Failed(m.status, err)
 		return err

@@ -179,7 +179,9 @@ func TestCopyIsInterrupted(t *testing.T) {
 		"this node no longer owns it":   {func(s *SourceGuestState) { s.Owned = false }, liveKinds},
 		"it cannot be copied: no space": {func(s *SourceGuestState) { s.ResyncFailure = "no space" }, liveKinds},
 		"it is being started":           {func(s *SourceGuestState) { s.ShouldRun = true }, []Kind{KindOffline}},
-		"wrong machine type":            {func(s *SourceGuestState) { s.Compat = CompatCheckResult{Refused: true, Problem: "wrong machine type"} }, []Kind{KindPreCopy}},
+		"wrong machine type": {func(s *SourceGuestState) {
+			s.Compat = QEMUCompatCheckResult{Refused: true, Problem: "wrong machine type"}
+		}, []Kind{KindPreCopy}},
 	} {
 		scenario(t, cause, func(t *testing.T, f *fake) {
 			f.stall()
@@ -263,7 +265,7 @@ func TestPreCopy(t *testing.T) {
 	scenario(t, "no convergence", func(t *testing.T, f *fake) {
 		f.round, f.options.Bandwidth = busy, 1<<30
 		f.wantAborted("it dirties 100.0 MB of memory per second and the link carries 100.0 MB")
-		if want := (ReplicationPace{Interval: roundInterval, Slowdown: 0.5, MaxSlowdown: 0.5, Rate: 1 << 30}); f.lastPace != want {
+		if want := (ThrottleSettings{Interval: roundInterval, Slowdown: 0.5, MaxSlowdown: 0.5, Rate: 1 << 30}); f.lastPace != want {
 			t.Errorf("the pace is %+v, want %+v", f.lastPace, want)
 		}
 		warnings := strings.Join(f.reports[len(f.reports)-1].Warnings, "\n")
@@ -312,13 +314,13 @@ func TestPreCopy(t *testing.T) {
 		}
 	}, KindPreCopy)
 	scenario(t, "it waits for a pending compatibility check", func(t *testing.T, f *fake) {
-		f.state.Compat = CompatCheckResult{}
+		f.state.Compat = QEMUCompatCheckResult{}
 		f.updateAfter(2*compatCheckTimeout, func(s *SourceGuestState) { s.Compat.Passed = true })
 		f.wantDone()
 		f.wantElapsed(2 * compatCheckTimeout)
 	}, KindPreCopy)
 	scenario(t, "the compatibility check keeps failing", func(t *testing.T, f *fake) {
-		f.state.InSync, f.state.Compat = false, CompatCheckResult{Problem: "no QEMU"}
+		f.state.InSync, f.state.Compat = false, QEMUCompatCheckResult{Problem: "no QEMU"}
 		f.updateAfter(2*compatCheckTimeout, func(s *SourceGuestState) { s.InSync = true })
 		f.wantAborted("no QEMU")
 		f.wantElapsed(3 * compatCheckTimeout)

@@ -28,7 +28,7 @@ const (
 // copyInRounds copies the running guest to the destination in rounds, until the remainder is small
 // enough for stop-and-copy.
 func (m *machine) copyInRounds(ctx context.Context) error {
-	m.Pacer.ChangePace(func(p *ReplicationPace) { p.Interval = roundInterval })
+	m.Pacer.UpdateThrottle(func(p *ThrottleSettings) { p.Interval = roundInterval })
 	ctx, cancel := m.withCopyTimeout(ctx, "it was not copied")
 	defer cancel()
 	if replication := m.Source.State().Replication; replication != nil {
@@ -44,8 +44,8 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 			m.pausedAt, m.resumeAfter = pausedAt, true
 		}
 	}
-	rule := NewConvergence(m.Options.Goal)
-	m.Pacer.ChangePace(func(p *ReplicationPace) { p.MaxSlowdown = m.Options.Goal.Slowdown })
+	rule := NewPreCopyController(m.Options.Goal)
+	m.Pacer.UpdateThrottle(func(p *ThrottleSettings) { p.MaxSlowdown = m.Options.Goal.Slowdown })
 	began := time.Now()
 	lastSeen, lastReport, lastSequence := began, began, uint64(0)
 	var synced time.Time // when the replica was first complete
@@ -96,7 +96,7 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 // checkCanResume returns an error if the destination has shown that it could not resume the guest.
 // A problem that may be temporary is tolerated until a timeout after synced, the time at which the
 // replica was first in sync.
-func (m *machine) checkCanResume(compat CompatCheckResult, synced time.Time) error {
+func (m *machine) checkCanResume(compat QEMUCompatCheckResult, synced time.Time) error {
 	if compat.Refused || compat.Problem != "" && !synced.IsZero() && time.Since(synced) > compatCheckTimeout {
 		return errors.New(compat.Problem)
 	}
@@ -129,7 +129,7 @@ func (m *machine) standbyFailure() string {
 
 // applyRound passes a completed round to the convergence rule and acts on the verdict. It reports
 // whether the switchover can begin.
-func (m *machine) applyRound(rule *Convergence, round PreCopyRound) (done bool, err error) {
+func (m *machine) applyRound(rule *PreCopyController, round PreCopyRound) (done bool, err error) {
 	slowdown, allowed := rule.SlowdownFraction(), rule.AllowedDowntime()
 	verdict := rule.EvaluateRound(round)
 	m.status.DirtyRate, m.status.LinkRate = rule.DirtyRate(), rule.LinkRate()
@@ -139,10 +139,10 @@ func (m *machine) applyRound(rule *Convergence, round PreCopyRound) (done bool, 
 		return false, rule.GiveUpError()
 	case rule.SlowdownFraction() != slowdown:
 		m.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: throttling it by %.0f %%", m.Guest, 100*rule.SlowdownFraction()))
-		m.Pacer.ChangePace(func(p *ReplicationPace) { p.Slowdown = rule.SlowdownFraction() })
+		m.Pacer.UpdateThrottle(func(p *ThrottleSettings) { p.Slowdown = rule.SlowdownFraction() })
 	case rule.AllowedDowntime() != allowed && !rule.IsLimitedByDirtyRate():
 		m.warn(fmt.Sprintf("the hosts and the link add a fixed overhead of %v to every round: the allowed downtime of %s is now %v",
-			rule.FixedDowntime().Round(10*time.Millisecond), m.Guest, rule.AllowedDowntime().Round(10*time.Millisecond)))
+			rule.IdleGuestDowntime().Round(10*time.Millisecond), m.Guest, rule.AllowedDowntime().Round(10*time.Millisecond)))
 	case rule.AllowedDowntime() != allowed:
 		m.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: the allowed downtime is now %v", m.Guest, rule.AllowedDowntime()))
 	}

@@ -30,12 +30,12 @@ type SourceGuestState struct {
 	Replication   ReplicationStream // nil until replication has started
 	InSync        bool              // the destination's replica is complete
 	ResyncFailure string            // why the replica cannot be brought in sync, or ""
-	Compat        CompatCheckResult
+	Compat        QEMUCompatCheckResult
 }
 
-// CompatCheckResult is the result of the check whether the destination's QEMU can load the guest's
+// QEMUCompatCheckResult is the result of the check whether the destination's QEMU can load the guest's
 // state.
-type CompatCheckResult struct {
+type QEMUCompatCheckResult struct {
 	Passed  bool
 	Refused bool
 	Problem string // why the state was refused or the check could not run; "" while it is pending
@@ -85,15 +85,15 @@ type CapacityReserver interface {
 	Release() error
 }
 
-// ReplicationPacer controls how fast the guest is replicated.
-type ReplicationPacer interface {
-	// SetPace sets the pace of a migration. nil restores the guest's normal pace.
-	SetPace(*ReplicationPace)
-	ChangePace(change func(*ReplicationPace))
+// Throttler controls how fast the guest is replicated.
+type Throttler interface {
+	// SetThrottle sets the pace of a migration. nil restores the guest's normal pace.
+	SetThrottle(*ThrottleSettings)
+	UpdateThrottle(change func(*ThrottleSettings))
 }
 
-// ReplicationPace is the speed of replication during a migration.
-type ReplicationPace struct {
+// ThrottleSettings is the speed of replication during a migration.
+type ThrottleSettings struct {
 	Interval    time.Duration // between rounds; 0 for the guest's normal interval
 	Slowdown    float64       // fraction of time that the guest is paused
 	MaxSlowdown float64

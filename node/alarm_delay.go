@@ -90,7 +90,7 @@ const initialSyncGrace = 10 * time.Second
 // outdated. It always returns true for a migrating guest, because the migration may rebuild the
 // replica and reports its own errors.
 func isInitialSync(now state.State) bool {
-	return now.Record().Move != nil || now.ReplicationReason() == "" && (now.ReplicationPhase() == state.Unreplicated || now.ReplicationPhase() == state.Connecting || now.ReplicationPhase() == state.Resync)
+	return now.Record().Move != nil || now.ReplicationPhaseReason() == "" && (now.ReplicationPhase() == state.Unreplicated || now.ReplicationPhase() == state.Connecting || now.ReplicationPhase() == state.Resync)
 }
 
 // isPeerAvailable reports whether the peer was seen within the last two seconds and has not

@@ -24,7 +24,7 @@ func (n *Node) watchBridges(ctx context.Context) {
 		for _, g := range n.guests.List() {
 			now := g.State()
 			if !now.IsRunning() && (now.IsOwner() || now.StandbyStatus().State != api.StandbyReady) {
-				n.alarms.Set(alarmNetworkLost, g.Name(), false, "")
+				n.alarms.RaiseOrClear(alarmNetworkLost, g.Name(), false, "")
 				continue // a guest attaches its NICs when it starts
 			}
 			bridges, err := n.platform.ReattachTaps(now.Record().Spec)
@@ -33,9 +33,9 @@ func (n *Node) watchBridges(ctx context.Context) {
 			}
 			text := ""
 			if err != nil {
-				text = g.Name() + " has no network: " + events.OneLine(err.Error())
+				text = g.Name() + " has no network: " + events.JoinLines(err.Error())
 			}
-			n.alarms.Set(alarmNetworkLost, g.Name(), err != nil && now.IsRunning(), text)
+			n.alarms.RaiseOrClear(alarmNetworkLost, g.Name(), err != nil && now.IsRunning(), text)
 		}
 	})
 }

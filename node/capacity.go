@@ -27,7 +27,7 @@ func (n *Node) watchFailoverCapacity(ctx context.Context) {
 	task.Every(ctx, capacityCheckInterval, func() {
 		n.delayedAlarms.release(shouldDelayAlarm(n), n.raiseCoreAlarm)
 		if text, known := n.commands.AdmissionInput().FailoverCapacityProblem(); known {
-			n.alarms.Set(alarmWouldNotFit, "", text != "", text)
+			n.alarms.RaiseOrClear(alarmWouldNotFit, "", text != "", text)
 		}
 		peerInfo, received := n.exchange.PeerInfo()
 		for _, g := range n.guests.List() {
@@ -37,7 +37,7 @@ func (n *Node) watchFailoverCapacity(ctx context.Context) {
 			if active {
 				text = fmt.Sprintf("%s would not work on the peer: %s", name, missing)
 			}
-			n.alarms.Set(alarmPeerLacks, name, active, text)
+			n.alarms.RaiseOrClear(alarmPeerLacks, name, active, text)
 		}
 	})
 }

@@ -38,7 +38,7 @@ type Config struct {
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
 	// all of the host's memory.
 	GuestMemory string `yaml:"guest-memory"`
-	// MemoryReserve is the amount of host memory to leave free; see [host.RAMCopyBudget]. The
+	// MemoryReserve is the amount of host memory to leave free; see [host.CheckpointRAMBudget]. The
 	// default is 5%.
 	MemoryReserve string `yaml:"memory-reserve"`
 
@@ -214,8 +214,8 @@ const (
 	defaultDivergedRetention = 7 * 24 * time.Hour
 )
 
-func (c *Config) divergedDiskPolicy() (replication.DivergedRetentionPolicy, error) {
-	p := replication.DivergedRetentionPolicy{KeepNewest: defaultDivergedCopies, MinAge: defaultDivergedRetention}
+func (c *Config) divergedDiskPolicy() (replication.DivergedDiskRetentionPolicy, error) {
+	p := replication.DivergedDiskRetentionPolicy{KeepNewest: defaultDivergedCopies, MinAge: defaultDivergedRetention}
 	if c.KeptFor < 0 {
 		return p, fmt.Errorf("kept-for %v: use a duration of zero or more", c.KeptFor)
 	}

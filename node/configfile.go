@@ -118,7 +118,7 @@ func saveLastConfig(stateDir string, data []byte, log *slog.Logger) {
 	if saved, err := os.ReadFile(path); err == nil && string(saved) == string(data) {
 		return
 	}
-	files := durable.Files{}
+	files := durable.FileSystem{}
 	file, err := files.WriteAtomic(path, func(f *durable.File) error {
 		_, err := f.Write(data)
 		return errors.Join(err, f.Sync())

@@ -196,7 +196,7 @@ func readUsedDirs(file string) (dirs usedDirs, err error) {
 }
 
 func writeUsedDirs(path string, dirs usedDirs) error {
-	files := durable.Files{}
+	files := durable.FileSystem{}
 	file, err := files.WriteAtomic(path, func(f *durable.File) error { return errors.Join(json.NewEncoder(f).Encode(dirs), f.Sync()) })
 	if err != nil {
 		return err

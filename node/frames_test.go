@@ -69,7 +69,7 @@ func TestBadFramesFromMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := transport.ParseToken(a.token(t), transport.JoinToken)
+	token, err := transport.ParseOneTimeToken(a.token(t), transport.JoinToken)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +88,7 @@ func TestBadFramesFromMember(t *testing.T) {
 }
 
 // dialAs connects as a cluster member, sends the hello, and returns the underlying TLS connection.
-func dialAs(t *testing.T, member *transport.Identity, addr, purpose, guest string) *tls.Conn {
+func dialAs(t *testing.T, member *transport.TLSIdentity, addr, purpose, guest string) *tls.Conn {
 	t.Helper()
 	key, err := x509.ParseECPrivateKey(member.Key)
 	if err != nil {
@@ -137,7 +137,7 @@ func TestBadFramesInJoinReply(t *testing.T) {
 	before := a.files(t)
 	for what, frame := range badFrames {
 		for name, answer := range map[string][]byte{"at once": frame, "after a good handshake": slices.Concat(welcome, frame)} {
-			token, err := transport.NewToken(transport.JoinToken, certDER)
+			token, err := transport.NewOneTimeToken(transport.JoinToken, certDER)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -53,9 +53,9 @@ func qemuVersion(program string) string {
 
 // accelerator returns whether guests on this host use KVM or emulation. The result is provisional
 // until the startup test of KVM has finished.
-func (n *Node) accelerator() host.AccelResult {
+func (n *Node) accelerator() host.AccelProbeResult {
 	if n.accel == nil {
-		return host.AccelResult{Accel: n.host.Accel}
+		return host.AccelProbeResult{Accel: n.host.Accel}
 	}
 	return n.accel.LatestResult()
 }
@@ -64,7 +64,7 @@ func (n *Node) accelerator() host.AccelResult {
 const accelProbeTimeout = 30 * time.Second
 
 // waitForAccelerator is like accelerator, but waits for a pending KVM probe.
-func (n *Node) waitForAccelerator(ctx context.Context) host.AccelResult {
+func (n *Node) waitForAccelerator(ctx context.Context) host.AccelProbeResult {
 	if n.accel == nil {
 		return n.accelerator()
 	}
@@ -77,7 +77,7 @@ func (n *Node) watchAccelerator(ctx context.Context) {
 	if n.accel == nil {
 		return
 	}
-	warnEmulated := func(found host.AccelResult) {
+	warnEmulated := func(found host.AccelProbeResult) {
 		n.journal.Record(events.Warning, "no-kvm", "", "guests run slowly, because QEMU must emulate the CPU: "+found.Reason)
 	}
 	first := n.accel.LatestResult()

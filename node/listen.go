@@ -75,12 +75,12 @@ func (n *Node) servePeer(ctx context.Context, listener net.Listener) {
 		}
 		if err == nil {
 			warning := loopbackWarning(n.config.Listen, listener.Addr())
-			n.alarms.Set(alarmListener, "", warning != "", warning)
+			n.alarms.RaiseOrClear(alarmListener, "", warning != "", warning)
 			err = server.Serve(ctx, listener)
 			listener = nil
 		}
 		if err != nil && ctx.Err() == nil {
-			n.alarms.Set(alarmListener, "", true, "the peer cannot reach this node: "+err.Error()+listenAdvice(err))
+			n.alarms.RaiseOrClear(alarmListener, "", true, "the peer cannot reach this node: "+err.Error()+listenAdvice(err))
 		}
 		task.Sleep(ctx, listenRetryInterval)
 	}
@@ -127,7 +127,7 @@ func (n *Node) peerServer() *transport.Server {
 	}
 	maps.Copy(handlers, n.guests.ReplicationHandlers())
 	return &transport.Server{
-		Self: n.config.Name, Gate: transport.NodeAuthorizer{Identity: n.members.Identity, CheckMember: n.members.CheckMember},
+		Self: n.config.Name, Gate: transport.NodeAuthorizer{Identity: n.members.Identity, CheckMember: n.members.CheckIsMember},
 		Log: n.log, Handlers: handlers, Options: wire.Options{},
 	}
 }

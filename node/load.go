@@ -14,7 +14,7 @@ import (
 func watchLoad(ctx context.Context, n *Node) {
 	watch := metrics.ThresholdMonitor{
 		Thresholds: n.config.Thresholds, Node: n.config.Name,
-		SetAlarm: func(kind, guest string, on bool, text string) { n.alarms.Set(kind, guest, on, text) },
+		SetAlarm: func(kind, guest string, on bool, text string) { n.alarms.RaiseOrClear(kind, guest, on, text) },
 		IsSpaceLow: func() bool {
 			return slices.ContainsFunc(n.alarms.List(), func(a api.Alarm) bool { return a.Kind == alarmDiskLow })
 		},
@@ -24,6 +24,6 @@ func watchLoad(ctx context.Context, n *Node) {
 		n.log.Warn("cannot read the load history; load alarms start without it", "error", err)
 	}
 	watch.RestoreState(n.alarms.List(), past.Points)
-	n.history.OnSample = func(load api.Load) { watch.EvaluateMinute(time.Now(), load) }
+	n.history.OnSample = func(load api.Load) { watch.UpdateLoadAlarms(time.Now(), load) }
 	n.history.Run(ctx)
 }

@@ -73,7 +73,7 @@ func (n *Node) setMaintenance(on bool) error {
 	if n.self.InMaintenance() == on {
 		return nil
 	}
-	return n.self.Update(func(r *cluster.NodeRecord) { r.Maintenance = on })
+	return n.self.Update(func(r *cluster.LocalNodeRecord) { r.Maintenance = on })
 }
 
 // maintenanceContext returns a context that is canceled when maintenance is turned off or the node
@@ -200,7 +200,7 @@ func (n *Node) advertisedState() cluster.NodeAdminState {
 // onPeerState records what the peer advertised: its maintenance or shutdown state, and the diverged
 // disks that it set aside after failovers.
 func (n *Node) onPeerState(state cluster.NodeAdminState, diverged map[string][]records.DivergedDisks) {
-	n.peer.SetState(state)
+	n.peer.SetAdminState(state)
 	n.peer.SetDivergedDisks(diverged)
 }
 

@@ -37,9 +37,9 @@ func (c *Config) memoryLimits(hostMemory vm.Size) (guests, reserve vm.Size, err 
 }
 
 func (n *Node) initMemoryBudget(reserve vm.Size) error {
-	n.budget = host.NewRAMCopyBudget(int64(reserve))
-	available, err := host.KernelFiles{}.AvailableMemoryBytes()
-	n.budget.UpdateAndPickVictim(time.Now(), available, nil)
+	n.budget = host.NewCheckpointRAMBudget(int64(reserve))
+	available, err := host.ProcAndSysFS{}.AvailableMemoryBytes()
+	n.budget.UpdateAndPickCopyToEvict(time.Now(), available, nil)
 	return err
 }
 
@@ -51,14 +51,14 @@ const memoryCheckInterval = 250 * time.Millisecond
 func (n *Node) watchMemory(ctx context.Context) {
 	failed := false // log only the first of consecutive failures
 	task.Every(ctx, memoryCheckInterval, func() {
-		available, err := host.KernelFiles{}.AvailableMemoryBytes()
+		available, err := host.ProcAndSysFS{}.AvailableMemoryBytes()
 		if err != nil && !failed {
 			n.log.Warn("cannot watch the free memory", "error", err)
 		}
 		if failed = err != nil; failed {
 			return
 		}
-		evicted, short := n.budget.UpdateAndPickVictim(time.Now(), available, n.guests.ReplicaMemoryImages())
+		evicted, short := n.budget.UpdateAndPickCopyToEvict(time.Now(), available, n.guests.ReplicaMemoryImages())
 		if !short {
 			return
 		}

@@ -29,7 +29,7 @@ func TestMirrorWaitsLongerThanALease(t *testing.T) {
 		t.Fatal(err)
 	}
 	seconds, _ := commands["blockdev-add"]["reconnect-delay"].(int)
-	if waits, freezes := time.Duration(seconds)*time.Second, ha.MaxLease+ha.DefaultTiming().Stop; waits < freezes+5*time.Second {
+	if waits, freezes := time.Duration(seconds)*time.Second, ha.MaxLease+ha.DefaultLeaseTiming().Stop; waits < freezes+5*time.Second {
 		t.Errorf("the mirror waits %v for the agent, the guard freezes the guest after %v", waits, freezes)
 	}
 	if commands["blockdev-mirror"]["on-target-error"] != "stop" || commands["blockdev-mirror"]["copy-mode"] != "write-blocking" {

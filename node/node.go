@@ -37,7 +37,7 @@ type Node struct {
 	log         *slog.Logger
 	host        vm.Host
 	platform    vm.Platform
-	starts      *vm.HardwareStartChecker
+	starts      *vm.QEMUDryRunChecker
 	memory      vm.Size             // total host memory
 	qemuVersion string              // version, for display
 	accel       *host.AccelDetector // nil if the user chose the accelerator
@@ -52,24 +52,24 @@ type Node struct {
 	delayedAlarms  delayedAlarms
 	peer           *cluster.PeerMonitor
 	members        *cluster.Members
-	exchange       *cluster.RecordExchange
+	exchange       *cluster.PeerRecordSyncer
 	core           *lease.Driver
 	links          *lease.VoterLinks
 	planner        *guest.StartPlanner
 	guests         *guest.Manager
-	budget         *host.RAMCopyBudget
-	contact        cluster.PeerContact
+	budget         *host.CheckpointRAMBudget
+	contact        cluster.PeerLastSeenTracker
 	watchdog       *cluster.Watchdog
 	commands       *service.GuestCommands
-	register       *service.Registrar
+	register       *service.OrphanedGuestRegistrar
 	migration      *service.Migrator
 	cluster        *service.Cluster
-	divergedPolicy replication.DivergedRetentionPolicy
+	divergedPolicy replication.DivergedDiskRetentionPolicy
 	snapshots      *snapshot.LocalStore
 
 	console     *web.Server
 	balancing   *service.Balancer
-	networks    *cluster.PrivateNetworks
+	networks    *cluster.PrivateNetworkTunnels
 	history     *metrics.LoadHistoryRecorder
 	snapshotter *backup.SnapshotManager
 	backups     *backup.Manager
@@ -164,7 +164,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 		}
 	}
 	n.core = lease.NewDriver(n.db, n.log)
-	n.exchange = cluster.NewRecordExchange(n.db, n.members, n.log)
+	n.exchange = cluster.NewPeerRecordSyncer(n.db, n.members, n.log)
 	n.planner = guest.NewStartPlanner(n.config.Name)
 	if err := n.wireGuests(ctx); err != nil {
 		return err
@@ -178,7 +178,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.Exchange = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
 	n.wireServices()
-	if err := errors.Join(vm.RemovePartialStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir)); err != nil {
+	if err := errors.Join(vm.RemoveStagingStateDirs(n.config.StateDir), backup.RemoveStaleTempDirs(n.config.StateDir)); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
 	if err := n.guests.Load(); err != nil {
@@ -225,7 +225,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 
 	// The notifier and the event log must outlive everything that records events.
 	callerCtx, ctx := ctx, context.WithoutCancel(ctx)
-	defer n.journal.FlushWithDeliveryCursors()
+	defer n.journal.FlushWithNotificationCursors()
 	defer task.Start(ctx, n.notifier.Run)()
 	defer n.flushNotifications()
 	defer task.Start(ctx, n.journal.Run)()
@@ -233,13 +233,13 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	defer n.tasks.Wait()
 	defer cancel()
 	n.runTasks(ctx, peerListener)
-	server := &http.Server{Handler: n.trail.WrapSocketHandler(n.backend().Handler()), ConnContext: audit.WithSocketCredentials, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
+	server := &http.Server{Handler: n.trail.AuditSocketCalls(n.backend().Handler()), ConnContext: audit.WithSocketCredentials, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	served, limited := make(chan error, 1), api.LimitSocket(server, socket)
 	go func() { served <- server.Serve(limited) }()
 	n.journal.Record(events.Info, "agent-started", "", fmt.Sprintf("agent %s started, QEMU %s, %s", n.config.Version, n.qemuVersion, n.accelerator().Accel))
-	n.alarms.Set(alarmConfiguration, "", n.config.Mistake != "", n.config.Mistake)
+	n.alarms.RaiseOrClear(alarmConfiguration, "", n.config.Mistake != "", n.config.Mistake)
 	n.recordDirs()
-	n.guests.WaitForAdoption(callerCtx, adoptTimeout)
+	n.guests.WaitForQEMUAdoption(callerCtx, adoptTimeout)
 	close(n.adopted)
 	ready(n)
 	stopMessage := "the agent stops; guests keep running"
@@ -279,7 +279,7 @@ func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
 	n.tasks.Go(func() { n.cluster.WatchFenceDevice(ctx) })
 	n.tasks.Go(func() { n.planner.Run(ctx) })
 	n.tasks.Go(func() { n.commands.Autostart(ctx, n.config.BootID) })
-	n.tasks.Go(func() { n.alarms.ExpireFromPreviousAgent(ctx, n.coreStatus, n.guests.NameOf) })
+	n.tasks.Go(func() { n.alarms.ClearStaleAfterAgentRestart(ctx, n.coreStatus, n.guests.NameOf) })
 	n.tasks.Go(func() { n.watchFailoverCapacity(ctx) })
 	n.tasks.Go(func() { n.watchMemory(ctx) })
 	n.tasks.Go(func() { n.watchSpace(ctx) })
@@ -287,7 +287,7 @@ func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
 	n.tasks.Go(func() { n.watchBridges(ctx) })
 	n.tasks.Go(func() { n.commands.RunDivergedDiskPruning(ctx) })
 	n.tasks.Go(func() { n.register.Run(ctx) })
-	n.tasks.Go(func() { n.migration.RunFinalizer(ctx) })
+	n.tasks.Go(func() { n.migration.RunPostMigrationCleanup(ctx) })
 	n.tasks.Go(func() { n.guests.ExpirePostCopyMemory(ctx) })
 	n.tasks.Go(func() { n.snapshotter.Run(ctx) })
 	n.tasks.Go(func() { n.backups.Run(ctx) })
@@ -297,13 +297,13 @@ func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
 	n.tasks.Go(func() { n.console.Run(ctx) })
 	n.tasks.Go(func() { n.trail.Run(ctx) })
 	n.tasks.Go(func() { n.balancing.Run(ctx) })
-	n.tasks.Go(func() { n.balancing.RunServices(ctx) })
+	n.tasks.Go(func() { n.balancing.RunLoadBalancedServices(ctx) })
 	n.tasks.Go(func() { watchLoad(ctx, n) })
 	if n.config.Listen != "" {
 		n.tasks.Go(func() { n.servePeer(ctx, peerListener) })
 	}
 	if n.config.Metrics != "" {
-		server := &metrics.Server{Addr: n.config.Metrics, Source: newMeasures(n).WithCachedStats(), Alarm: func(on bool, text string) { n.alarms.Set("metrics", "", on, text) }, Log: n.log}
+		server := &metrics.Server{Addr: n.config.Metrics, Source: newMeasures(n).WithCachedStats(), Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("metrics", "", on, text) }, Log: n.log}
 		n.tasks.Go(func() { server.Run(ctx) })
 	}
 }

@@ -43,10 +43,10 @@ func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
 		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), n.config.Name, service.PromoteCommandLine(name)))
 	}
-	n.alarms.Set(string(a.Kind), name, a.On, text, advice...)
+	n.alarms.RaiseOrClear(string(a.Kind), name, a.On, text, advice...)
 }
 
-func (n *Node) coreStatus(ctx context.Context) (core ha.CoreStatus, err error) {
+func (n *Node) coreStatus(ctx context.Context) (core ha.LeaseCoreStatus, err error) {
 	err = n.core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() })
 	return core, err
 }

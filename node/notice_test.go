@@ -19,7 +19,7 @@ func TestUnprotectedAlarmIncludesPeerState(t *testing.T) {
 	d := eventstest.NewFixture(t, db)
 	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: cluster.NewPeerMonitor(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: cluster.NewMembers(db, "a", "")}
 	n.guests = guest.NewManager(&guest.NodeDeps{})
-	n.peer.SetState(cluster.NodeAdminState{Node: "b", Maintenance: true, Version: 1})
+	n.peer.SetAdminState(cluster.NodeAdminState{Node: "b", Maintenance: true, Version: 1})
 	n.onCoreNotice(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: "u", On: true, Text: "not in sync"})
 	n.onCoreNotice(ha.Alarm{Kind: ha.AlarmPeerLost, On: true, Text: "silent"})
 	d.WantAlarmsAndNotifications(t, "unprotected", []string{"peer-maintenance", "u/unprotected"}, []string{"peer-maintenanceon", "u/unprotectedon", "peer-away"})

@@ -63,7 +63,7 @@ func peerDialer(members *cluster.Members, node, purpose string) func(ctx context
 
 // serveAPI serves the API requests that the peer forwards on one connection.
 func (n *Node) serveAPI(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-	serveHTTP(service.MarkRequestFromPeer(ctx), conn, n.trail.WrapForwardedHandler(hello.Node, n.backend().Handler()), n.log)
+	serveHTTP(service.MarkRequestFromPeer(ctx), conn, n.trail.AuditForwardedCalls(hello.Node, n.backend().Handler()), n.log)
 }
 
 func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *slog.Logger) {

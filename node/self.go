@@ -22,32 +22,32 @@ func (n *Node) backend() *api.Backend {
 		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.FTBenchmark{GuestCommands: n.commands},
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: newMeasures(n), Historian: n.history,
-		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.FailureForecaster{Commands: n.commands},
+		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.FailoverPredictor{Commands: n.commands},
 		Adopted:  n.adopted,
 		Alarmer:  service.AlarmCollector{Commands: n.commands},
-		Fitter:   &service.HardwareEditor{Commands: n.commands},
-		Images:   &service.ImageCache{Library: &disk.ImageLibrary{Dir: filepath.Join(n.config.StateDir, "images")}},
+		Fitter:   &service.GuestHardwareEditor{Commands: n.commands},
+		Images:   &service.ImageCache{Library: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}},
 		Exporter: &backup.ImportExporter{Commands: n.commands, Snapshots: n.snapshotter},
 	}
 }
 
 // newMeasures returns the source of metrics for this node and its guests.
-func newMeasures(n *Node) *service.Monitor {
-	return &service.Monitor{Commands: n.commands}
+func newMeasures(n *Node) *service.NodeMonitor {
+	return &service.NodeMonitor{Commands: n.commands}
 }
 
 // advertisedInfo returns the capabilities, resources and guest states that this node advertises to
 // the peer.
 func (n *Node) advertisedInfo() cluster.NodeInfo {
-	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.StandbyStatus{}, Fallbacks: map[string]records.ReplicaFallback{}, Lacks: map[string]string{}}
+	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.StandbyStatus{}, Fallbacks: map[string]records.ReplicaRecoveryPoint{}, Lacks: map[string]string{}}
 	info.Alarm, _ = n.alarms.MigrationBlockers()
 	info.Lists = true
 	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.FieldsSinceLastRelease
 	info.Buckets = true
 	info.Ledgers = true
-	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.Cached(), true, int64(n.commands.RAMDirSize()), n.config.Advertise
+	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.CachedCapabilities(), true, int64(n.commands.RAMDirSize()), n.config.Advertise
 	if free, err := n.commands.Space.UnreservedBytes(n.config.StateDir); err == nil {
-		info.Room, info.Short = free, n.commands.Space.OverreservedBytes()
+		info.Room, info.Short = free, n.commands.Space.OvercommittedBytes()
 	}
 	if bridges, err := network.BridgesWithUplink(); err == nil {
 		info.Leading = bridges
@@ -57,8 +57,8 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 			info.Running = append(info.Running, g.ID)
 		}
 		now := g.State()
-		if now.MissingPrerequisites() != "" && !now.IsOwner() {
-			info.Lacks[g.ID] = now.MissingPrerequisites()
+		if now.MissingHostPrerequisites() != "" && !now.IsOwner() {
+			info.Lacks[g.ID] = now.MissingHostPrerequisites()
 		}
 		if s, ok := replication.StandbyStatus(&now); ok {
 			info.Standbys[g.ID] = s

@@ -30,7 +30,7 @@ type webhookRecorder struct {
 func newWebhookRecorder(t *testing.T) *webhookRecorder {
 	e := &webhookRecorder{}
 	e.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var d events.DeliveryPayload
+		var d events.NotificationPayload
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil {
 			t.Error(err)
 		}

@@ -66,12 +66,12 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 	defer task.Start(ctx, n.extendStopTimeout)()
 	report := api.Shutdown{Node: n.config.Name, Moved: []string{}, Stopped: []api.Stay{}, Stay: []api.Stay{}}
 	n.journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it migrates its guests to the peer and stops the rest")
-	if err := n.self.Update(func(r *cluster.NodeRecord) { r.Down = true }); err != nil {
+	if err := n.self.Update(func(r *cluster.LocalNodeRecord) { r.Down = true }); err != nil {
 		return report, err
 	}
 	defer n.drain.reset()
 	for _, g := range n.guests.List() { // lift the bandwidth limits of migrations, because the host's shutdown will not wait
-		g.Primary.Pacer.ChangePace(func(p *checkpoint.MigrationPace) { p.Rate = 0 })
+		g.Primary.Pacer.UpdateThrottle(func(p *checkpoint.MigrationThrottle) { p.Rate = 0 })
 	}
 	refusal := n.checkPeerAcceptsGuests(ctx)
 	copyDeadline := time.Now().Add(timeout / 2)
@@ -186,7 +186,7 @@ func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverE
 	if m == nil {
 		return !g.IsOwner(), "it has stopped", nil
 	}
-	g.BeginShutdownStop() // prevents a restart on this node
+	g.BeginStopForNodeShutdown() // prevents a restart on this node
 	timeout := service.DefaultStopTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, powerdownTimeout(time.Until(deadline), cmp.Or(n.config.ShutdownTimeout, defaultShutdownTimeout)))

@@ -45,7 +45,7 @@ func (n *Node) watchSpace(ctx context.Context) {
 				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", vm.Size(free)/vm.MiB*vm.MiB, vm.Size(total)/vm.MiB*vm.MiB, dir))
 			}
 		}
-		n.alarms.Set(alarmDiskLow, "", len(texts) > 0, strings.Join(texts, ", and ")+". When it is full, guests that write are paused, and replicas on this node become outdated")
+		n.alarms.RaiseOrClear(alarmDiskLow, "", len(texts) > 0, strings.Join(texts, ", and ")+". When it is full, guests that write are paused, and replicas on this node become outdated")
 	})
 }
 

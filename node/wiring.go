@@ -37,14 +37,14 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	}
 	n.watchdog = cluster.NewWatchdog(cluster.WatchdogConfig{
 		Device: n.config.Watchdog, Socket: filepath.Join(n.config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(n.config.StateDir, "watchdog.log"),
-		Program: program, Alarm: func(on bool, text string) { n.alarms.Set("watchdog", "", on, text) }, Lease: n.core.LeaseDuration, Log: n.log,
+		Program: program, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("watchdog", "", on, text) }, Lease: n.core.LeaseDuration, Log: n.log,
 	})
-	place := vm.CompatCheckEnv{Host: n.host, Runtime: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
-	if err := vm.RemoveStaleCompatFiles(place); err != nil {
+	place := vm.QEMUCompatCheckEnv{Host: n.host, Runtime: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
+	if err := vm.RemoveStaleCompatCheckFiles(place); err != nil {
 		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
 	}
 	installed := vm.NewInstalledQEMU(n.host.QEMU)
-	n.starts = vm.NewHardwareStartChecker(place, installed)
+	n.starts = vm.NewQEMUDryRunChecker(place, installed)
 	n.platform = vm.NewPlatform(program, guard.DetectLauncher(ctx), n.log)
 	if n.platform.DirtyPageMode, err = dirtyTrackingSelector(n.config.DirtyTracking); err != nil {
 		return err
@@ -62,24 +62,24 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			return n.backups.OpenTargetStore(ctx, place)
 		},
 		RollBack: func(id string, before time.Time) {
-			n.tasks.Go(func() { n.snapshotter.RollBackAfterCrash(ctx, id, before) })
+			n.tasks.Go(func() { n.snapshotter.RollBackCrashedGuest(ctx, id, before) })
 		},
 		State: state.NodeDeps{
 			Name: n.config.Name, Layout: n.layout, DB: n.db, Log: n.log, OnRecordWritten: n.exchange.TriggerSync,
 		},
 		Secondary: &replication.SecondaryService{
-			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
-			PeerSilentAt: func() time.Time { return n.contact.LatestSilenceStart(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
+			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Compat: replication.NewQEMUCompatStateLoader(place, installed), NotifyPeer: n.exchange.TriggerSync,
+			PeerSilentAt: func() time.Time { return n.contact.LastContactLossTime(time.Now()) }, PeerLastSeen: n.contact.LastSeen,
 			PeerUplinkedBridges: func() []string { peerInfo, _ := n.exchange.PeerInfo(); return peerInfo.Leading },
-			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareMemoryForReplica(n.budget, g) },
+			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareBytesForReplicaRAM(n.budget, g) },
 			Find:                func(id string) *replication.Secondary { return n.guests.SecondaryOf(id) },
 			PartnerOf:           n.members.PartnerOf,
 			Dial:                n.members.Dial, Unmounted: disk.MissingFstabMount, Inspect: n.core.WithCore,
 		},
 		Primary: &replication.PrimaryDeps{
 			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.PeerLink{Members: n.members, Exchange: n.exchange, Core: n.core},
-			Compat: replication.NewQEMUCompatChecker(installed), Place: place, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewPauseScheduler(),
-			SpareMemory: func(g *state.Guest) int64 { return guest.SpareMemoryForCopy(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsAgentStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
+			Compat: replication.NewQEMUCompatChecker(installed), Place: place, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewGuestPauseSerializer(),
+			SpareMemory: func(g *state.Guest) int64 { return guest.SpareBytesForRAMCopy(n.budget, g) }, IsShuttingDown: func() bool { return n.guests.IsAgentStopping() }, RPOLimit: n.config.Thresholds.MaxCheckpointAge,
 		},
 	}
 	n.guests = guest.NewManager(host)
@@ -107,13 +107,13 @@ func (n *Node) wireServices() {
 	n.backups = &backup.Manager{Commands: n.commands, Snapshots: n.snapshotter, Alarms: n.alarms, Catalog: &backup.Catalog{DB: n.db, SyncSoon: n.exchange.TriggerSync}}
 	n.commands.Backup = n.backups.GuestBackupStatus
 	n.migration = &service.Migrator{Commands: n.commands}
-	n.register = &service.Registrar{Commands: n.commands, Alarms: n.alarms}
+	n.register = &service.OrphanedGuestRegistrar{Commands: n.commands, Alarms: n.alarms}
 	n.cluster = &service.Cluster{
 		Node: n.config.Name, Log: n.log, Journal: n.journal, Alarms: n.alarms, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self,
 		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.DevicePath, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionInput, LoadCore: n.loadCore, PeerClient: n.peerClient,
 	}
 	n.commands.Cluster = n.cluster
-	n.networks = &cluster.PrivateNetworks{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
+	n.networks = &cluster.PrivateNetworkTunnels{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
 				specs = append(specs, spec)
@@ -132,6 +132,6 @@ func newWebConsole(n *Node) *web.Server {
 	host, _, _ := net.SplitHostPort(cmp.Or(n.config.Advertise, n.config.Listen))
 	return &web.Server{
 		Authenticator: web.NewAuthenticator(n.db, n.exchange.TriggerSync, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
-		Socket: n.APISocketPath(), Dir: n.config.StateDir, Host: host, Record: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.Set("console", "", on, text) }, Log: n.log,
+		Socket: n.APISocketPath(), Dir: n.config.StateDir, Host: host, Record: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.RaiseOrClear("console", "", on, text) }, Log: n.log,
 	}
 }

@@ -14,14 +14,14 @@ import (
 	"vmctl/vm"
 )
 
-// PointInTimeView holds the NBD connections that read a guest's disk as it was when the snapshot was
+// PointInTimeDiskReader holds the NBD connections that read a guest's disk as it was when the snapshot was
 // taken. View serves the data. Live (the running disk) and Old (the scratch file with the blocks
 // overwritten since) are only queried for allocation. If Live and Old are nil, View reports its own
-// holes and accepts reads of any size and alignment; see vm.ViewExportNames.
-type PointInTimeView struct{ View, Live, Old *nbd.Client }
+// holes and accepts reads of any size and alignment; see vm.PointInTimeNBDExports.
+type PointInTimeDiskReader struct{ View, Live, Old *nbd.Client }
 
 // Close closes the connections.
-func (s PointInTimeView) Close() (err error) {
+func (s PointInTimeDiskReader) Close() (err error) {
 	for _, client := range []*nbd.Client{s.View, s.Live, s.Old} {
 		if client == nil {
 			continue
@@ -34,7 +34,7 @@ func (s PointInTimeView) Close() (err error) {
 }
 
 // DirtyExtents returns the dirty ranges of a QEMU dirty bitmap. The NBD client must come from
-// nbd.DialBitmap.
+// nbd.DialWithDirtyBitmap.
 func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
 	dirty := repository.Extents{} // nil would mean "unknown"
 	for from := int64(0); from < bitmapExport.Size(); {
@@ -53,18 +53,18 @@ func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
 // maxReopens limits how often a disk is reopened without a successful request in between.
 const maxReopens = 5
 
-// viewSource adapts a PointInTimeView to repository.Source. Disk replication may stop QEMU's NBD
+// viewSource adapts a PointInTimeDiskReader to repository.SparseSource. Disk replication may stop QEMU's NBD
 // server at any time, so viewSource reconnects after a failed request.
 type viewSource struct {
 	ctx  context.Context
-	open func(context.Context) (PointInTimeView, error)
+	open func(context.Context) (PointInTimeDiskReader, error)
 
 	mu       sync.Mutex
-	view     PointInTimeView // zero while closed
-	failures int             // failures since the last success
+	view     PointInTimeDiskReader // zero while closed
+	failures int                   // failures since the last success
 }
 
-func (d *viewSource) get() (PointInTimeView, error) {
+func (d *viewSource) get() (PointInTimeDiskReader, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.view.View != nil {
@@ -77,12 +77,12 @@ func (d *viewSource) get() (PointInTimeView, error) {
 
 // shouldRetry closes the connections that a request failed on. It reports, after a backoff, whether
 // to try the request again.
-func (d *viewSource) shouldRetry(view PointInTimeView) bool {
+func (d *viewSource) shouldRetry(view PointInTimeDiskReader) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if view.View != nil && d.view == view {
 		_ = view.Close()
-		d.view = PointInTimeView{}
+		d.view = PointInTimeDiskReader{}
 	}
 	d.failures++
 	if d.failures > maxReopens || d.ctx.Err() != nil {
@@ -92,7 +92,7 @@ func (d *viewSource) shouldRetry(view PointInTimeView) bool {
 	return true
 }
 
-func (d *viewSource) withRetry(do func(PointInTimeView) error) error {
+func (d *viewSource) withRetry(do func(PointInTimeDiskReader) error) error {
 	for {
 		view, err := d.get()
 		if err == nil {
@@ -112,7 +112,7 @@ func (d *viewSource) withRetry(do func(PointInTimeView) error) error {
 
 // ReadAt implements io.ReaderAt.
 func (d *viewSource) ReadAt(p []byte, off int64) (n int, err error) {
-	err = d.withRetry(func(s PointInTimeView) (err error) {
+	err = d.withRetry(func(s PointInTimeDiskReader) (err error) {
 		wanted := p[:min(int64(len(p)), max(0, s.View.Size()-off))]
 		if n = len(wanted); s.Live == nil {
 			_, err = s.View.ReadAt(wanted, off)
@@ -144,9 +144,9 @@ func readPieces(view *nbd.Client, p []byte, off int64) error {
 	return err
 }
 
-// NextDataRange implements repository.Source.
+// NextDataRange implements repository.SparseSource.
 func (d *viewSource) NextDataRange(from int64) (run repository.Extent, err error) {
-	err = d.withRetry(func(s PointInTimeView) (err error) {
+	err = d.withRetry(func(s PointInTimeDiskReader) (err error) {
 		if s.Live == nil {
 			run, err = nextData(s.View, from)
 			return err

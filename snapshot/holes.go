@@ -36,7 +36,7 @@ type scannedSource struct {
 	runs repository.Extents
 }
 
-// NextDataRange implements repository.Source.
+// NextDataRange implements repository.SparseSource.
 func (s scannedSource) NextDataRange(from int64) (repository.Extent, error) {
 	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].End > from })
 	if i == len(s.runs) {
@@ -46,7 +46,7 @@ func (s scannedSource) NextDataRange(from int64) (repository.Extent, error) {
 }
 
 // scan finds all data runs of an unchanging source and returns their total length.
-func scan(source repository.Source) (scanned scannedSource, bytes int64, err error) {
+func scan(source repository.SparseSource) (scanned scannedSource, bytes int64, err error) {
 	scanned.ReaderAt = source
 	for at := int64(0); ; {
 		run, err := source.NextDataRange(at)

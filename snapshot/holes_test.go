@@ -64,7 +64,7 @@ func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	for i := range int64(32) {
 		now.runs = append(now.runs, repository.Extent{Start: i << 31, End: i<<31 + 4096})
 	}
-	shown := PointInTimeView{Live: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
+	shown := PointInTimeDiskReader{Live: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
 	shown.View = shown.Live
 	disk := &viewSource{ctx: t.Context(), view: shown}
 	var found repository.Extents
@@ -116,8 +116,10 @@ func TestQEMUAnswersLongQueries(t *testing.T) {
 		want = append(want, repository.Extent{Start: at, End: at + 64<<10})
 	}
 	for name, dial := range map[string]func(socket string) (*nbd.Client, error){
-		"data":  func(socket string) (*nbd.Client, error) { return nbd.Dial(t.Context(), socket, "") },
-		"dirty": func(socket string) (*nbd.Client, error) { return nbd.DialBitmap(t.Context(), socket, "", "dirty") },
+		"data": func(socket string) (*nbd.Client, error) { return nbd.Dial(t.Context(), socket, "") },
+		"dirty": func(socket string) (*nbd.Client, error) {
+			return nbd.DialWithDirtyBitmap(t.Context(), socket, "", "dirty")
+		},
 	} {
 		socket := filepath.Join(dir, name)
 		run("qemu-nbd", "--fork", "--read-only", "--bitmap=dirty", "--socket="+socket, image) // exits with its client

@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// HasMemory reports whether the guest has a snapshot with this ID that includes its memory.
-func (s *Store) HasMemory(ctx context.Context, guestUUID, snapshotID string) bool {
+// HasSnapshotWithMemory reports whether the guest has a snapshot with this ID that includes its memory.
+func (s *Store) HasSnapshotWithMemory(ctx context.Context, guestUUID, snapshotID string) bool {
 	stored := s.find(ctx, guestUUID, snapshotID)
 	if stored == nil {
 		return false
@@ -32,7 +32,7 @@ func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskInde
 	if stored == nil || current.Files[diskIndex] == "" {
 		return nil, errMaybeModified
 	}
-	earlier, err := ParseRecord(*stored)
+	earlier, err := FromRepositorySnapshot(*stored)
 	if err != nil {
 		return nil, err
 	}
@@ -46,7 +46,7 @@ func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskInde
 // copiedExtents returns the extents that a partial copy of memory contains, or nil if the copy is
 // complete.
 func copiedExtents(content *memory.CapturedRAM) repository.Extents {
-	runs, partial := content.CopiedRuns()
+	runs, partial := content.CopiedPageRuns()
 	if !partial {
 		return nil
 	}
@@ -66,7 +66,7 @@ func PageExtents(runs iter.Seq[memory.PageRun]) repository.Extents {
 // setMemoryBase handles a request that holds only the changed memory pages: it makes the writer
 // take all other pages from the snapshot t.MemoryBase. It returns memory.ErrNotCopied if that
 // snapshot is gone.
-func (s *Store) setMemoryBase(ctx context.Context, w *repository.Writer, t PutRequest) error {
+func (s *Store) setMemoryBase(ctx context.Context, w *repository.SnapshotWriter, t PutRequest) error {
 	if t.Memory == nil || t.MemoryBase == "" {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (s *Store) setMemoryBase(ctx context.Context, w *repository.Writer, t PutRe
 	if base == nil {
 		return fmt.Errorf("the base snapshot of the memory is gone: %w", memory.ErrNotCopied)
 	}
-	err := w.SetStreamParent(ctx, memoryPart, base)
+	err := w.SetStreamParentSnapshot(ctx, memoryPart, base)
 	if errors.Is(err, repository.ErrNotFound) {
 		err = errors.Join(memory.ErrNotCopied, err)
 	}

@@ -16,7 +16,7 @@ import (
 	"vmctl/vm"
 )
 
-var partRandom = seedtest.New()
+var partRandom = seedtest.NewRand()
 
 // denseReader is a reader without holes that counts the bytes read from it.
 type denseReader struct {
@@ -106,8 +106,8 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer image.Close()
-	take := func(id string, since *memory.SnapshotBaseline) (*memory.CapturedRAM, *memory.SnapshotBaseline) {
-		spool, err := memory.NewSpool(image, memory.NewAlwaysDirtyLog(image.PageCount()), memory.SpoolOptions{Baseline: since})
+	take := func(id string, since *memory.SnapshotPageHashes) (*memory.CapturedRAM, *memory.SnapshotPageHashes) {
+		spool, err := memory.NewSnapshotSpool(image, memory.NewAlwaysDirtyLog(image.PageCount()), memory.SnapshotSpoolOptions{Baseline: since})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,7 +126,7 @@ func TestPartialMemoryNeedsBase(t *testing.T) {
 	if _, err := put("second", "first", some); err != nil {
 		t.Error(err)
 	}
-	if !store.HasMemory(t.Context(), "guest", "first") || store.HasMemory(t.Context(), "other", "first") {
+	if !store.HasSnapshotWithMemory(t.Context(), "guest", "first") || store.HasSnapshotWithMemory(t.Context(), "other", "first") {
 		t.Error("HasMemory must be true for the first snapshot, and only for its guest")
 	}
 	if err := store.Remove(t.Context(), first.Key); err != nil {

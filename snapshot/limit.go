@@ -2,10 +2,12 @@ package snapshot
 
 import "fmt"
 
-// LimitTargetSize wraps a restore destination so that it rejects writes beyond size bytes. A snapshot
+// LimitRestoreTargetSize wraps a restore destination so that it rejects writes beyond size bytes. A snapshot
 // may come from an untrusted source and understate its size, and a few deduplicated blocks can
 // expand to fill any disk.
-func LimitTargetSize(to RestoreTarget, size int64) RestoreTarget { return limitedTarget{to, size} }
+func LimitRestoreTargetSize(to RestoreTarget, size int64) RestoreTarget {
+	return limitedTarget{to, size}
+}
 
 type limitedTarget struct {
 	RestoreTarget

@@ -47,7 +47,7 @@ func ReservedFreeBytes(fileSystemBytes int64) int64 { return min(fileSystemBytes
 // Backend returns the store's files as a storage backend. The agent serves the backend to the other
 // node, which may also write to it.
 func (l *LocalStore) Backend() repository.Backend {
-	return &repository.Directory{Path: l.dir, Spare: reservedSpaceAt(l.dir)}
+	return &repository.DirectoryBackend{Path: l.dir, Spare: reservedSpaceAt(l.dir)}
 }
 
 // localWriter is the name (repository.Options.Writer) that this host's agent puts on its locks in

@@ -30,9 +30,9 @@ type InstantRestoreDisk struct {
 	ctx context.Context
 
 	mu      sync.Mutex
-	stream  *repository.Stream // nil until opened
-	stalled int                // number of stalled reads
-	lastErr error              // the most recent failure
+	stream  *repository.SnapshotStreamReader // nil until opened
+	stalled int                              // number of stalled reads
+	lastErr error                            // the most recent failure
 }
 
 const (
@@ -61,7 +61,7 @@ func (l *InstantRestoreDisk) Size() int64 { return l.Disk.Size }
 
 // ReadAt implements nbd.Device.
 func (l *InstantRestoreDisk) ReadAt(p []byte, off int64) (int, error) {
-	err := l.retry(func(stream *repository.Stream) error {
+	err := l.retry(func(stream *repository.SnapshotStreamReader) error {
 		n, err := stream.ReadAt(p, off)
 		if errors.Is(err, io.EOF) { // reads past the end return zeroes
 			clear(p[n:])
@@ -78,7 +78,7 @@ func (l *InstantRestoreDisk) ReadAt(p []byte, off int64) (int, error) {
 // NextDataRange implements nbd.SparseDevice. Like ReadAt, it blocks until the snapshot is readable.
 func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err error) {
 	var run repository.Extent
-	err = l.retry(func(stream *repository.Stream) (err error) {
+	err = l.retry(func(stream *repository.SnapshotStreamReader) (err error) {
 		if run, err = stream.NextDataRange(from); errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -92,7 +92,7 @@ func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err er
 
 // retry calls read until it succeeds. It returns nbd.ErrHangup if the context passed to NBDExport
 // is done first.
-func (l *InstantRestoreDisk) retry(read func(*repository.Stream) error) error {
+func (l *InstantRestoreDisk) retry(read func(*repository.SnapshotStreamReader) error) error {
 	answered, counted := false, false // guarded by l.mu
 	stallTimer := time.AfterFunc(stallThreshold, func() {
 		l.mu.Lock()
@@ -129,7 +129,7 @@ func (l *InstantRestoreDisk) retry(read func(*repository.Stream) error) error {
 	}
 }
 
-func (l *InstantRestoreDisk) readOnce(read func(*repository.Stream) error, timeout time.Duration) error {
+func (l *InstantRestoreDisk) readOnce(read func(*repository.SnapshotStreamReader) error, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(l.ctx, timeout, errNoResponse)
 	defer cancel()
 	l.mu.Lock()

@@ -23,8 +23,8 @@ func TestReadsFromABucket(t *testing.T) {
 	t.Cleanup(server.Close)
 	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
 	l.must(store.CreateBucket("backups"))
-	open := func() *repository.Bucket {
-		bucket, err := repository.NewBucket(repository.BucketOptions{URL: "s3:" + server.URL + "/backups/site", AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
+	open := func() *repository.S3Backend {
+		bucket, err := repository.NewS3Backend(repository.S3BackendOptions{URL: "s3:" + server.URL + "/backups/site", AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
 		l.must(err)
 		return bucket
 	}

@@ -29,7 +29,7 @@ func TestReadAfterLongOutage(t *testing.T) {
 			if tries == 100 { // simulate a dead connection
 				<-ctx.Done()
 			}
-			opened, err := repository.Open(ctx, &repository.Directory{Path: l.storeDir}, repository.Options{})
+			opened, err := repository.Open(ctx, &repository.DirectoryBackend{Path: l.storeDir}, repository.Options{})
 			return NewStore(opened), err
 		}
 		export.NBDExport(ctx)

@@ -23,7 +23,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-var exportRandom = seedtest.New()
+var exportRandom = seedtest.NewRand()
 
 // exportFixture is a snapshot of one disk, served over NBD from a backend that can be taken away.
 type exportFixture struct {
@@ -79,7 +79,7 @@ func (l *exportFixture) serve() {
 	l.t.Helper()
 	ctx, cancel := context.WithCancel(l.t.Context())
 	export := &InstantRestoreDisk{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(ctx context.Context) (*Store, error) {
-		opened, err := repository.Open(ctx, &repository.Directory{Path: l.storeDir}, repository.Options{})
+		opened, err := repository.Open(ctx, &repository.DirectoryBackend{Path: l.storeDir}, repository.Options{})
 		return NewStore(opened), err
 	}}
 	socket := filepath.Join(l.dir, "backing")
@@ -171,7 +171,7 @@ func TestReadsWaitForBackend(t *testing.T) {
 			if time.Since(began) < outage {
 				return nil, errors.New("away")
 			}
-			opened, err := repository.Open(ctx, &repository.Directory{Path: l.storeDir}, repository.Options{})
+			opened, err := repository.Open(ctx, &repository.DirectoryBackend{Path: l.storeDir}, repository.Options{})
 			return NewStore(opened), err
 		}
 		export.NBDExport(ctx)

@@ -21,7 +21,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-var qemuRandom = seedtest.New()
+var qemuRandom = seedtest.NewRand()
 
 // qemuFixture is a QEMU that writes to a disk, and a store for snapshots of the disk.
 type qemuFixture struct {
@@ -72,12 +72,12 @@ func (b *qemuFixture) write() {
 
 // open opens the disk's point-in-time view. The second call first stops QEMU's NBD server, as the
 // start of replication does.
-func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeView, err error) {
+func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeDiskReader, err error) {
 	if b.opened++; b.opened == 2 {
 		b.must(b.qemu.Execute(ctx, "nbd-server-stop", nil, nil))
 	}
 	socket := filepath.Join(b.dir, "nbd")
-	names, err := b.views.Export(ctx, 0, socket, "")
+	names, err := b.views.ExportOverNBD(ctx, 0, socket, "")
 	b.must(err)
 	view.View, err = nbd.Dial(ctx, socket, names.View)
 	b.must(err)
@@ -89,9 +89,9 @@ func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeView, er
 
 func (b *qemuFixture) changed(ctx context.Context, _ int, earlier string) (repository.Extents, error) {
 	socket := filepath.Join(b.dir, "nbd")
-	names, err := b.views.Export(ctx, 0, socket, earlier)
+	names, err := b.views.ExportOverNBD(ctx, 0, socket, earlier)
 	b.must(err)
-	client, err := nbd.DialBitmap(ctx, socket, names.Changed, vm.ChangesBitmap)
+	client, err := nbd.DialWithDirtyBitmap(ctx, socket, names.Changed, vm.ChangesBitmap)
 	b.must(err)
 	defer client.Close()
 	marked, err := DirtyExtents(client)
@@ -114,7 +114,7 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		id := fmt.Sprint(n)
 		scratch := filepath.Join(b.dir, "scratch"+id)
 		b.must(os.Mkdir(scratch, 0o700))
-		b.must(errors.Join(b.views.Prepare(t.Context(), disk.QEMUImg{}, scratch), b.views.Begin(t.Context(), id)))
+		b.must(errors.Join(b.views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, scratch), b.views.ActivateAtomically(t.Context(), id)))
 		writing, done := make(chan struct{}), make(chan struct{})
 		go func() {
 			defer close(done)
@@ -145,7 +145,7 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		close(writing)
 		<-done
 		b.must(err)
-		b.must(errors.Join(b.views.End(t.Context()), b.views.DropBitmaps(t.Context(), func(other string) bool { return other != id })))
+		b.must(errors.Join(b.views.RemoveAll(t.Context()), b.views.DropBitmaps(t.Context(), func(other string) bool { return other != id })))
 		t.Logf("%d KiB, %d KiB of them new, %d KiB read", made.Bytes>>10, made.Stored>>10, read>>10)
 		want[made.Key] = was
 	}

@@ -73,7 +73,7 @@ func TestUnderstatedDiskSize(t *testing.T) {
 	}
 	for _, declared := range []int64{64 << 20, 1 << 20} {
 		var end atomic.Int64
-		err := store.RestoreDisk(t.Context(), stored.ID, "disk0", LimitTargetSize(highWaterMark{&end}, declared), func(int) {})
+		err := store.RestoreDisk(t.Context(), stored.ID, "disk0", LimitRestoreTargetSize(highWaterMark{&end}, declared), func(int) {})
 		if (err == nil) != (declared == 64<<20) || end.Load() > declared {
 			t.Errorf("a disk declared as %d bytes was written up to offset %d: %v", declared, end.Load(), err)
 		}
@@ -96,7 +96,7 @@ func TestTree(t *testing.T) {
 	for i, id := range []string{"a", "b", "c", "d"} {
 		s := Snapshot{Record: Record{ID: id, VM: "guest", Time: time.Unix(int64(i), 0)}}
 		if i > 0 {
-			s.Before = all[i-1].LineageIDs()
+			s.Before = all[i-1].SelfAndAncestorIDs()
 		}
 		all = append(all, s)
 	}
@@ -113,7 +113,7 @@ func TestTree(t *testing.T) {
 	}
 	long := last
 	for range 2 * maxAncestors {
-		long.Before = long.LineageIDs()
+		long.Before = long.SelfAndAncestorIDs()
 	}
 	if len(long.Before) != maxAncestors {
 		t.Errorf("the record lists %d ancestors, want maxAncestors", len(long.Before))

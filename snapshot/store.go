@@ -44,7 +44,7 @@ type PutRequest struct {
 	Record
 	// Open opens the point-in-time view of the disk with that index in Record.Disks. It may be
 	// called again after a failure.
-	Open func(ctx context.Context, disk int) (PointInTimeView, error)
+	Open func(ctx context.Context, disk int) (PointInTimeDiskReader, error)
 	// StaticDisk, if set, provides the disks instead of Open.
 	StaticDisk func(disk int) SparseReader
 	// Bases lists the IDs of earlier snapshots that the new snapshot can be incremental to, in
@@ -97,7 +97,7 @@ func (s *Store) Put(ctx context.Context, request PutRequest, progress func(read 
 	if err != nil {
 		return created, err
 	}
-	return ParseRecord(stored)
+	return FromRepositorySnapshot(stored)
 }
 
 // startProgress calls report every progressInterval until stop is called.
@@ -134,7 +134,7 @@ func (s *Store) findBase(ctx context.Context, t PutRequest) (*repository.Snapsho
 func (s *Store) find(ctx context.Context, vm, id string) *repository.Snapshot {
 	all, _ := s.repository.Snapshots(ctx) // an unreadable snapshot is no use as a base
 	for i, stored := range all {
-		if snap, err := ParseRecord(stored); err == nil && snap.ID == id && snap.VM == vm {
+		if snap, err := FromRepositorySnapshot(stored); err == nil && snap.ID == id && snap.VM == vm {
 			return &all[i]
 		}
 	}
@@ -142,7 +142,7 @@ func (s *Store) find(ctx context.Context, vm, id string) *repository.Snapshot {
 }
 
 // putContent writes all parts of a snapshot and returns the data size of its memory and disks.
-func (s *Store) putContent(ctx context.Context, w *repository.Writer, t PutRequest, baseID string) (bytes int64, err error) {
+func (s *Store) putContent(ctx context.Context, w *repository.SnapshotWriter, t PutRequest, baseID string) (bytes int64, err error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	bootFilesDone := make(chan error, 1)
@@ -166,8 +166,8 @@ func (s *Store) putContent(ctx context.Context, w *repository.Writer, t PutReque
 		}
 	}
 	for i, d := range t.Disks {
-		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (PointInTimeView, error) { return t.Open(ctx, i) }}
-		disk := repository.Source(view)
+		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (PointInTimeDiskReader, error) { return t.Open(ctx, i) }}
+		disk := repository.SparseSource(view)
 		if t.StaticDisk != nil {
 			disk = sparseSource{t.StaticDisk(i)}
 		}
@@ -189,7 +189,7 @@ func (s *Store) putContent(ctx context.Context, w *repository.Writer, t PutReque
 	return bytes, nil
 }
 
-func putFiles(ctx context.Context, w *repository.Writer, paths map[string]string) error {
+func putFiles(ctx context.Context, w *repository.SnapshotWriter, paths map[string]string) error {
 	for name, path := range paths {
 		if err := putFile(ctx, w, name, path); err != nil {
 			return err
@@ -198,7 +198,7 @@ func putFiles(ctx context.Context, w *repository.Writer, paths map[string]string
 	return nil
 }
 
-func putFile(ctx context.Context, w *repository.Writer, name, path string) error {
+func putFile(ctx context.Context, w *repository.SnapshotWriter, name, path string) error {
 	file, err := os.Open(path)
 	if err != nil {
 		return err
@@ -219,7 +219,7 @@ type SparseReader interface {
 	NextDataRange(from int64) (start, end int64, err error)
 }
 
-// sparseSource adapts a SparseReader to repository.Source.
+// sparseSource adapts a SparseReader to repository.SparseSource.
 type sparseSource struct{ SparseReader }
 
 func (p sparseSource) NextDataRange(from int64) (repository.Extent, error) {
@@ -227,8 +227,8 @@ func (p sparseSource) NextDataRange(from int64) (repository.Extent, error) {
 	return repository.Extent{Start: start, End: end}, err
 }
 
-// ParseRecord decodes and validates the Record that is stored in a repository snapshot.
-func ParseRecord(stored repository.Snapshot) (s Snapshot, err error) {
+// FromRepositorySnapshot decodes and validates the Record that is stored in a repository snapshot.
+func FromRepositorySnapshot(stored repository.Snapshot) (s Snapshot, err error) {
 	if err := json.Unmarshal([]byte(stored.More[recordKey]), &s.Record); err != nil {
 		return s, fmt.Errorf("snapshot %s has no valid guest record: %w", stored.ID, err)
 	}
@@ -244,7 +244,7 @@ func ParseRecord(stored repository.Snapshot) (s Snapshot, err error) {
 func (s *Store) List(ctx context.Context) (list []Snapshot, err error) {
 	all, err := s.repository.Snapshots(ctx)
 	for _, stored := range all {
-		snap, bad := ParseRecord(stored)
+		snap, bad := FromRepositorySnapshot(stored)
 		if bad != nil {
 			err = errors.Join(err, repository.UnreadableSnapshotError{ID: stored.ID, Err: bad})
 			continue
@@ -274,7 +274,7 @@ func UnreadableSnapshotKeys(listErr error) (keys []string) {
 // RestoreTarget is a new, all-zero file that restored content is written to.
 type RestoreTarget interface{ io.WriterAt }
 
-// zeroedTarget adapts a RestoreTarget to repository.WriteTarget. PunchHole does nothing, because
+// zeroedTarget adapts a RestoreTarget to repository.SparseRestoreTarget. PunchHole does nothing, because
 // the file starts out as zeroes.
 type zeroedTarget struct {
 	io.WriterAt
@@ -303,36 +303,36 @@ func (s *Store) RestoreDisk(ctx context.Context, snapshotKey, diskName string, t
 	return s.write(ctx, snapshotKey, diskPart+diskName, to, onWrite)
 }
 
-// RestoreBootFile writes a kernel or initrd to a new file.
-func (s *Store) RestoreBootFile(ctx context.Context, snapshotKey, name string, to RestoreTarget) error {
+// RestoreKernelOrInitrd writes a kernel or initrd to a new file.
+func (s *Store) RestoreKernelOrInitrd(ctx context.Context, snapshotKey, name string, to RestoreTarget) error {
 	return s.write(ctx, snapshotKey, name, to, func(int) {})
 }
 
-// MemoryFile is the file that backs a guest's RAM. It may already hold much of the content to be
+// GuestRAMFile is the file that backs a guest's RAM. It may already hold much of the content to be
 // restored.
-type MemoryFile interface {
+type GuestRAMFile interface {
 	io.ReaderAt
 	io.WriterAt
-	HasData(from, end int64) (bool, error) // see repository.SyncTarget
+	HasData(from, end int64) (bool, error) // see repository.DeltaRestoreTarget
 	// Zero makes a range read as zeroes.
 	Zero(off, length int64) error
 }
 
-// memoryTarget adapts a MemoryFile to repository.SyncTarget.
-type memoryTarget struct{ MemoryFile }
+// memoryTarget adapts a GuestRAMFile to repository.DeltaRestoreTarget.
+type memoryTarget struct{ GuestRAMFile }
 
 func (r memoryTarget) PunchHole(off, length int64) error { return r.Zero(off, length) }
 
-// MemoryBaseline describes what a MemoryFile contains before a restore: the file equals the memory of
+// IncrementalMemoryRestoreBase describes what a GuestRAMFile contains before a restore: the file equals the memory of
 // the snapshot with this ID, except in the Changed extents.
-type MemoryBaseline struct {
+type IncrementalMemoryRestoreBase struct {
 	ID      string
 	Changed repository.Extents
 }
 
 // RestoreMemory restores a snapshot's memory into a file of size bytes and returns the device
 // state. known may be nil.
-func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to MemoryFile, size int64, known *MemoryBaseline) (deviceState []byte, err error) {
+func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to GuestRAMFile, size int64, known *IncrementalMemoryRestoreBase) (deviceState []byte, err error) {
 	if deviceState, err = s.repository.ReadBlob(ctx, snapshotKey, devicePart); err != nil {
 		return nil, err
 	}
@@ -343,12 +343,12 @@ func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to Memory
 	if stream.Size() != size {
 		return nil, fmt.Errorf("the snapshot has %d bytes of memory, but its guest has %d: the snapshot is damaged, or was not created by vmctl", stream.Size(), size)
 	}
-	return deviceState, stream.SyncTo(memoryTarget{to}, s.memoryDiff(ctx, snapshotKey, stream, known))
+	return deviceState, stream.WriteDifferencesTo(memoryTarget{to}, s.memoryDiff(ctx, snapshotKey, stream, known))
 }
 
 // memoryDiff returns the extents in which the memory file may differ from the snapshot's memory, or
 // nil if they are unknown.
-func (s *Store) memoryDiff(ctx context.Context, snapshotKey string, stream *repository.Stream, known *MemoryBaseline) repository.Extents {
+func (s *Store) memoryDiff(ctx context.Context, snapshotKey string, stream *repository.SnapshotStreamReader, known *IncrementalMemoryRestoreBase) repository.Extents {
 	if known == nil {
 		return nil
 	}
@@ -422,7 +422,7 @@ func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, prov
 	if stored, err = w.Commit(ctx, stored.SnapshotDescription); err != nil {
 		return created, err
 	}
-	return ParseRecord(stored)
+	return FromRepositorySnapshot(stored)
 }
 
 // Get returns the snapshot with that key.
@@ -431,7 +431,7 @@ func (s *Store) Get(ctx context.Context, snapshotKey string) (Snapshot, error) {
 	if err != nil {
 		return Snapshot{}, err
 	}
-	return ParseRecord(stored)
+	return FromRepositorySnapshot(stored)
 }
 
 // Remove removes a snapshot without affecting any other. The next Prune frees its space.
@@ -457,7 +457,7 @@ func (s *Store) VerifyWithProgress(ctx context.Context, snapshotKey string, prog
 	if err != nil {
 		return 0, err
 	}
-	if _, err := ParseRecord(stored); err != nil {
+	if _, err := FromRepositorySnapshot(stored); err != nil {
 		return 0, err
 	}
 	var total atomic.Int64

@@ -81,7 +81,7 @@ func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err 
 	}
 	a.CPU = m.devices.cpuid
 	if host.HasHyperVFlags(m.Spec().CPU) {
-		a.SynIC, err = m.devices.synic.ReadPages(ctx, m.monitor, m.guard.PID(), state)
+		a.SynIC, err = m.devices.synic.ReadPages(ctx, m.monitor, m.guard.QEMUPID(), state)
 	}
 	return a, err
 }

@@ -11,10 +11,10 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// WriteTracker controls the two ways in which QEMU records writes to a guest's disks. Dirty bitmaps
+// DiskWriteTracker controls the two ways in which QEMU records writes to a guest's disks. Dirty bitmaps
 // last as long as the QEMU process. The activity log filter reports writes to the agent, whose
 // activity log survives a crash.
-type WriteTracker struct {
+type DiskWriteTracker struct {
 	Monitor           qmp.Executor
 	Disks             []BlockDevice
 	ActivityLogSocket string // the agent's NBD server, with one export per disk
@@ -28,7 +28,7 @@ const writtenPrefix = "written-"
 // RotateBitmaps adds an empty dirty bitmap to every disk and returns its name. QEMU drains in-flight
 // writes first. Every write that is missing from the new bitmap has therefore already been
 // mirrored.
-func (t *WriteTracker) RotateBitmaps(ctx context.Context) (name string, err error) {
+func (t *DiskWriteTracker) RotateBitmaps(ctx context.Context) (name string, err error) {
 	name = writtenPrefix + rand.Text()
 	var actions []qmpObject
 	for _, d := range t.Disks {
@@ -42,7 +42,7 @@ func (t *WriteTracker) RotateBitmaps(ctx context.Context) (name string, err erro
 }
 
 // DropBitmaps removes all of the tracker's bitmaps except keep, a name returned by RotateBitmaps.
-func (t *WriteTracker) DropBitmaps(ctx context.Context, keep string) error {
+func (t *DiskWriteTracker) DropBitmaps(ctx context.Context, keep string) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return err
@@ -71,7 +71,7 @@ func writtenBitmaps(top blockNodeInfo) (names []string, bytes int64) {
 // ReadBitmaps merges the tracker's bitmaps of each disk that has any, and calls read for that disk.
 // export is the name of an NBD export and of the merged bitmap in it, or "" if nothing was written.
 // Export names start with exportPrefix, so concurrent callers must use different prefixes.
-func (t *WriteTracker) ReadBitmaps(ctx context.Context, exportPrefix string, read func(disk, export string) error) error {
+func (t *DiskWriteTracker) ReadBitmaps(ctx context.Context, exportPrefix string, read func(disk, export string) error) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (t *WriteTracker) ReadBitmaps(ctx context.Context, exportPrefix string, rea
 
 // readBitmap merges the bitmaps into a disabled copy and exports the copy, because QEMU does not
 // export a bitmap that is still recording.
-func (t *WriteTracker) readBitmap(ctx context.Context, d BlockDevice, name string, from []string, read func(disk, export string) error) (err error) {
+func (t *DiskWriteTracker) readBitmap(ctx context.Context, d BlockDevice, name string, from []string, read func(disk, export string) error) (err error) {
 	top := InitialBlockNodes(d.Number).Top
 	remove := func() error {
 		_, err := d.removeExports(ctx, func(id, _ string) bool { return id == name })

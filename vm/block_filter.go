@@ -40,7 +40,7 @@ func (d BlockDevice) unlockNode() string   { return fmt.Sprintf("unlock%d", d.Nu
 // write to each range to the agent. It returns one NBD export per disk; discarding a range there
 // exempts the range from being reported. InstallActivityLogFilters waits for the writes that have
 // passed the previous filters.
-func (t *WriteTracker) InstallActivityLogFilters(ctx context.Context) (unlockExports []string, err error) {
+func (t *DiskWriteTracker) InstallActivityLogFilters(ctx context.Context) (unlockExports []string, err error) {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func (t *WriteTracker) InstallActivityLogFilters(ctx context.Context) (unlockExp
 	return unlockExports, nil
 }
 
-func (t *WriteTracker) addFilter(ctx context.Context, d BlockDevice, suffix string) error {
+func (t *DiskWriteTracker) addFilter(ctx context.Context, d BlockDevice, suffix string) error {
 	err := d.execute(ctx, "blockdev-add", qmpObject{
 		"driver": "nbd", "node-name": d.logPrefix() + suffix, "export": d.Name, "reconnect-delay": ActivityLogReconnectSeconds,
 		"server": qmpObject{"type": "unix", "path": t.ActivityLogSocket}, "discard": "ignore",
@@ -93,7 +93,7 @@ func (t *WriteTracker) addFilter(ctx context.Context, d BlockDevice, suffix stri
 	return wrapUnsupported(err)
 }
 
-func (t *WriteTracker) addUnlock(ctx context.Context, d BlockDevice, suffix string) error {
+func (t *DiskWriteTracker) addUnlock(ctx context.Context, d BlockDevice, suffix string) error {
 	err := d.execute(ctx, "blockdev-add", qmpObject{"driver": "snapshot-access", "node-name": d.unlockNode(), "file": d.intentPrefix() + suffix, "discard": "unmap"})
 	if err != nil {
 		return wrapUnsupported(err)
@@ -115,7 +115,7 @@ func wrapUnsupported(err error) error {
 
 // RemoveActivityLogFilters removes all activity log filters, including those left by an earlier
 // agent.
-func (t *WriteTracker) RemoveActivityLogFilters(ctx context.Context) error {
+func (t *DiskWriteTracker) RemoveActivityLogFilters(ctx context.Context) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return err

@@ -27,10 +27,10 @@ import (
 // before 8.0 returns the live data. For the same reason a view must not be queried for holes.
 const ViewReadSize = 64 << 10
 
-// ViewExportNames holds the NBD export names for one disk: View is its point-in-time view, Live the
+// PointInTimeNBDExports holds the NBD export names for one disk: View is its point-in-time view, Live the
 // live disk, and Old the scratch file with the overwritten data. To find the view's allocated
 // clusters, query Live first and then Old; each such cluster is allocated in at least one of them.
-type ViewExportNames struct {
+type PointInTimeNBDExports struct {
 	View, Live, Old string
 	// Changed is the export that has the dirty bitmap ChangesBitmap, which marks what the guest may
 	// have written since an earlier view. Changed is empty if those writes are unknown.
@@ -53,9 +53,9 @@ func (d BlockDevice) oldDataNode() string { return fmt.Sprintf("o%d", d.Number) 
 func (d BlockDevice) scratchNode() string { return fmt.Sprintf("s%d", d.Number) }
 func (d BlockDevice) viewNode() string    { return fmt.Sprintf("v%d", d.Number) }
 
-func (d BlockDevice) viewExports() ViewExportNames {
+func (d BlockDevice) viewExports() PointInTimeNBDExports {
 	n := d.Number
-	return ViewExportNames{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
+	return PointInTimeNBDExports{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
 }
 
 // errNoViews means that QEMU's driver whitelist excludes the block drivers that a point-in-time
@@ -95,9 +95,9 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch
 // PointInTimeViews manages the point-in-time views of all disks of a running guest.
 type PointInTimeViews []BlockDevice
 
-// Prepare creates the scratch files and block nodes of the point-in-time views. scratchDir is an
+// CreateScratchNodes creates the scratch files and block nodes of the point-in-time views. scratchDir is an
 // existing empty directory. The caller must call End, even after an error.
-func (v PointInTimeViews) Prepare(ctx context.Context, tool disk.QEMUImg, scratchDir string) error {
+func (v PointInTimeViews) CreateScratchNodes(ctx context.Context, tool disk.QEMUImg, scratchDir string) error {
 	for _, d := range v {
 		if err := d.prepareView(ctx, tool, filepath.Join(scratchDir, d.Name)); err != nil {
 			return err
@@ -106,9 +106,9 @@ func (v PointInTimeViews) Prepare(ctx context.Context, tool disk.QEMUImg, scratc
 	return nil
 }
 
-// Begin activates the prepared views atomically, so that all show the same point in time. It also
+// ActivateAtomically activates the prepared views atomically, so that all show the same point in time. It also
 // starts to record the guest's writes in dirty bitmaps named after viewName.
-func (v PointInTimeViews) Begin(ctx context.Context, viewName string) error {
+func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName string) error {
 	if len(v) == 0 {
 		return nil
 	}
@@ -189,10 +189,10 @@ func (d BlockDevice) rawNode(name, child string) qmpObject {
 	return d.withCommonOptions(qmpObject{"driver": "raw", "node-name": name, "file": child})
 }
 
-// Export exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If baseView
+// ExportOverNBD exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If baseView
 // names an earlier view, a bitmap of the writes since that view is exported too. DiskMirror.Start
 // restarts the NBD server, after which Export must be called again.
-func (v PointInTimeViews) Export(ctx context.Context, diskIndex int, nbdSocket, baseView string) (ViewExportNames, error) {
+func (v PointInTimeViews) ExportOverNBD(ctx context.Context, diskIndex int, nbdSocket, baseView string) (PointInTimeNBDExports, error) {
 	names := v[diskIndex].viewExports()
 	if baseView == "" {
 		names.Changed = ""
@@ -200,15 +200,15 @@ func (v PointInTimeViews) Export(ctx context.Context, diskIndex int, nbdSocket, 
 	return names, v[diskIndex].exportView(ctx, nbdSocket, names, baseView)
 }
 
-// End removes all views, including those left by an earlier agent. The guest may be running.
-func (v PointInTimeViews) End(ctx context.Context) (err error) {
+// RemoveAll removes all views, including those left by an earlier agent. The guest may be running.
+func (v PointInTimeViews) RemoveAll(ctx context.Context) (err error) {
 	for _, d := range v {
 		err = errors.Join(err, d.endView(ctx))
 	}
 	return err
 }
 
-func (d BlockDevice) exportView(ctx context.Context, socket string, names ViewExportNames, earlier string) error {
+func (d BlockDevice) exportView(ctx context.Context, socket string, names PointInTimeNBDExports, earlier string) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return err

@@ -18,22 +18,22 @@ func TestViewInterruptedAnywhere(t *testing.T) {
 	for commands := 0; ; commands++ {
 		b.write()
 		views := PointInTimeViews{{Monitor: &dyingMonitor{b.qemu, commands}, Name: "disk"}}
-		err := views.Prepare(t.Context(), disk.QEMUImg{}, b.scratch())
+		err := views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, b.scratch())
 		if err == nil {
-			err = views.Begin(t.Context(), "x")
+			err = views.ActivateAtomically(t.Context(), "x")
 		}
 		b.write()
 		if err == nil {
-			_, err = views.Export(t.Context(), 0, filepath.Join(b.dir, "nbd"), "x")
+			_, err = views.ExportOverNBD(t.Context(), 0, filepath.Join(b.dir, "nbd"), "x")
 		}
 		if err == nil {
-			err = views.End(t.Context())
+			err = views.RemoveAll(t.Context())
 		}
 		if err != nil && !errors.Is(err, errDead) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
 		leftover := PointInTimeViews{{Monitor: b.qemu}}
-		if err := errors.Join(leftover.End(t.Context()), leftover.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
+		if err := errors.Join(leftover.RemoveAll(t.Context()), leftover.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
 			t.Fatalf("interrupted after %d commands: %v", commands, err)
 		}
 		b.checkDisk(fmt.Sprintf("cut after %d commands", commands))

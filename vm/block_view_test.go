@@ -17,7 +17,7 @@ import (
 )
 
 // readView reads a view in requests of ViewReadSize.
-func (b *diskFixture) readView(socket string, exports ViewExportNames) []byte {
+func (b *diskFixture) readView(socket string, exports PointInTimeNBDExports) []byte {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "seen.raw")
 	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", ViewReadSize), "if=nbd+unix:///"+exports.View+"?socket="+socket, "of="+path).CombinedOutput()
@@ -66,7 +66,7 @@ func TestView(t *testing.T) {
 		}
 		b.qemu.RunQEMUIO(t, "flush")
 		was := b.content(b.record)
-		if err := errors.Join(views.Prepare(t.Context(), disk.QEMUImg{}, b.scratch()), views.Begin(t.Context(), fmt.Sprint(n))); err != nil {
+		if err := errors.Join(views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, b.scratch()), views.ActivateAtomically(t.Context(), fmt.Sprint(n))); err != nil {
 			t.Fatal(err)
 		}
 		for range 20 {
@@ -86,10 +86,10 @@ func TestView(t *testing.T) {
 		if n > 0 {
 			earlier = bases[1]
 		}
-		if _, err := views.Export(t.Context(), 0, socket, earlier); err != nil {
+		if _, err := views.ExportOverNBD(t.Context(), 0, socket, earlier); err != nil {
 			t.Fatal(err)
 		}
-		names, err := views.Export(t.Context(), 0, socket, earlier) // export again, as after an NBD server restart
+		names, err := views.ExportOverNBD(t.Context(), 0, socket, earlier) // export again, as after an NBD server restart
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -99,7 +99,7 @@ func TestView(t *testing.T) {
 		if bytes.Equal(b.content(b.record), was) {
 			t.Errorf("round %d: the guest has written nothing", n)
 		}
-		if err := errors.Join(views.End(t.Context()), views.End(t.Context()), views.DropBitmaps(t.Context(), func(name string) bool { return name != fmt.Sprint(n) })); err != nil {
+		if err := errors.Join(views.RemoveAll(t.Context()), views.RemoveAll(t.Context()), views.DropBitmaps(t.Context(), func(name string) bool { return name != fmt.Sprint(n) })); err != nil {
 			t.Fatal(err)
 		}
 		if mirrored {
@@ -146,10 +146,10 @@ func (l whitelistQEMU) Execute(_ context.Context, command string, args, reply an
 func TestViewUnsupported(t *testing.T) {
 	qemu := whitelistQEMU{"top0": true, "d0": true, "f0": true}
 	views := PointInTimeViews{{Monitor: qemu, Name: "disk"}}
-	if err := views.Prepare(t.Context(), disk.QEMUImg{}, t.TempDir()); err == nil || !strings.Contains(err.Error(), "shut the guest down first") {
+	if err := views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, t.TempDir()); err == nil || !strings.Contains(err.Error(), "shut the guest down first") {
 		t.Errorf("prepare: %v", err)
 	}
-	if err := views.End(t.Context()); err != nil || len(qemu) != 3 {
+	if err := views.RemoveAll(t.Context()); err != nil || len(qemu) != 3 {
 		t.Errorf("End: %v; remaining nodes %v", err, qemu)
 	}
 }
@@ -209,13 +209,13 @@ func TestViewScratchFull(t *testing.T) {
 		b.write()
 	}
 	views, socket := PointInTimeViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
-	if err := errors.Join(views.Prepare(t.Context(), disk.QEMUImg{}, small), views.Begin(t.Context(), "x")); err != nil {
+	if err := errors.Join(views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, small), views.ActivateAtomically(t.Context(), "x")); err != nil {
 		t.Fatal(err)
 	}
 	for range 32 {
 		b.write()
 	}
-	names, err := views.Export(t.Context(), 0, socket, "")
+	names, err := views.ExportOverNBD(t.Context(), 0, socket, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -223,7 +223,7 @@ func TestViewScratchFull(t *testing.T) {
 	if err == nil {
 		t.Errorf("a view that lost data is still readable: %s", out)
 	}
-	if err := errors.Join(views.End(t.Context()), views.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
+	if err := errors.Join(views.RemoveAll(t.Context()), views.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
 		t.Fatal(err)
 	}
 	b.checkDisk("after a view without room")

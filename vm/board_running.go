@@ -9,8 +9,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Peripherals gives access to the firmware, the TPM and the CD-ROM drives of a running machine.
-type Peripherals struct{ *Machine }
+// FirmwareTPMAndCDROMs gives access to the firmware, the TPM and the CD-ROM drives of a running machine.
+type FirmwareTPMAndCDROMs struct{ *Machine }
 
 // prepareTPM sets up swtpm's state directory for a start: from the TPM disk for a boot, or empty
 // for an incoming state.
@@ -23,7 +23,7 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 		return r.Layout.TPMStateDir().Clear()
 	}
 	file := r.Layout.DiskFile(r.Spec.Disks[i], r.Options.Replica)
-	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.BackingNBDSocket(), r.Spec.Disks[i].Name); err != nil {
+	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.InstantRestoreNBDSocket(), r.Spec.Disks[i].Name); err != nil {
 		return err
 	}
 	content, err := disk.QEMUImg{Path: r.Host.QEMUImg}.ReadContents(ctx, file.Path, file.Format, r.Layout.Runtime)
@@ -36,15 +36,15 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 // SaveTPMState writes the TPM's persistent state to the TPM disk if it has changed. readTPMDisk
 // returns the content of that disk. Nothing is written while the guest is paused, because another
 // host may be about to become its owner.
-func (m Peripherals) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byte, error)) error {
+func (m FirmwareTPMAndCDROMs) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byte, error)) error {
 	if !m.layout.TPMStateDir().HasUnsavedChanges() {
 		return nil
 	}
-	return m.Exclusive(ctx, func(ctx context.Context) error {
+	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		if status, err := m.QueryStatus(ctx); err != nil || status != string(StateRunning) {
 			return err
 		}
-		if err := m.layout.TPMStateDir().SaveToTPMDisk(ctx, m.monitor, m.guard.PID(), readTPMDisk); err != nil {
+		if err := m.layout.TPMStateDir().SaveToTPMDisk(ctx, m.monitor, m.guard.QEMUPID(), readTPMDisk); err != nil {
 			return fmt.Errorf("store the state of the TPM: %w", err)
 		}
 		return nil
@@ -52,15 +52,15 @@ func (m Peripherals) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byt
 }
 
 // flash returns the guest's UEFI flash, opening it on first use. The caller holds m.devices.mu.
-func (m Peripherals) flash(ctx context.Context) (_ *uefiFlash, err error) {
+func (m FirmwareTPMAndCDROMs) flash(ctx context.Context) (_ *uefiFlash, err error) {
 	if m.devices.flash == nil {
-		m.devices.flash, err = openFlash(ctx, m.monitor, m.guard.PID())
+		m.devices.flash, err = openFlash(ctx, m.monitor, m.guard.QEMUPID())
 	}
 	return m.devices.flash, err
 }
 
 // splitFirmware splits a saved state into QEMU's device state and the full content of the flash.
-func (m Peripherals) splitFirmware(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
+func (m FirmwareTPMAndCDROMs) splitFirmware(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
 	if m.Spec().Firmware != FirmwareUEFI {
 		content, err = os.ReadFile(h.Firmware)
 		return state, content, err
@@ -87,8 +87,8 @@ func CDImagePaths(s Spec, l Layout) (paths []string) {
 
 // ChangeCD inserts the ISO image of drive into the CD-ROM drive with the given index. It ejects the
 // medium if drive is empty or this host has no copy of the image.
-func (m Peripherals) ChangeCD(ctx context.Context, index int, drive Drive) error {
-	return m.Exclusive(ctx, func(ctx context.Context) error {
+func (m FirmwareTPMAndCDROMs) ChangeCD(ctx context.Context, index int, drive Drive) error {
+	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		return changeMedium(ctx, m.monitor, index, drive.ISOPathIn(m.layout.BootFilesDir()))
 	})
 }

@@ -34,8 +34,8 @@ type Drive struct {
 
 var isoCopyPattern = regexp.MustCompile(`^cd-[0-9a-f]{16}\.iso$`)
 
-// IsISOCopyName reports whether name is the file name of a private copy of an ISO image.
-func IsISOCopyName(name string) bool { return isoCopyPattern.MatchString(name) }
+// IsPrivateISOFilename reports whether name is the file name of a private copy of an ISO image.
+func IsPrivateISOFilename(name string) bool { return isoCopyPattern.MatchString(name) }
 
 // assignISOCopyNames returns a copy of drives in which every drive with an image has a Copy name,
 // derived from the image's path, size and modification time.
@@ -44,7 +44,7 @@ func assignISOCopyNames(drives []Drive) []Drive {
 	for i, d := range drives {
 		if d.Image == "" {
 			drives[i].Copy = ""
-		} else if !IsISOCopyName(d.Copy) {
+		} else if !IsPrivateISOFilename(d.Copy) {
 			identity := d.Image
 			if info, err := os.Stat(d.Image); err == nil {
 				identity = fmt.Sprint(identity, info.Size(), info.ModTime().UnixNano())
@@ -64,7 +64,7 @@ func WithoutCDMedia(drives []Drive) []Drive {
 // there is no copy.
 func (d Drive) ISOPathIn(dir string) string {
 	path := filepath.Join(dir, d.Copy)
-	if _, err := os.Stat(path); err != nil || !IsISOCopyName(d.Copy) {
+	if _, err := os.Stat(path); err != nil || !IsPrivateISOFilename(d.Copy) {
 		return ""
 	}
 	return path
@@ -110,7 +110,7 @@ func (d Drive) CopyISOTo(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := CheckISOSpace(dir, size); err != nil {
+	if err := CheckFreeSpaceForISOCopy(dir, size); err != nil {
 		return err
 	}
 	source, err := os.Open(d.Image)
@@ -136,9 +136,9 @@ func (d Drive) CopyISOTo(ctx context.Context, dir string) error {
 	return os.Rename(target.Name(), filepath.Join(dir, d.Copy))
 }
 
-// CheckISOSpace creates dir, and fails if a copy of size bytes would use up the free space that
+// CheckFreeSpaceForISOCopy creates dir, and fails if a copy of size bytes would use up the free space that
 // guest disks on the same file system need.
-func CheckISOSpace(dir string, size int64) error {
+func CheckFreeSpaceForISOCopy(dir string, size int64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func RemoveUnusedISOs(dir string, drives []Drive) error {
 	}
 	for _, e := range entries {
 		name, _, _ := strings.Cut(e.Name(), ".")
-		if name += ".iso"; IsISOCopyName(name) && !slices.ContainsFunc(drives, func(d Drive) bool { return d.Copy == name }) {
+		if name += ".iso"; IsPrivateISOFilename(name) && !slices.ContainsFunc(drives, func(d Drive) bool { return d.Copy == name }) {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
 		}
 	}

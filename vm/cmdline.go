@@ -144,7 +144,7 @@ func accelArgument(accel string) string {
 	if accel == AccelKVM {
 		return "kvm"
 	}
-	// The translation cache is limited so that ResourceUse is accurate.
+	// The translation cache is limited so that ResourceRequirements is accurate.
 	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(tcgCacheSize/MiB))
 }
 

@@ -22,17 +22,17 @@ import (
 // wrapping error explains why.
 var ErrIncompatible = errors.New("the state would not load")
 
-// CompatCheckState is the device state and the CPU description saved for a compatibility check.
-type CompatCheckState struct {
+// CrossHostCompatState is the device state and the CPU description saved for a compatibility check.
+type CrossHostCompatState struct {
 	Devices  []byte                  `msgpack:"devices"`
 	CPU      []host.CPUIDFeatureWord `msgpack:"cpu"`
 	Vendor   string                  `msgpack:"vendor,omitempty"`
 	PhysBits int                     `msgpack:"phys_bits,omitempty"`
 }
 
-// CompatCheckEnv is the environment of compatibility checks. Runtime is a directory with a path short
+// QEMUCompatCheckEnv is the environment of compatibility checks. Runtime is a directory with a path short
 // enough for sockets, and RAMDir is a directory on tmpfs.
-type CompatCheckEnv struct {
+type QEMUCompatCheckEnv struct {
 	Host            Host
 	Runtime, RAMDir string
 }
@@ -71,9 +71,9 @@ func HardwareHash(hardware Spec) string {
 	return fmt.Sprintf("%x", sha256.Sum256(data))
 }
 
-// SaveCompatState starts a temporary paused QEMU with the given hardware, a result of
+// SaveCrossHostCompatState starts a temporary paused QEMU with the given hardware, a result of
 // HardwareOnlySpec, and returns its device state and CPU description.
-func SaveCompatState(ctx context.Context, env CompatCheckEnv, hardware Spec) (state CompatCheckState, err error) {
+func SaveCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware Spec) (state CrossHostCompatState, err error) {
 	err = withCompatMachine(ctx, env, hardware, StartOptions{Paused: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
 		id, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == AccelKVM)
 		if err != nil {
@@ -88,15 +88,15 @@ func SaveCompatState(ctx context.Context, env CompatCheckEnv, hardware Spec) (st
 		return errors.Join(err, file.Close(ctx))
 	})
 	if err != nil {
-		return CompatCheckState{}, fmt.Errorf("save a state for the compatibility check: %w", err)
+		return CrossHostCompatState{}, fmt.Errorf("save a state for the compatibility check: %w", err)
 	}
 	return state, nil
 }
 
-// LoadCompatState loads a state that SaveCompatState produced on another host. The error wraps
+// LoadCrossHostCompatState loads a state that SaveCrossHostCompatState produced on another host. The error wraps
 // ErrIncompatible if QEMU or its CPU is the cause; any other error means that the check was
 // inconclusive.
-func LoadCompatState(ctx context.Context, env CompatCheckEnv, hardware Spec, state CompatCheckState) error {
+func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware Spec, state CrossHostCompatState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {
 		// A peer running vmctl 0.1.0 saves its state with user networking on every NIC.
 		hardware.NICs = slices.Clone(hardware.NICs)

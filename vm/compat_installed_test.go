@@ -12,7 +12,7 @@ import (
 func TestInstalledQEMUIdentity(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "qemu")
 	installed := NewInstalledQEMU(program)
-	if _, err := installed.CompatFingerprint(); err == nil {
+	if _, err := installed.DeviceStateCompatFingerprint(); err == nil {
 		t.Error("a missing QEMU has a fingerprint")
 	}
 	put := func(path, content string) {
@@ -22,8 +22,8 @@ func TestInstalledQEMUIdentity(t *testing.T) {
 		}
 	}
 	put(program, "one")
-	first, err := installed.CompatFingerprint()
-	again, errAgain := installed.CompatFingerprint()
+	first, err := installed.DeviceStateCompatFingerprint()
+	again, errAgain := installed.DeviceStateCompatFingerprint()
 	if err != nil || errAgain != nil || first != again || first == "" {
 		t.Errorf("%q, %q, %v", first, again, err)
 	}
@@ -32,7 +32,7 @@ func TestInstalledQEMUIdentity(t *testing.T) {
 	if err := os.Rename(program+".new", program); err != nil {
 		t.Fatal(err)
 	}
-	second, err := installed.CompatFingerprint()
+	second, err := installed.DeviceStateCompatFingerprint()
 	if err != nil || second == first {
 		t.Errorf("after an upgrade: %q, %v", second, err)
 	}
@@ -41,7 +41,7 @@ func TestInstalledQEMUIdentity(t *testing.T) {
 	if err := os.Chtimes(program, time.Time{}, time.Now().Add(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	if third, err := installed.CompatFingerprint(); err != nil || third == second {
+	if third, err := installed.DeviceStateCompatFingerprint(); err != nil || third == second {
 		t.Errorf("after a change in place: %q, %v", third, err)
 	}
 }

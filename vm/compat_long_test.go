@@ -24,10 +24,10 @@ func TestMixedVersions(t *testing.T) {
 	} {
 		s := compatTestSpec(older)
 		change(&s)
-		for direction, hosts := range map[string][2]CompatCheckEnv{"to the newer": {older, newer}, "to the older": {newer, older}} {
-			state, err := SaveCompatState(t.Context(), hosts[0], HardwareOnlySpec(s))
+		for direction, hosts := range map[string][2]QEMUCompatCheckEnv{"to the newer": {older, newer}, "to the older": {newer, older}} {
+			state, err := SaveCrossHostCompatState(t.Context(), hosts[0], HardwareOnlySpec(s))
 			if err == nil {
-				err = LoadCompatState(t.Context(), hosts[1], HardwareOnlySpec(s), state)
+				err = LoadCrossHostCompatState(t.Context(), hosts[1], HardwareOnlySpec(s), state)
 			}
 			if err != nil {
 				t.Errorf("%s, %s: %v", name, direction, err)

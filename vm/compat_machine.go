@@ -17,8 +17,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// CompatCheckTimeout limits each of the two steps of a compatibility check: SaveCompatState and
-// LoadCompatState.
+// CompatCheckTimeout limits each of the two steps of a compatibility check: SaveCrossHostCompatState and
+// LoadCrossHostCompatState.
 const CompatCheckTimeout = 20 * time.Second
 
 // compatDiskSize is the size of the dummy disks in bytes. The device state does not depend on it.
@@ -33,7 +33,7 @@ type compatMachine struct {
 
 // withCompatMachine starts a temporary QEMU with the hardware in shape, calls use, and then removes
 // the QEMU and its files.
-func withCompatMachine(ctx context.Context, p CompatCheckEnv, shape Spec, o StartOptions, use func(context.Context, *compatMachine) error) (err error) {
+func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o StartOptions, use func(context.Context, *compatMachine) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
 	defer cancel()
 	m, remove, err := prepareCompatMachine(p, &shape)
@@ -71,8 +71,8 @@ func withCompatMachine(ctx context.Context, p CompatCheckEnv, shape Spec, o Star
 	return use(ctx, m)
 }
 
-// RemoveStaleCompatFiles removes the files of compatibility checks that a killed agent left behind.
-func RemoveStaleCompatFiles(env CompatCheckEnv) error {
+// RemoveStaleCompatCheckFiles removes the files of compatibility checks that a killed agent left behind.
+func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
 	dirs, err := filepath.Glob(filepath.Join(env.Runtime, "t-*"))
 	files, globErr := filepath.Glob(filepath.Join(env.RAMDir, "trial-*"))
 	err = errors.Join(err, globErr)
@@ -83,7 +83,7 @@ func RemoveStaleCompatFiles(env CompatCheckEnv) error {
 }
 
 // prepareCompatMachine creates the files of a temporary machine and gives shape a new UUID.
-func prepareCompatMachine(p CompatCheckEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
+func prepareCompatMachine(p QEMUCompatCheckEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
 	dir, err := os.MkdirTemp(p.Runtime, "t-")
 	if err != nil {
 		return nil, nil, err

@@ -7,27 +7,27 @@ import (
 	"sync"
 )
 
-// HardwareStartChecker checks whether the installed QEMU can start a guest's virtual hardware, and
+// QEMUDryRunChecker checks whether the installed QEMU can start a guest's virtual hardware, and
 // caches successes. It is safe for concurrent use.
-type HardwareStartChecker struct {
-	env       CompatCheckEnv
+type QEMUDryRunChecker struct {
+	env       QEMUCompatCheckEnv
 	installed *InstalledQEMU
 
 	mu    sync.Mutex
 	known map[string]bool // hardware that started, keyed by its hash and the QEMU fingerprint
 }
 
-// NewHardwareStartChecker returns a HardwareStartChecker with an empty cache.
-func NewHardwareStartChecker(env CompatCheckEnv, installed *InstalledQEMU) *HardwareStartChecker {
-	return &HardwareStartChecker{env: env, installed: installed, known: map[string]bool{}}
+// NewQEMUDryRunChecker returns a QEMUDryRunChecker with an empty cache.
+func NewQEMUDryRunChecker(env QEMUCompatCheckEnv, installed *InstalledQEMU) *QEMUDryRunChecker {
+	return &QEMUDryRunChecker{env: env, installed: installed, known: map[string]bool{}}
 }
 
 // Check starts a temporary paused QEMU with the guest's hardware, unless the same hardware has
 // already passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the
 // check was inconclusive.
-func (s *HardwareStartChecker) Check(ctx context.Context, spec Spec) error {
+func (s *QEMUDryRunChecker) Check(ctx context.Context, spec Spec) error {
 	shape := HardwareOnlySpec(spec)
-	id, err := s.installed.CompatFingerprint()
+	id, err := s.installed.DeviceStateCompatFingerprint()
 	if err != nil {
 		return nil
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func newCompatEnv(t *testing.T) CompatCheckEnv {
+func newCompatEnv(t *testing.T) QEMUCompatCheckEnv {
 	t.Helper()
 	host, err := ProbeHost(AccelTCG)
 	if err != nil {
@@ -20,7 +20,7 @@ func newCompatEnv(t *testing.T) CompatCheckEnv {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := CompatCheckEnv{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
+	p := QEMUCompatCheckEnv{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
 	t.Cleanup(func() {
 		left, err := filepath.Glob(dir + "/*/*")
 		more, _ := filepath.Glob(dir + "/t-*")
@@ -33,7 +33,7 @@ func newCompatEnv(t *testing.T) CompatCheckEnv {
 }
 
 // compatTestSpec returns a realistic spec whose files and networks do not exist on this host.
-func compatTestSpec(p CompatCheckEnv) Spec {
+func compatTestSpec(p QEMUCompatCheckEnv) Spec {
 	return Spec{
 		Name: "till", Memory: 64 * MiB, CPUs: 2, Kernel: "/nowhere/kernel",
 		Disks: []Disk{{Path: "/nowhere/root.qcow2", Format: FormatQcow2}, {Name: "data", Preallocate: true}},
@@ -50,7 +50,7 @@ func TestHypervisorInUse(t *testing.T) {
 	if err := os.WriteFile(p.Host.QEMU, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := LoadCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)), CompatCheckState{}); err == nil || errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), "resource busy") {
+	if err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)), CrossHostCompatState{}); err == nil || errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), "resource busy") {
 		t.Errorf("%v", err)
 	}
 }
@@ -59,7 +59,7 @@ func TestHypervisorInUse(t *testing.T) {
 // are rejected with a reason.
 func TestCompatCheck(t *testing.T) {
 	p := newCompatEnv(t)
-	state, err := SaveCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)))
+	state, err := SaveCrossHostCompatState(t.Context(), p, HardwareOnlySpec(compatTestSpec(p)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func TestCompatCheck(t *testing.T) {
 			s := compatTestSpec(p)
 			test.change(&s)
 			began := time.Now()
-			err := LoadCompatState(t.Context(), p, HardwareOnlySpec(s), state)
+			err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s), state)
 			t.Logf("after %v: %v", time.Since(began).Round(time.Millisecond), err)
 			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), test.reason)) {
 				t.Errorf("got %v, want a refusal with %q", err, test.reason)
@@ -102,9 +102,9 @@ func TestCompatCheckWithDisplay(t *testing.T) {
 	if HardwareHash(HardwareOnlySpec(s)) == plain {
 		t.Error("adding a display does not change the hardware hash")
 	}
-	state, err := SaveCompatState(t.Context(), p, HardwareOnlySpec(s))
+	state, err := SaveCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s))
 	if err == nil {
-		err = LoadCompatState(t.Context(), p, HardwareOnlySpec(s), state)
+		err = LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s), state)
 	}
 	if err != nil {
 		t.Error(err)
@@ -117,12 +117,12 @@ func TestCompatCheckInconclusive(t *testing.T) {
 	p := newCompatEnv(t)
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := SaveCompatState(cancelled, p, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
+	if _, err := SaveCrossHostCompatState(cancelled, p, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
 		t.Errorf("canceled context: %v", err)
 	}
 	none := p
 	none.Host.QEMU = "/nowhere/qemu"
-	if _, err := SaveCompatState(t.Context(), none, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
+	if _, err := SaveCrossHostCompatState(t.Context(), none, HardwareOnlySpec(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
 		t.Errorf("no QEMU: %v", err)
 	}
 	if _, err := hashQEMUBinary("/nowhere/qemu"); err == nil {
@@ -155,7 +155,7 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 	for i := range released.NICs {
 		released.NICs[i].Type = NICUser
 	}
-	state, err := SaveCompatState(t.Context(), p, released)
+	state, err := SaveCrossHostCompatState(t.Context(), p, released)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -165,12 +165,12 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 		}
 	}
 	state.Vendor = ""
-	if err := LoadCompatState(t.Context(), p, HardwareOnlySpec(s), state); err != nil {
+	if err := LoadCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s), state); err != nil {
 		t.Error(err)
 	}
 	// In the other direction, version 0.1.0 loads the state into a machine with user networking.
-	if state, err = SaveCompatState(t.Context(), p, HardwareOnlySpec(s)); err == nil {
-		err = LoadCompatState(t.Context(), p, released, state)
+	if state, err = SaveCrossHostCompatState(t.Context(), p, HardwareOnlySpec(s)); err == nil {
+		err = LoadCrossHostCompatState(t.Context(), p, released, state)
 	}
 	if err != nil {
 		t.Error(err)
@@ -181,7 +181,7 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 // QEMU's reason, and an inconclusive check returns nil.
 func TestStartChecker(t *testing.T) {
 	p := newCompatEnv(t)
-	checker := NewHardwareStartChecker(p, NewInstalledQEMU(p.Host.QEMU))
+	checker := NewQEMUDryRunChecker(p, NewInstalledQEMU(p.Host.QEMU))
 	s := compatTestSpec(p)
 	for range 2 {
 		if err := checker.Check(t.Context(), s); err != nil {

@@ -51,8 +51,8 @@ func (m *Machine) queryRunState(ctx context.Context) (RunState, error) {
 	return reply.Status, nil
 }
 
-// UnresponsiveMessage returns the advice shown to the user when a guest's QEMU does not answer.
-func UnresponsiveMessage(guestName string) string {
+// UnresponsiveQEMUMessage returns the advice shown to the user when a guest's QEMU does not answer.
+func UnresponsiveQEMUMessage(guestName string) string {
 	return fmt.Sprintf("its QEMU does not answer; if that lasts, end it with `vmctl vm kill %s` and boot the guest with `vmctl vm start %s`", guestName, guestName)
 }
 
@@ -62,7 +62,7 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 	defer cancel()
 	err := m.monitor.Execute(ctx, command, nil, reply)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%s (%w)", UnresponsiveMessage(m.Spec().Name), err)
+		return fmt.Errorf("%s (%w)", UnresponsiveQEMUMessage(m.Spec().Name), err)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", command, err)
@@ -73,7 +73,7 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 // changeRunState runs a QMP command while it holds the run state lock; see Exclusive. verb names
 // the operation in errors.
 func (m *Machine) changeRunState(ctx context.Context, verb, command string) error {
-	return m.Exclusive(ctx, func(ctx context.Context) error {
+	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		if err := m.execute(ctx, command, nil); err != nil {
 			return fmt.Errorf("%s guest %q: %w", verb, m.Spec().Name, err)
 		}
@@ -96,7 +96,7 @@ func IsPausedByENOSPC(ctx context.Context, m *Machine) (bool, error) {
 // ResumeAfterENOSPC resumes the guest if, and only if, it is paused for lack of free space. QEMU
 // retries the failed writes.
 func ResumeAfterENOSPC(ctx context.Context, m *Machine) error {
-	return m.Exclusive(ctx, func(ctx context.Context) error {
+	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		full, err := IsPausedByENOSPC(ctx, m)
 		if err == nil && full {
 			err = m.execute(ctx, "cont", nil)
@@ -107,7 +107,7 @@ func ResumeAfterENOSPC(ctx context.Context, m *Machine) error {
 
 // Reset performs a hard reset. A panicked guest runs again afterwards.
 func (m *Machine) Reset(ctx context.Context) error {
-	return m.Exclusive(ctx, func(ctx context.Context) error {
+	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		err := m.execute(ctx, "system_reset", nil)
 		if err == nil {
 			var state RunState
@@ -145,7 +145,7 @@ func (m *Machine) Shutdown(ctx context.Context, timeout time.Duration) (Shutdown
 	if err := m.waitForExit(ctx, terminateTimeout+killTimeout); err != nil {
 		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, err)
 	}
-	if record, known := m.guard.Exit(); !known || record.Signal != 0 {
+	if record, known := m.guard.QEMUExitRecord(); !known || record.Signal != 0 {
 		return ShutdownKilled, nil
 	}
 	return ShutdownTerminated, nil
@@ -168,7 +168,7 @@ func (m *Machine) powerdown(ctx context.Context, timeout time.Duration) bool {
 		select {
 		case <-m.guard.Done():
 			<-m.watcherDone
-			record, known := m.guard.Exit()
+			record, known := m.guard.QEMUExitRecord()
 			return known && record.Signal == 0
 		case <-limit.C:
 			return false
@@ -183,7 +183,7 @@ func (m *Machine) powerdown(ctx context.Context, timeout time.Duration) bool {
 // pressPowerButton resumes or wakes the guest if necessary and presses the power button. It reports
 // whether a shutdown can be expected.
 func (m *Machine) pressPowerButton(ctx context.Context) bool {
-	err := m.Exclusive(ctx, func(ctx context.Context) error {
+	err := m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		state, err := m.queryRunState(ctx)
 		if err != nil {
 			return err
@@ -237,20 +237,20 @@ func (m *Machine) Kill(ctx context.Context) error {
 	return nil
 }
 
-// KillAsFailed kills the QEMU of a failed guest and waits for it to exit. The exit is reported with
+// KillWithExitReason kills the QEMU of a failed guest and waits for it to exit. The exit is reported with
 // reason, unless the user has also requested a stop.
-func (m *Machine) KillAsFailed(ctx context.Context, reason ExitReason) error {
+func (m *Machine) KillWithExitReason(ctx context.Context, reason ExitReason) error {
 	m.failureReason.Store(reason)
 	return m.guard.Kill(ctx)
 }
 
 // Liveness holds a guest's externally visible signs of life: whether its guest agent port is open,
 // and its disk activity.
-type Liveness = qmp.GuestActivity
+type Liveness = qmp.GuestLivenessSignals
 
 // QueryLiveness queries QEMU for the guest's signs of life.
 func (m *Machine) QueryLiveness(ctx context.Context) (Liveness, error) {
-	return qmp.QueryGuestActivity(ctx, m.monitor, "qga")
+	return qmp.QueryGuestLivenessSignals(ctx, m.monitor, "qga")
 }
 
 // waitForExit waits up to timeout for QEMU to exit. It also works after Close, when the watcher has

@@ -27,7 +27,7 @@ type scriptedQEMU struct {
 	gone               chan struct{}
 	record             *guard.ExitRecord
 	Guard
-	qmp.FileExecutor
+	qmp.FDPassingExecutor
 }
 
 func newScriptedQEMU(t *testing.T) (*scriptedQEMU, *Machine) {
@@ -73,7 +73,7 @@ func (s *scriptedQEMU) Events() (<-chan qmp.Event, func()) { return s.events, fu
 func (s *scriptedQEMU) Close() error                       { return nil }
 func (s *scriptedQEMU) Done() <-chan struct{}              { return s.gone }
 
-func (s *scriptedQEMU) Exit() (guard.ExitRecord, bool) {
+func (s *scriptedQEMU) QEMUExitRecord() (guard.ExitRecord, bool) {
 	if s.record == nil {
 		return guard.ExitRecord{}, false
 	}
@@ -97,7 +97,7 @@ func (s *scriptedQEMU) Terminate(ctx context.Context, _ time.Duration) error {
 	return nil
 }
 
-func (s *scriptedQEMU) KillNow() error {
+func (s *scriptedQEMU) KillQEMUDirectly() error {
 	s.end(guard.ExitRecord{Reason: guard.ReasonExited, Code: -1, Signal: 9})
 	return nil
 }
@@ -257,7 +257,7 @@ func TestExclusive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		paused := make(chan error, 1)
-		err := g.Exclusive(t.Context(), func(context.Context) error {
+		err := g.WithRunStateLock(t.Context(), func(context.Context) error {
 			go func() { paused <- g.Pause(t.Context()) }()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
@@ -278,11 +278,11 @@ func TestExclusive(t *testing.T) {
 		if err := g.Kill(t.Context()); err != nil {
 			t.Error(err)
 		}
-		if err := g.Exclusive(t.Context(), nil); !errors.Is(err, ErrStopped) {
+		if err := g.WithRunStateLock(t.Context(), nil); !errors.Is(err, ErrStopped) {
 			t.Errorf("an operation on a stopped guest: %v", err)
 		}
 		g.Close()
 	})
 }
 
-func (*scriptedQEMU) PID() int { return 0 }
+func (*scriptedQEMU) QEMUPID() int { return 0 }

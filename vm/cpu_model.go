@@ -50,9 +50,9 @@ func (s Spec) cpuArgument(h Host) string {
 	return host.LimitPhysBits(s.CPU, h.PhysBits)
 }
 
-// CheckCPULevel returns a *SpecError if a host that may run the guest lacks features of its CPU
+// CheckHostsSupportCPUModel returns a *SpecError if a host that may run the guest lacks features of its CPU
 // level. QEMU would only warn, and boot the guest without them.
-func (s Spec) CheckCPULevel(h Host) error {
+func (s Spec) CheckHostsSupportCPUModel(h Host) error {
 	var f problemList
 	check := func(support host.CPUSupport, where string) {
 		if missing := support.MissingFeatures(s.CPU); len(missing) > 0 {
@@ -66,17 +66,17 @@ func (s Spec) CheckCPULevel(h Host) error {
 	return f.err(s.Name)
 }
 
-// CPUWarning returns a warning about the CPU model that the guest gets, or "" if there is none. It
+// CPUModelWarning returns a warning about the CPU model that the guest gets, or "" if there is none. It
 // covers invtsc without a fixed frequency, a node whose CPU is unknown, and nodes with different
 // CPU vendors.
-func (s Spec) CPUWarning(h Host) string {
+func (s Spec) CPUModelWarning(h Host) string {
 	t := h.cpuTarget(s.Accel)
 	switch model := t.ExpandModel(s.CPU); {
 	case strings.Contains(model, "invtsc") && !strings.Contains(model, "tsc-freq") && s.Protection.ResumesOnFailover():
 		return fmt.Sprintf("with invtsc the clock of %s runs at a wrong rate on a host with another TSC frequency; add tsc-frequency=HZ, so that such a host is refused", s.Name)
 	case s.Accel != AccelKVM || model == s.CPU:
 		return ""
-	case !t.AllReported():
+	case !t.AllFeaturesKnown():
 		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: it is unreachable, lacks KVM or runs an earlier vmctl. "+
 			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, host.DescribeCPUModel(model))
 	case t.MixesVendors():
@@ -85,12 +85,12 @@ func (s Spec) CPUWarning(h Host) string {
 	return ""
 }
 
-// CheckAutoCPUKnown returns a *SpecError if the spec asks for CPU "auto", the best level that both
+// CheckAutoCPUModelResolvable returns a *SpecError if the spec asks for CPU "auto", the best level that both
 // hosts support, while a host's CPU is unknown. Falling back to the baseline level could prevent an
 // existing guest from booting.
-func (s Spec) CheckAutoCPUKnown(h Host) error {
+func (s Spec) CheckAutoCPUModelResolvable(h Host) error {
 	var f problemList
-	if host.IsAutoCPUModel(s.CPU) && !h.cpuTarget(s.Accel).AllReported() {
+	if host.IsAutoCPUModel(s.CPU) && !h.cpuTarget(s.Accel).AllFeaturesKnown() {
 		f.add("cpu auto: a node has not reported its CPU, because it is unreachable, lacks KVM or runs an earlier vmctl; try again later, or name a level such as x86-64-v3")
 	}
 	return f.err(s.Name)

@@ -13,12 +13,12 @@ func TestCPUWithUnknownPeer(t *testing.T) {
 	h := Host{Accel: AccelKVM, Paired: true}
 	for model, refused := range map[string]bool{"": true, "auto,+rdrand": true, "x86-64-v3": false} {
 		s := Spec{Name: "db", Accel: AccelKVM, CPU: model}
-		if text := s.CPUWarning(h); !strings.Contains(text, "has not reported its CPU") || (s.CheckAutoCPUKnown(h) != nil) != refused {
-			t.Errorf("cpu %q: warning %q, error %v", model, text, s.CheckAutoCPUKnown(h))
+		if text := s.CPUModelWarning(h); !strings.Contains(text, "has not reported its CPU") || (s.CheckAutoCPUModelResolvable(h) != nil) != refused {
+			t.Errorf("cpu %q: warning %q, error %v", model, text, s.CheckAutoCPUModelResolvable(h))
 		}
 	}
-	if s := (Spec{Accel: AccelKVM, CPU: host.BaselineCPU}); s.CPUWarning(h) != "" || s.CheckAutoCPUKnown(h) != nil {
-		t.Errorf("a stored model: warning %q, error %v", s.CPUWarning(h), s.CheckAutoCPUKnown(h))
+	if s := (Spec{Accel: AccelKVM, CPU: host.BaselineCPU}); s.CPUModelWarning(h) != "" || s.CheckAutoCPUModelResolvable(h) != nil {
+		t.Errorf("a stored model: warning %q, error %v", s.CPUModelWarning(h), s.CheckAutoCPUModelResolvable(h))
 	}
 }
 
@@ -26,11 +26,11 @@ func TestCPULevelOfPeer(t *testing.T) {
 	h := Host{Paired: true}
 	h.Peer.TCG = host.CPUSupport{Vendor: "AuthenticAMD"}
 	s := Spec{Name: "db", CPU: "x86-64-v3"}.WithDefaults(h)
-	if err := s.CheckCPULevel(h); err != nil {
+	if err := s.CheckHostsSupportCPUModel(h); err != nil {
 		t.Errorf("an unprotected guest: %v", err)
 	}
 	s.Protection.Level = ProtectRestart
-	if err := s.CheckCPULevel(h); err == nil || !strings.Contains(err.Error(), "the other host supports only x86-64-v1") {
+	if err := s.CheckHostsSupportCPUModel(h); err == nil || !strings.Contains(err.Error(), "the other host supports only x86-64-v1") {
 		t.Errorf("a protected guest: %v", err)
 	}
 }

@@ -31,7 +31,7 @@ func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images Sour
 		return fmt.Errorf("%w: %s", ErrExists, l.State)
 	}
 	finalDir := l.State
-	l.State = l.PartialStateDir()
+	l.State = l.StagingStateDir()
 	if err := os.RemoveAll(l.State); err != nil {
 		return err
 	}
@@ -76,15 +76,15 @@ func CreateGuestFiles(ctx context.Context, s Spec, l Layout, h Host, images Sour
 // partialSuffix marks the state directory of a guest that is still being created.
 const partialSuffix = ".part"
 
-// PartialStateDir returns the guest's state directory while the guest is being created.
-func (l Layout) PartialStateDir() string { return l.State + partialSuffix }
+// StagingStateDir returns the guest's state directory while the guest is being created.
+func (l Layout) StagingStateDir() string { return l.State + partialSuffix }
 
-// IsPartialStateDir reports whether dir belongs to a guest that is being created.
-func IsPartialStateDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
+// IsStagingStateDir reports whether dir belongs to a guest that is being created.
+func IsStagingStateDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
 
-// RemovePartialStateDirs removes the directories of guests whose creation was interrupted by an
+// RemoveStagingStateDirs removes the directories of guests whose creation was interrupted by an
 // agent's exit. It must not run concurrently with CreateGuestFiles.
-func RemovePartialStateDirs(stateDir string) error {
+func RemoveStagingStateDirs(stateDir string) error {
 	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partialSuffix).State)
 	for _, dir := range parts {
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -179,9 +179,9 @@ func checkConflicts(s Spec, l Layout, o StartOptions, used []string) error {
 	return nil
 }
 
-// CheckFilesReusable returns an error if the guest cannot be run from its existing files on this
+// CheckExistingGuestFiles returns an error if the guest cannot be run from its existing files on this
 // host. usedDisks lists the disk files of all other guests.
-func CheckFilesReusable(s Spec, l Layout, isReplica bool, usedDisks []string) error {
+func CheckExistingGuestFiles(s Spec, l Layout, isReplica bool, usedDisks []string) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("%w: its QEMU process still exists", ErrRunning)
 	}

@@ -30,7 +30,7 @@ func (s Spec) WithMultiqueueAndVhost(requested Spec, h Host) Spec {
 }
 
 func (s Spec) withFastIO(requested Spec, hosts ...host.QEMUCapabilities) Spec {
-	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.KVM.IsReported() }) {
+	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.KVM.FeaturesKnown() }) {
 		return s
 	}
 	if requested.Queues == 0 {
@@ -58,7 +58,7 @@ func (s Spec) dataPathDefaults() Spec {
 // CanOpenVhost reports whether the running QEMU can open vhost-net for another NIC. A sandbox
 // contains the device only if the host had it when QEMU started.
 func (m *Machine) CanOpenVhost() bool {
-	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.PID(), host.VhostDevice))
+	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.QEMUPID(), host.VhostDevice))
 	return err == nil
 }
 

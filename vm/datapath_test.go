@@ -30,8 +30,8 @@ func TestWithFastIO(t *testing.T) {
 			test.change(&s)
 		}
 		s = s.WithDefaults(Host{}).withFastIO(s, modern, test.peer)
-		if test.want == nil && len(s.UsedFieldsSinceLastRelease()) > 0 {
-			t.Errorf("%s: a peer of release 74ae0454 does not support %q", name, s.UsedFieldsSinceLastRelease())
+		if test.want == nil && len(s.FieldsUnknownToLastRelease()) > 0 {
+			t.Errorf("%s: a peer of release 74ae0454 does not support %q", name, s.FieldsUnknownToLastRelease())
 		}
 		line := strings.Join(Cmdline(s, Layout{}, Host{}, StartOptions{}), " ")
 		for _, option := range []string{queues, vhost} {

@@ -47,7 +47,7 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	if err != nil || m.Spec().Firmware != FirmwareUEFI {
 		return state, err
 	}
-	flash, err := Peripherals{m}.flash(ctx)
+	flash, err := FirmwareTPMAndCDROMs{m}.flash(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -107,9 +107,9 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 	return nil
 }
 
-// CloseStaleStateFDs makes QEMU close the descriptors that an earlier agent passed to it for saving
+// CloseStaleDeviceStateFDs makes QEMU close the descriptors that an earlier agent passed to it for saving
 // the device state. The guest must be running.
-func (m *Machine) CloseStaleStateFDs(ctx context.Context) error {
+func (m *Machine) CloseStaleDeviceStateFDs(ctx context.Context) error {
 	_, err := qmp.RemoveStaleFDSets(ctx, m.monitor)
 	return err
 }

@@ -44,7 +44,7 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 		// The guest must never run while QEMU has /dev/userfaultfd open.
 		defer func() { err = errors.Join(err, monitor.Execute(ctx, "closefd", name, nil)) }()
 	}
-	if err := m.guard.CreateUserfault(ctx, mode); err != nil {
+	if err := m.guard.CreateUserfaultFD(ctx, mode); err != nil {
 		m.log.Warn("cannot track the guest's dirty pages", "error", err)
 	}
 	return nil
@@ -86,16 +86,16 @@ func (m *Machine) TrackDirtyPages(ramPath string) (*uffd.DirtyPageTracker, error
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
-	descriptor, mode, err := m.guard.Userfault(ctx)
+	descriptor, mode, err := m.guard.DupUserfaultFD(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return uffd.TrackDirtyPages(uffd.TrackingTarget{
-		PID: m.guard.PID(), RAM: ramPath, Mode: mode, Descriptor: descriptor,
+	return uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{
+		PID: m.guard.QEMUPID(), RAM: ramPath, Mode: mode, Descriptor: descriptor,
 		Supervise: func(memory uffd.AddressRange) error {
 			ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 			defer cancel()
-			return m.guard.Supervise(ctx, memory)
+			return m.guard.RenewWriteFaultWatchdog(ctx, memory)
 		},
 	})
 }

@@ -35,7 +35,7 @@ func TestTrackDirtyPages(t *testing.T) {
 			r.Layout.RAMFile = fmt.Sprintf("/dev/shm/vmctl-test-%d-ram", os.Getpid())
 			defer os.Remove(r.Layout.RAMFile)
 			g := mustStart(t, p, r)
-			descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", g.Guard().PID()))
+			descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", g.Guard().QEMUPID()))
 			for _, path := range descriptors {
 				if target, _ := os.Readlink(path); strings.Contains(target, "userfaultfd") {
 					t.Errorf("QEMU still has %s open", target)
@@ -65,7 +65,7 @@ func TestTrackDirtyPages(t *testing.T) {
 				}
 				check(g.Continue(t.Context()))
 			}
-			check(g.Guard().KillNow())
+			check(g.Guard().KillQEMUDirectly())
 			<-g.Done()
 			if err := tracker.Peek(0, math.MaxInt32, note); !errors.Is(err, os.ErrProcessDone) {
 				t.Errorf("after QEMU's death: %v", err)
@@ -83,16 +83,16 @@ func TestSilentTrackerIsReleased(t *testing.T) {
 	defer os.Remove(r.Layout.RAMFile)
 	g := mustStart(t, p, r)
 	awaitCount(t, r.Layout, 1)
-	descriptor, mode, err := g.Guard().Userfault(t.Context())
+	descriptor, mode, err := g.Guard().DupUserfaultFD(t.Context())
 	if err = errors.Join(err, g.StopCPUs(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	var first sync.Once
 	once := func(memory uffd.AddressRange) (err error) {
-		first.Do(func() { err = g.Guard().Supervise(t.Context(), memory) })
+		first.Do(func() { err = g.Guard().RenewWriteFaultWatchdog(t.Context(), memory) })
 		return err
 	}
-	tracker, err := uffd.TrackDirtyPages(uffd.TrackingTarget{PID: g.Guard().PID(), RAM: r.Layout.RAMPath(), Mode: mode, Descriptor: descriptor, Supervise: once})
+	tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{PID: g.Guard().QEMUPID(), RAM: r.Layout.RAMPath(), Mode: mode, Descriptor: descriptor, Supervise: once})
 	if err != nil {
 		t.Fatal(err)
 	}

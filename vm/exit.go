@@ -63,7 +63,7 @@ func (e Exit) String() string {
 // exitEvidence is what the agent observed before QEMU exited.
 type exitEvidence struct {
 	Requested bool       // this agent requested the stop
-	Failed    ExitReason // the reason passed to Machine.KillAsFailed
+	Failed    ExitReason // the reason passed to Machine.KillWithExitReason
 	Cause     string     // the reason in QEMU's SHUTDOWN event
 	Panicked  bool
 	DiskError bool
@@ -106,9 +106,9 @@ func (e exitEvidence) ClassifyExit(record *guard.ExitRecord) Exit {
 // ClassifyExitFromGuard determines how QEMU exited, from the agent's observations and the exit
 // record that guardConn reports.
 func (e exitEvidence) ClassifyExitFromGuard(guardConn interface {
-	Exit() (guard.ExitRecord, bool)
+	QEMUExitRecord() (guard.ExitRecord, bool)
 }) Exit {
-	if record, known := guardConn.Exit(); known {
+	if record, known := guardConn.QEMUExitRecord(); known {
 		return e.ClassifyExit(&record)
 	}
 	return e.ClassifyExit(nil)

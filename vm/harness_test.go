@@ -96,8 +96,8 @@ func (g *processGuard) end(signal os.Signal, reason guard.ExitReason) error {
 	return nil
 }
 
-func (g *processGuard) PID() int                   { return g.cmd.Process.Pid }
-func (g *processGuard) KillNow() error             { return g.cmd.Process.Kill() }
+func (g *processGuard) QEMUPID() int               { return g.cmd.Process.Pid }
+func (g *processGuard) KillQEMUDirectly() error    { return g.cmd.Process.Kill() }
 func (g *processGuard) Kill(context.Context) error { return g.end(os.Kill, guard.ReasonKilled) }
 func (g *processGuard) Close() error               { return nil }
 func (g *processGuard) Done() <-chan struct{}      { return g.gone }
@@ -105,7 +105,7 @@ func (g *processGuard) Terminate(context.Context, time.Duration) error {
 	return g.end(syscall.SIGTERM, guard.ReasonTerminated)
 }
 
-func (g *processGuard) Exit() (guard.ExitRecord, bool) {
+func (g *processGuard) QEMUExitRecord() (guard.ExitRecord, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.record, g.ended
@@ -150,9 +150,9 @@ func (n *fakeNetwork) SetLink(tap string, to network.TapLinkState) error {
 	return nil
 }
 
-func (n *fakeNetwork) Restrict(string, int, network.NICRules) error { return nil }
+func (n *fakeNetwork) ApplyNICRules(string, int, network.NICRules) error { return nil }
 
-func (n *fakeNetwork) Rejoin(string, string) (bool, error) { return false, nil }
+func (n *fakeNetwork) ReattachToBridge(string, string) (bool, error) { return false, nil }
 
 func (n *fakeNetwork) count() int {
 	n.mu.Lock()

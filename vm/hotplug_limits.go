@@ -8,12 +8,12 @@ import (
 	"vmctl/vm/network"
 )
 
-// ApplyLimits applies the resource limits, NIC filter rules and balloon size of newSpec to a
+// ApplyResourceLimits applies the resource limits, NIC filter rules and balloon size of newSpec to a
 // running machine. A limit that is set in neither spec is skipped, so the host need not support it.
-func ApplyLimits(ctx context.Context, m *Machine, oldSpec, newSpec Spec) (err error) {
+func ApplyResourceLimits(ctx context.Context, m *Machine, oldSpec, newSpec Spec) (err error) {
 	l, old := newSpec.Limits, oldSpec.Limits
 	if l.CPU+old.CPU != 0 || l.CPUWeight+old.CPUWeight != 0 || l.Memory+old.Memory != 0 {
-		err = l.ApplyCgroup(ctx, m.Guard().PID())
+		err = l.ApplyCgroup(ctx, m.Guard().QEMUPID())
 	}
 	if l.IORead+l.IOWrite+old.IORead+old.IOWrite != 0 {
 		var disks []string

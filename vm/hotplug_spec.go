@@ -9,9 +9,9 @@ import (
 	"vmctl/vm/network"
 )
 
-// WithCreationDefaults applies the defaults that only new guests get: hotplug support and MAC
+// WithNewGuestDefaults applies the defaults that only new guests get: hotplug support and MAC
 // anti-spoofing filters. Values set by the user are preserved.
-func WithCreationDefaults(s Spec) Spec {
+func WithNewGuestDefaults(s Spec) Spec {
 	s.Hotplug = cmp.Or(s.Hotplug, new(true))
 	s.NICs = slices.Clone(s.NICs)
 	for i, n := range s.NICs {

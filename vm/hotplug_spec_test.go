@@ -83,7 +83,7 @@ func TestRemovingNICRemovesItsAddress(t *testing.T) {
 }
 
 func TestExplicitFiltersSuppressTheDefault(t *testing.T) {
-	if got := WithCreationDefaults(WithExplicitNICFilters(hotplugTestSpec())).NICs[0].Filter; got != "off" {
+	if got := WithNewGuestDefaults(WithExplicitNICFilters(hotplugTestSpec())).NICs[0].Filter; got != "off" {
 		t.Errorf("filter %q", got)
 	}
 }

@@ -34,7 +34,7 @@ func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 
 // CheckSocketPathLength fails if the runtime directory's path is too long for unix sockets.
 func (l Layout) CheckSocketPathLength() error {
-	for _, path := range []string{l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(), l.GuardSocket(), l.VNCSocket(), l.BackingNBDSocket(), l.ActivityLogWatchSocket()} {
+	for _, path := range []string{l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(), l.GuardSocket(), l.VNCSocket(), l.InstantRestoreNBDSocket(), l.ActivityLogInvalidatorSocket()} {
 		if len(path) >= maxSocketPath {
 			return fmt.Errorf("socket path %s has %d characters, a unix socket takes %d: use a shorter runtime directory",
 				path, len(path), maxSocketPath-1)
@@ -64,9 +64,9 @@ func (l Layout) VNCSocket() string { return filepath.Join(l.Runtime, "vnc.sock")
 // GuardSocket returns the path of the guard's control socket.
 func (l Layout) GuardSocket() string { return filepath.Join(l.Runtime, "guard.sock") }
 
-// ActivityLogWatchSocket returns the path of a guard socket to which the agent stays connected
+// ActivityLogInvalidatorSocket returns the path of a guard socket to which the agent stays connected
 // while it serves the activity log. The guard deletes the log when that connection ends.
-func (l Layout) ActivityLogWatchSocket() string { return filepath.Join(l.Runtime, "watch.sock") }
+func (l Layout) ActivityLogInvalidatorSocket() string { return filepath.Join(l.Runtime, "watch.sock") }
 
 // ActivityLogPath returns the path of the activity log. The guard removes the file when no agent
 // serves it.
@@ -81,9 +81,9 @@ func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock")
 // TPMStateDir returns swtpm's state directory.
 func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm")) }
 
-// BackingNBDSocket returns the path of the NBD socket that serves the disks' backing images during an
+// InstantRestoreNBDSocket returns the path of the NBD socket that serves the disks' backing images during an
 // instant restore.
-func (l Layout) BackingNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
+func (l Layout) InstantRestoreNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
 // OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing
 // frames to fromQEMU and reads released frames from toQEMU.

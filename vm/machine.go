@@ -39,7 +39,7 @@ type Machine struct {
 
 	broadcaster     eventBroadcaster[Event]
 	exclusive       chan struct{} // lock on the run state; holds a token while unlocked
-	failureReason   atomic.Value  // the ExitReason passed to KillAsFailed, or nil
+	failureReason   atomic.Value  // the ExitReason passed to KillWithExitReason, or nil
 	stopRequested   chan struct{} // closed once this agent has requested a stop
 	stopRequestOnce chan struct{} // holds one token; whoever takes it closes stopRequested
 	closing         chan struct{}
@@ -67,7 +67,7 @@ func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 // attach takes ownership of monitor, reads the run state and starts the goroutine that watches
 // QEMU's events.
 func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
-	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.PID(), Lent: func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
+	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.QEMUPID(), Lent: func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
 	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
 	state, err := m.queryRunState(ctx)
@@ -82,7 +82,7 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
-		_, _ = Peripherals{m}.flash(ctx) // opening fails while the guest writes the flash, so try early; a save retries
+		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx) // opening fails while the guest writes the flash, so try early; a save retries
 	}
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
 	w.tracker.Evidence.Panicked = state == StatePanicked
@@ -160,10 +160,10 @@ func (m *Machine) Close() error {
 	return errors.Join(m.devices.close(), m.screen.close(), m.monitor.Close())
 }
 
-// Exclusive runs f while it holds the run state lock, so that no other operation can pause,
+// WithRunStateLock runs f while it holds the run state lock, so that no other operation can pause,
 // unpause, reset or checkpoint the guest. It waits for the lock until ctx ends. f must not call a
 // method that takes the same lock, such as Pause or Reset.
-func (m *Machine) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (m *Machine) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
 	select {
 	case <-m.exclusive:
 	case <-ctx.Done():

@@ -199,7 +199,7 @@ func TestGuestExitReasons(t *testing.T) {
 			}
 		}, ExitStopped},
 		"killed by others": {false, func(t *testing.T, g *Machine) {
-			if err := g.Guard().KillNow(); err != nil {
+			if err := g.Guard().KillQEMUDirectly(); err != nil {
 				t.Error(err)
 			}
 		}, ExitCrashed},
@@ -246,12 +246,12 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 		}, bad, "no guard"},
 		"guard says why": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) {
-				return nil, &guard.GoneError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: no such thing\n"}}
+				return nil, &guard.QEMUExitedError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: no such thing\n"}}
 			}
 		}, errLaunch, "exit status 1): no such thing"},
 		"another hypervisor has the CPU": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.Launch = func(context.Context, guard.LaunchConfig) (Guard, error) {
-				return nil, &guard.GoneError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"}}
+				return nil, &guard.QEMUExitedError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"}}
 			}
 		}, ErrMissingPrerequisite, "resource busy"},
 		"second bridge missing": {func(s *Spec) { s.NICs = []NIC{{Bridge: "br0"}, {Bridge: "br1"}} },
@@ -292,7 +292,7 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 }
 
 // unresponsiveMonitor is a Monitor whose commands all time out.
-type unresponsiveMonitor struct{ qmp.FileExecutor }
+type unresponsiveMonitor struct{ qmp.FDPassingExecutor }
 
 func (*unresponsiveMonitor) Execute(context.Context, string, any, any) error {
 	return fmt.Errorf("deaf: %w", context.DeadlineExceeded)
@@ -364,7 +364,7 @@ func TestAdopt(t *testing.T) {
 	}
 	reached := lastCount(t, r.Layout)
 	second := NewMachine(p, r.Spec, r.Layout, first.guard)
-	if err := second.Adopt(t.Context()); err != nil {
+	if err := second.ReconnectToRunningQEMU(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	defer second.Close()
@@ -373,7 +373,7 @@ func TestAdopt(t *testing.T) {
 	if err := second.Kill(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := NewMachine(p, r.Spec, r.Layout, first.guard).Adopt(t.Context()); !errors.Is(err, ErrStopped) || !strings.Contains(err.Error(), ": stopped (signal 9)") {
+	if err := NewMachine(p, r.Spec, r.Layout, first.guard).ReconnectToRunningQEMU(t.Context()); !errors.Is(err, ErrStopped) || !strings.Contains(err.Error(), ": stopped (signal 9)") {
 		t.Errorf("adopt of a guest that is gone: %v", err)
 	}
 }

@@ -15,13 +15,13 @@ func (m *Machine) DiskMirror(targetSocket, nbdSocket string) *DiskMirror {
 	return mirror
 }
 
-// WriteTracker returns a WriteTracker for the machine's disks. It does not contact QEMU.
-func (m *Machine) WriteTracker(activityLogSocket, nbdSocket string) *WriteTracker {
+// DiskWriteTracker returns a DiskWriteTracker for the machine's disks. It does not contact QEMU.
+func (m *Machine) DiskWriteTracker(activityLogSocket, nbdSocket string) *DiskWriteTracker {
 	return m.writeTrackerOn(lazyMonitor{m}, activityLogSocket, nbdSocket)
 }
 
-func (m *Machine) writeTrackerOn(monitor qmp.Executor, activityLogSocket, nbdSocket string) *WriteTracker {
-	t := &WriteTracker{Monitor: monitor, ActivityLogSocket: activityLogSocket, NBDSocket: nbdSocket, Disks: m.PointInTimeViews()}
+func (m *Machine) writeTrackerOn(monitor qmp.Executor, activityLogSocket, nbdSocket string) *DiskWriteTracker {
+	t := &DiskWriteTracker{Monitor: monitor, ActivityLogSocket: activityLogSocket, NBDSocket: nbdSocket, Disks: m.PointInTimeViews()}
 	for i := range t.Disks {
 		t.Disks[i].Monitor = monitor
 	}

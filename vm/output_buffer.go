@@ -64,9 +64,9 @@ func (g *OutputBuffer) fail(err error) {
 // closed.
 func (g *OutputBuffer) Disconnected() <-chan struct{} { return g.broken }
 
-// Mark assigns all frames sent since the previous Mark to the given checkpoint. The guest must be
+// AssignFramesToCheckpoint assigns all frames sent since the previous Mark to the given checkpoint. The guest must be
 // paused for that checkpoint.
-func (g *OutputBuffer) Mark(checkpoint uint64) {
+func (g *OutputBuffer) AssignFramesToCheckpoint(checkpoint uint64) {
 	for _, c := range g.nics {
 		c.mark(checkpoint)
 	}
@@ -76,12 +76,12 @@ func (g *OutputBuffer) Mark(checkpoint uint64) {
 	}
 }
 
-// Pending returns a channel that delivers the arrival time of the first frame buffered since the
+// FirstFrameBuffered returns a channel that delivers the arrival time of the first frame buffered since the
 // last Mark.
-func (g *OutputBuffer) Pending() <-chan time.Time { return g.pending }
+func (g *OutputBuffer) FirstFrameBuffered() <-chan time.Time { return g.pending }
 
-// Release sends the frames of the given checkpoint and of all earlier checkpoints.
-func (g *OutputBuffer) Release(checkpoint uint64) {
+// ReleaseFramesUpTo sends the frames of the given checkpoint and of all earlier checkpoints.
+func (g *OutputBuffer) ReleaseFramesUpTo(checkpoint uint64) {
 	for _, c := range g.nics {
 		c.release(checkpoint)
 	}

@@ -95,7 +95,7 @@ func TestNothingLeavesEarly(t *testing.T) {
 	seed := seedtest.Seed()
 	t.Logf("seed %d", seed)
 	h := newFakeRedirector(t)
-	if violation := h.runRandomOps(seed, h.buffer.Release); violation != "" {
+	if violation := h.runRandomOps(seed, h.buffer.ReleaseFramesUpTo); violation != "" {
 		t.Error(violation)
 	}
 }
@@ -104,7 +104,7 @@ func TestNothingLeavesEarly(t *testing.T) {
 // checkpoint too many.
 func TestEarlyReleaseIsDetected(t *testing.T) {
 	h := newFakeRedirector(t)
-	violation := h.runRandomOps(7, func(n uint64) { h.buffer.Release(n + 1) })
+	violation := h.runRandomOps(7, func(n uint64) { h.buffer.ReleaseFramesUpTo(n + 1) })
 	if t.Log(violation); violation == "" {
 		t.Error("the early release was not detected")
 	}
@@ -127,7 +127,7 @@ func (h *fakeRedirector) runRandomOps(seed uint64, release func(uint64)) (violat
 				allowed = sent
 			}
 		case what < 80:
-			h.buffer.Mark(uint64(len(marked)))
+			h.buffer.AssignFramesToCheckpoint(uint64(len(marked)))
 			marked = append(marked, sent)
 		case what < 95:
 			n := random.IntN(len(marked))
@@ -135,11 +135,11 @@ func (h *fakeRedirector) runRandomOps(seed uint64, release func(uint64)) (violat
 			allowed = max(allowed, marked[n])
 		case what < 97:
 			h.buffer.PassThrough()
-			h.buffer.Mark(uint64(len(marked))) // drains the socket, so all frames have left
+			h.buffer.AssignFramesToCheckpoint(uint64(len(marked))) // drains the socket, so all frames have left
 			marked = append(marked, sent)
 			open, allowed = true, sent
 		default:
-			h.buffer.Mark(uint64(len(marked)))
+			h.buffer.AssignFramesToCheckpoint(uint64(len(marked)))
 			marked = append(marked, sent)
 			h.buffer.ResumeBuffering()
 			open = false
@@ -173,8 +173,8 @@ func TestAnnouncement(t *testing.T) {
 	frame := append(bytes.Repeat([]byte{0xff}, 6), "from us, and more"...)
 	sent := binary.BigEndian.AppendUint32(nil, uint32(len(frame)))
 	h.send(append(binary.BigEndian.AppendUint32(sent, 12), frame...))
-	h.buffer.Mark(1)
-	h.buffer.Release(1)
+	h.buffer.AssignFramesToCheckpoint(1)
+	h.buffer.ReleaseFramesUpTo(1)
 	got := make([]byte, frameHeaderSize+12+len(frame))
 	must(t, h.in.SetReadDeadline(time.Now().Add(10*time.Second)))
 	_, err := io.ReadFull(h.in, got)
@@ -190,7 +190,7 @@ func TestPending(t *testing.T) {
 	sent := time.Now()
 	h.send(numberedFrame(1, 100))
 	select {
-	case since := <-h.buffer.Pending():
+	case since := <-h.buffer.FirstFrameBuffered():
 		if since.Before(sent) {
 			t.Errorf("output is pending since %v, but was sent at %v", since, sent)
 		}
@@ -198,9 +198,9 @@ func TestPending(t *testing.T) {
 		t.Fatal("pending output was not signaled")
 	}
 	h.send(numberedFrame(2, 100))
-	h.buffer.Mark(1)
+	h.buffer.AssignFramesToCheckpoint(1)
 	select {
-	case <-h.buffer.Pending():
+	case <-h.buffer.FirstFrameBuffered():
 		t.Error("output that belongs to a checkpoint was signaled as pending")
 	default:
 	}
@@ -215,20 +215,20 @@ func TestOutputBufferFull(t *testing.T) {
 	for n := range capacity + 50 {
 		h.send(numberedFrame(n, size))
 	}
-	h.buffer.Mark(1)
+	h.buffer.AssignFramesToCheckpoint(1)
 	held, dropped := h.buffer.Stats()
 	if held > int64(capacity)*(size+frameHeaderSize) || dropped < 40*size {
 		t.Errorf("%d bytes are buffered, %d were dropped", held, dropped)
 	}
-	h.buffer.Release(1)
+	h.buffer.ReleaseFramesUpTo(1)
 	for want := range int(held / (size + frameHeaderSize)) {
 		if n, ok := h.receive(10 * time.Second); !ok || n != want {
 			t.Fatalf("frame %d was released, want %d", n, want)
 		}
 	}
 	h.send(numberedFrame(7, 100))
-	h.buffer.Mark(2)
-	h.buffer.Release(2)
+	h.buffer.AssignFramesToCheckpoint(2)
+	h.buffer.ReleaseFramesUpTo(2)
 	if n, ok := h.receive(10 * time.Second); !ok || n != 7 {
 		t.Errorf("after the buffer drained: %d, %t", n, ok)
 	}
@@ -258,8 +258,8 @@ func TestOutputBufferBroken(t *testing.T) {
 			case <-time.After(10 * time.Second):
 				t.Error("the disconnect was not signaled")
 			}
-			h.buffer.Mark(1)
-			h.buffer.Release(1)
+			h.buffer.AssignFramesToCheckpoint(1)
+			h.buffer.ReleaseFramesUpTo(1)
 			if n, ok := h.receive(20 * time.Millisecond); ok {
 				t.Errorf("frame %d was released", n)
 			}

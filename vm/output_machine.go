@@ -15,11 +15,11 @@ import (
 const outputFilterTimeout = 10 * time.Second
 
 // outputFilters returns the redirector filter of each of the machine's NICs.
-func outputFilters(m *Machine) (filters []qmp.OutputRedirector) {
+func outputFilters(m *Machine) (filters []qmp.NICOutputRedirector) {
 	for i := range m.Spec().NICs {
 		i = m.Spec().NICSlotNumber(i)
 		out, in := m.Layout().OutputBufferSockets(i)
-		filters = append(filters, qmp.OutputRedirector{Name: fmt.Sprintf("hold%d", i), Netdev: fmt.Sprintf("n%d", i), Out: out, In: in})
+		filters = append(filters, qmp.NICOutputRedirector{Name: fmt.Sprintf("hold%d", i), Netdev: fmt.Sprintf("n%d", i), Out: out, In: in})
 	}
 	return filters
 }

@@ -36,9 +36,9 @@ func (m *Machine) EndPause(ctx context.Context, pauseID uint64) (expired bool, e
 	return m.guard.EndPause(ctx, pauseID)
 }
 
-// EndPreviousAgentPause resumes the guest if the guard still records a pause that an earlier agent
+// ResumeIfLeftPausedByAgent resumes the guest if the guard still records a pause that an earlier agent
 // began.
-func (m *Machine) EndPreviousAgentPause(ctx context.Context) error {
+func (m *Machine) ResumeIfLeftPausedByAgent(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
 	if err != nil || status.Pause == 0 {
 		return err
@@ -88,13 +88,13 @@ func (m *Machine) PausedFor() time.Duration {
 // exitAfterCloseTimeout is how long QEMU may take to exit after closing its monitor.
 const exitAfterCloseTimeout = time.Second
 
-// IsCausedByExit reports whether err was caused by QEMU exiting. It may wait briefly for the exit.
-func (m *Machine) IsCausedByExit(ctx context.Context, err error) bool {
+// IsCausedByQEMUExit reports whether err was caused by QEMU exiting. It may wait briefly for the exit.
+func (m *Machine) IsCausedByQEMUExit(ctx context.Context, err error) bool {
 	if !errors.Is(err, qmp.ErrClosed) {
 		return false
 	}
 	select {
-	case <-m.guard.Dead():
+	case <-m.guard.QEMUExited():
 		return true
 	case <-time.After(exitAfterCloseTimeout):
 	case <-ctx.Done():

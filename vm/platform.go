@@ -14,7 +14,7 @@ import (
 
 // Monitor is a QMP connection to one QEMU. qmp.Client implements it.
 type Monitor interface {
-	qmp.FileExecutor
+	qmp.FDPassingExecutor
 	// Events subscribes to future events. The channel is closed when the connection ends or cancel
 	// is called.
 	Events() (events <-chan qmp.Event, cancel func())
@@ -24,39 +24,39 @@ type Monitor interface {
 // Guard is the connection to the guard of one machine. guard.Client implements it and documents the
 // methods.
 type Guard interface {
-	PID() int
-	Launch() guard.LaunchConfig
+	QEMUPID() int
+	LaunchConfig() guard.LaunchConfig
 	Status(ctx context.Context) (guard.Status, error)
 
-	Claim(ctx context.Context, epoch uint64, deadline int64) error
-	Renew(ctx context.Context, epoch uint64, deadline int64) error
-	SetIsolation(ctx context.Context, i guard.IsolationPolicy) error
+	ActivateStandbyWithLease(ctx context.Context, epoch uint64, deadline int64) error
+	RenewLease(ctx context.Context, epoch uint64, deadline int64) error
+	SetLeaseExpiryPolicy(ctx context.Context, i guard.LeaseExpiryPolicy) error
 
 	BeginPause(ctx context.Context, id uint64, bound time.Duration) error
 	EndPause(ctx context.Context, id uint64) (ended bool, err error)
 
-	CreateUserfault(ctx context.Context, mode uffd.WriteFaultMode) error
-	Userfault(ctx context.Context) (*os.File, uffd.WriteFaultMode, error)
-	Supervise(ctx context.Context, memory uffd.AddressRange) error
+	CreateUserfaultFD(ctx context.Context, mode uffd.WriteFaultMode) error
+	DupUserfaultFD(ctx context.Context) (*os.File, uffd.WriteFaultMode, error)
+	RenewWriteFaultWatchdog(ctx context.Context, memory uffd.AddressRange) error
 
 	Kill(ctx context.Context) error
 	Terminate(ctx context.Context, bound time.Duration) error
-	KillNow() error
-	Dead() <-chan struct{}
+	KillQEMUDirectly() error
+	QEMUExited() <-chan struct{}
 	Done() <-chan struct{}
-	Exit() (record guard.ExitRecord, known bool)
+	QEMUExitRecord() (record guard.ExitRecord, known bool)
 	Close() error
 }
 
-// Network manages the host side of NICs. Package network provides the real implementation.
-type Network interface {
+// TapManager manages the host side of NICs. Package network provides the real implementation.
+type TapManager interface {
 	Attach(tap, bridge, mac string, queues int) error
-	Restrict(tap string, user int, rules network.NICRules) error
+	ApplyNICRules(tap string, user int, rules network.NICRules) error
 	Remove(tap string) error
 	CheckTap(tap string) error
 	CheckBridge(bridge string) error
 	SetLink(tap string, to network.TapLinkState) error
-	Rejoin(tap, bridge string) (joined bool, err error)
+	ReattachToBridge(tap, bridge string) (joined bool, err error)
 }
 
 // Platform holds the host services that a Machine depends on. Tests can replace them.
@@ -66,7 +66,7 @@ type Platform struct {
 	Launch func(context.Context, guard.LaunchConfig) (Guard, error)
 	// Dial connects to a QMP socket. It fails if nothing is listening.
 	Dial    func(ctx context.Context, socket string) (Monitor, error)
-	Network Network
+	Network TapManager
 	// KVM is the path of the KVM device. If it is empty, the device is not checked before a start.
 	KVM string
 	// Jail runs each QEMU in a sandbox. JailPaths are visible there in addition to the system
@@ -118,8 +118,10 @@ func (hostNetwork) SetLink(tap string, to network.TapLinkState) error {
 	return network.SetTapLinkState(tap, to)
 }
 
-func (hostNetwork) Rejoin(tap, bridge string) (bool, error) { return network.ReattachTap(tap, bridge) }
+func (hostNetwork) ReattachToBridge(tap, bridge string) (bool, error) {
+	return network.ReattachTap(tap, bridge)
+}
 
-func (hostNetwork) Restrict(tap string, user int, r network.NICRules) error {
+func (hostNetwork) ApplyNICRules(tap string, user int, r network.NICRules) error {
 	return r.PrepareTap(tap, user)
 }

@@ -43,7 +43,7 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	if err != nil {
 		return nil, err
 	}
-	deviceState, flash, err := Peripherals{m}.splitFirmware(ctx, h, deviceState)
+	deviceState, flash, err := FirmwareTPMAndCDROMs{m}.splitFirmware(ctx, h, deviceState)
 	if err != nil {
 		return nil, fmt.Errorf("read the firmware: %w", err)
 	}

@@ -121,7 +121,7 @@ func testPostcopy(t *testing.T, change func(*Spec)) {
 		t.Fatal(err)
 	}
 
-	feed, err = ReattachPostcopy(t.Context(), m.Guard().PID(), dest.Layout, dest.Spec.Memory)
+	feed, err = ReattachPostcopy(t.Context(), m.Guard().QEMUPID(), dest.Layout, dest.Spec.Memory)
 	if err != nil {
 		t.Fatal(err)
 	}

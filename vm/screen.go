@@ -15,7 +15,7 @@ type screenCopier struct{ mirror *VRAMMirror } // nil until first used
 // have a display and be paused, and calls must not overlap.
 func (m *Machine) RefreshVRAMCopy(ctx context.Context, ramPath string, onPageChanged func(offset int64)) (err error) {
 	if m.screen.mirror == nil {
-		m.screen.mirror, err = OpenVRAMMirror(ctx, m.monitor, m.guard.PID(), videoDevice, ramPath, int64(m.Spec().RAMSize()), int64(m.Spec().VideoMemory()))
+		m.screen.mirror, err = OpenVRAMMirror(ctx, m.monitor, m.guard.QEMUPID(), videoDevice, ramPath, int64(m.Spec().RAMSize()), int64(m.Spec().VideoMemory()))
 		if err != nil {
 			return err
 		}

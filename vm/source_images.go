@@ -58,15 +58,15 @@ func (i SourceImages) CheckFileSizeLimit(s Spec, targetPath string) error {
 	return nil
 }
 
-// DiskSpace is the space that a guest's disks occupy, in bytes.
-type DiskSpace struct {
+// DiskSpaceRequirement is the space that a guest's disks occupy, in bytes.
+type DiskSpaceRequirement struct {
 	Initial int64 // right after creation
 	Full    int64 // once the disks are fully written
 }
 
 // RequiredSpace returns the space that a new guest's disks need on this host and on the host of
 // their replica.
-func (i SourceImages) RequiredSpace(s Spec) (local, replica DiskSpace) {
+func (i SourceImages) RequiredSpace(s Spec) (local, replica DiskSpaceRequirement) {
 	for _, d := range s.Disks {
 		source := i[d.Name]
 		full := max(int64(d.Size), source.Size)

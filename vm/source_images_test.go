@@ -21,14 +21,14 @@ func TestRequiredSpace(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		disk          Disk
-		here, replica DiskSpace
+		here, replica DiskSpaceRequirement
 	}{
-		"empty":             {Disk{Size: 10 * MiB}, DiskSpace{0, 10}, DiskSpace{0, 10}},
-		"empty, taken":      {Disk{Size: 10 * MiB, Preallocate: true}, DiskSpace{10, 10}, DiskSpace{0, 10}},
-		"a copy":            {Disk{Image: file}, DiskSpace{3, 20}, DiskSpace{3, 20}},
-		"a copy, larger":    {Disk{Image: file, Size: 30 * MiB}, DiskSpace{3, 30}, DiskSpace{3, 30}},
-		"a copy, taken":     {Disk{Image: file, Size: 30 * MiB, Preallocate: true}, DiskSpace{30, 30}, DiskSpace{3, 30}},
-		"a disk that is so": {Disk{Path: file}, DiskSpace{}, DiskSpace{3, 20}},
+		"empty":             {Disk{Size: 10 * MiB}, DiskSpaceRequirement{0, 10}, DiskSpaceRequirement{0, 10}},
+		"empty, taken":      {Disk{Size: 10 * MiB, Preallocate: true}, DiskSpaceRequirement{10, 10}, DiskSpaceRequirement{0, 10}},
+		"a copy":            {Disk{Image: file}, DiskSpaceRequirement{3, 20}, DiskSpaceRequirement{3, 20}},
+		"a copy, larger":    {Disk{Image: file, Size: 30 * MiB}, DiskSpaceRequirement{3, 30}, DiskSpaceRequirement{3, 30}},
+		"a copy, taken":     {Disk{Image: file, Size: 30 * MiB, Preallocate: true}, DiskSpaceRequirement{30, 30}, DiskSpaceRequirement{3, 30}},
+		"a disk that is so": {Disk{Path: file}, DiskSpaceRequirement{}, DiskSpaceRequirement{3, 20}},
 	} {
 		spec := Spec{Name: "x", Disks: []Disk{c.disk}}
 		images, err := InspectSourceImages(t.Context(), spec, Host{})
@@ -36,7 +36,9 @@ func TestRequiredSpace(t *testing.T) {
 			t.Fatal(err)
 		}
 		here, replica := images.RequiredSpace(spec)
-		mib := func(r DiskSpace) DiskSpace { return DiskSpace{r.Initial >> 20, r.Full >> 20} }
+		mib := func(r DiskSpaceRequirement) DiskSpaceRequirement {
+			return DiskSpaceRequirement{r.Initial >> 20, r.Full >> 20}
+		}
 		if mib(here) != c.here || mib(replica) != c.replica {
 			t.Errorf("%s: %+v here and %+v for the replica, want %+v and %+v", name, here, replica, c.here, c.replica)
 		}

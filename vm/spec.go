@@ -240,8 +240,8 @@ const (
 // isTrueOrUnset returns the value of an optional flag that defaults to true.
 func isTrueOrUnset(b *bool) bool { return b == nil || *b }
 
-// ResourceUse is the amount of host resources that a guest needs.
-type ResourceUse struct {
+// ResourceRequirements is the amount of host resources that a guest needs.
+type ResourceRequirements struct {
 	Memory Size // guest RAM plus QEMU's overhead
 	Files  Size // the part of Memory that is a file on tmpfs
 	CPUs   int
@@ -254,13 +254,13 @@ const (
 	tcgCacheSize = 256 * MiB
 )
 
-// ResourceUse returns the maximum host resources that the guest uses. RAM counts in full although
+// ResourceRequirements returns the maximum host resources that the guest uses. RAM counts in full although
 // its file is sparse, because the guest may write all of it. Video memory counts twice: once in
 // QEMU and once in the memory file.
-func (s Spec) ResourceUse() ResourceUse {
+func (s Spec) ResourceRequirements() ResourceRequirements {
 	memory := s.MemoryFileSize().Add(s.VideoMemory()).Add(qemuOverhead).Add(s.RAMSize() / 256)
 	if s.Accel != AccelKVM {
 		memory = memory.Add(tcgCacheSize)
 	}
-	return ResourceUse{Memory: memory, Files: s.MemoryFileSize(), CPUs: s.CPUs}
+	return ResourceRequirements{Memory: memory, Files: s.MemoryFileSize(), CPUs: s.CPUs}
 }

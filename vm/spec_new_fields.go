@@ -23,8 +23,8 @@ func (s Spec) newFieldUse() map[string]bool {
 	}
 }
 
-// UsedFieldsSinceLastRelease returns the entries of FieldsSinceLastRelease that the spec uses.
-func (s Spec) UsedFieldsSinceLastRelease() []string {
+// FieldsUnknownToLastRelease returns the entries of FieldsSinceLastRelease that the spec uses.
+func (s Spec) FieldsUnknownToLastRelease() []string {
 	used := s.newFieldUse()
 	return slices.DeleteFunc(slices.Clone(FieldsSinceLastRelease), func(field string) bool { return !used[field] })
 }

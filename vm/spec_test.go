@@ -208,12 +208,12 @@ func TestDefaults(t *testing.T) {
 }
 
 func TestResourceUse(t *testing.T) {
-	tcg := Spec{Memory: GiB, CPUs: 2, Accel: AccelTCG}.ResourceUse()
-	kvm := Spec{Memory: GiB, CPUs: 2, Accel: AccelKVM}.ResourceUse()
+	tcg := Spec{Memory: GiB, CPUs: 2, Accel: AccelTCG}.ResourceRequirements()
+	kvm := Spec{Memory: GiB, CPUs: 2, Accel: AccelKVM}.ResourceRequirements()
 	if kvm.Memory <= GiB || tcg.Memory <= kvm.Memory || tcg.CPUs != 2 {
 		t.Errorf("tcg %v, kvm %v", tcg, kvm)
 	}
-	if huge := (Spec{Memory: 1<<63 - 1}).ResourceUse(); huge.Memory < 1<<62 {
+	if huge := (Spec{Memory: 1<<63 - 1}).ResourceRequirements(); huge.Memory < 1<<62 {
 		t.Errorf("memory use overflowed: %d", huge.Memory)
 	}
 }

@@ -152,10 +152,10 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	return m, nil
 }
 
-// Adopt connects a Machine from NewMachine to its QEMU after an agent restart. The caller must keep
+// ReconnectToRunningQEMU connects a Machine from NewMachine to its QEMU after an agent restart. The caller must keep
 // renewing the lease, because a frozen QEMU does not answer. If QEMU has exited, the error wraps
 // ErrStopped and describes the exit.
-func (m *Machine) Adopt(ctx context.Context) (err error) {
+func (m *Machine) ReconnectToRunningQEMU(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("adopt guest %q: %w", m.Spec().Name, err)
@@ -230,10 +230,10 @@ func prepareRuntime(l Layout) error {
 
 func clearRuntime(l Layout) error {
 	return errors.Join(removeFile(l.AgentQMPSocket()), removeFile(l.GuardQMPSocket()), removeFile(l.SerialSocket()),
-		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogWatchSocket()))
+		removeFile(l.GuestAgentSocket()), removeFile(l.VNCSocket()), removeFile(l.CloudInitSeedPath()), removeFile(l.TPMSocket()), removeFile(l.GuardConfigPath()), removeFile(l.UnreliableDirtyTrackingMarker()), removeFile(l.ActivityLogInvalidatorSocket()))
 }
 
-func attachNICs(n Network, s Spec, reuse bool, undo *undoList) error {
+func attachNICs(n TapManager, s Spec, reuse bool, undo *undoList) error {
 	for i, nic := range s.NICs {
 		switch tap := s.TapName(i); nic.Type {
 		case NICBridge:
@@ -250,7 +250,7 @@ func attachNICs(n Network, s Spec, reuse bool, undo *undoList) error {
 		default:
 			continue
 		}
-		if err := n.Restrict(s.TapName(i), guard.JailUID(s.UUID), nic.TrafficRules()); err != nil {
+		if err := n.ApplyNICRules(s.TapName(i), guard.JailUID(s.UUID), nic.TrafficRules()); err != nil {
 			return fmt.Errorf("nic %d: %w", i, err)
 		}
 	}
@@ -264,7 +264,7 @@ func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
 		if nic.Type != NICBridge {
 			continue
 		}
-		joined, nicErr := p.Network.Rejoin(s.TapName(i), nic.Bridge)
+		joined, nicErr := p.Network.ReattachToBridge(s.TapName(i), nic.Bridge)
 		if joined {
 			bridges = append(bridges, nic.Bridge)
 			nicErr = nic.TrafficRules().AddBridgeVLAN(s.TapName(i))
@@ -279,7 +279,7 @@ func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
 // ConnectNICs brings up the links of a machine that was started with StartOptions.Disconnected.
 func (m *Machine) ConnectNICs() error { return setLinks(m.platform.Network, m.Spec(), network.LinkUp) }
 
-func setLinks(n Network, s Spec, to network.TapLinkState) error {
+func setLinks(n TapManager, s Spec, to network.TapLinkState) error {
 	for i, nic := range s.NICs {
 		if nic.Type == NICBridge {
 			if err := n.SetLink(s.TapName(i), to); err != nil {
@@ -303,9 +303,9 @@ func launchConfig(r StartRequest) guard.LaunchConfig {
 		Epoch:      r.Epoch,
 		DeadlineNS: r.DeadlineNS,
 		Standby:    r.Options.Incoming,
-		Isolation:  guard.IsolationPolicy(r.Spec.Isolation),
+		Isolation:  guard.LeaseExpiryPolicy(r.Spec.Isolation),
 		Limits:     r.Limits,
-		Sentinel:   &guard.ActivityLogSentinel{Socket: l.ActivityLogWatchSocket(), File: l.ActivityLogPath()},
+		Sentinel:   &guard.ActivityLogInvalidator{Socket: l.ActivityLogInvalidatorSocket(), File: l.ActivityLogPath()},
 	}
 }
 
@@ -341,7 +341,7 @@ func launchError(err error) error {
 	if errors.Is(err, guard.ErrRunning) {
 		return fmt.Errorf("%w: %w", ErrRunning, err)
 	}
-	var gone *guard.GoneError
+	var gone *guard.QEMUExitedError
 	if errors.As(err, &gone) && gone.Record != nil {
 		return fmt.Errorf("%w: %s", errLaunch, exitEvidence{}.ClassifyExit(gone.Record))
 	}
@@ -367,7 +367,7 @@ func killViaGuard(ctx context.Context, guardConn Guard) error {
 	defer cancel()
 	err := guardConn.Kill(killCtx)
 	if err != nil {
-		return guardConn.KillNow()
+		return guardConn.KillQEMUDirectly()
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ type GuestUsage struct {
 // interfaces. If cached is not nil and covers the guest's current disks, it is used instead of
 // querying QEMU.
 func ReadGuestUsage(ctx context.Context, m *Machine, hostNICs map[string]NICStats, cached *DiskStatsSample) (usage GuestUsage, err error) {
-	if usage.ProcessUsage, err = (ProcFS{}).ProcessUsage(m.Guard().PID()); err != nil {
+	if usage.ProcessUsage, err = (ProcFS{}).ProcessUsage(m.Guard().QEMUPID()); err != nil {
 		return usage, err
 	}
 	spec := m.Spec()

@@ -12,14 +12,14 @@ const vncWriteTimeout = 250 * time.Millisecond
 // RunStateLocker runs a function while no other operation can pause the guest. Machine implements
 // it.
 type RunStateLocker interface {
-	Exclusive(ctx context.Context, do func(context.Context) error) error
+	WithRunStateLock(ctx context.Context, do func(context.Context) error) error
 }
 
 // NewPauseAwareVNCConn wraps a connection to a guest's VNC socket so that each write waits for the
 // current checkpoint pause, or ctx, to end. QEMU drops input that arrives while the guest is
 // paused.
 func NewPauseAwareVNCConn(ctx context.Context, machine RunStateLocker, vnc net.Conn) net.Conn {
-	return vncConn{Conn: vnc, exclusive: func(do func(context.Context) error) error { return machine.Exclusive(ctx, do) }}
+	return vncConn{Conn: vnc, exclusive: func(do func(context.Context) error) error { return machine.WithRunStateLock(ctx, do) }}
 }
 
 type vncConn struct {

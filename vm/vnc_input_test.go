@@ -12,7 +12,7 @@ import (
 // fakeExclusive is an RunStateLocker that counts as paused while the channel holds a token.
 type fakeExclusive chan struct{}
 
-func (m fakeExclusive) Exclusive(ctx context.Context, do func(context.Context) error) error {
+func (m fakeExclusive) WithRunStateLock(ctx context.Context, do func(context.Context) error) error {
 	m <- struct{}{}
 	defer func() { <-m }()
 	return do(ctx)

@@ -13,7 +13,7 @@ import (
 // TestUnsafe checks that the search finds a shortest counterexample for each protocol variant that
 // lacks one rule. A search that cannot fail proves nothing.
 func TestUnsafe(t *testing.T) {
-	for v, u := range map[UnsafeVariant]struct {
+	for v, u := range map[UnsafeProtocolVariant]struct {
 		mode  ha.TiebreakerMode
 		depth int
 		only  []TransitionKind

@@ -13,7 +13,7 @@ type SearchBounds struct {
 	Depth   int // maximum transitions from the initial state
 	Faults  int // maximum faults and operator actions on one path
 	Guests  int // 1 or 2; 0 means 1
-	Variant UnsafeVariant
+	Variant UnsafeProtocolVariant
 	Mode    ha.TiebreakerMode // "" means ModeWitness
 	Only    []TransitionKind  // fault kinds to inject; nil means all
 }

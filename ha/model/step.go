@@ -43,7 +43,7 @@ func (w *world) start(i int) {
 	if i == witnessIndex {
 		w.witness, err = ha.NewWitness(ha.WitnessSetup{Self: ids[i], Boot: h.boot, Timing: timing(), Start: h.now, Records: records})
 	} else {
-		w.core[i], err = ha.NewLeaseCore(ha.CoreSetup{Self: ids[i], Boot: h.boot, Timing: timing(), Start: h.now, Cluster: h.cluster, Records: records})
+		w.core[i], err = ha.NewLeaseCore(ha.LeaseCoreSetup{Self: ids[i], Boot: h.boot, Timing: timing(), Start: h.now, Cluster: h.cluster, Records: records})
 	}
 	if err != nil {
 		w.violate("%v", err)

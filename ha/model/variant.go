@@ -2,24 +2,24 @@ package model
 
 import "vmctl/ha"
 
-// UnsafeVariant is a version of the protocol with one safety rule broken. The model breaks the
+// UnsafeProtocolVariant is a version of the protocol with one safety rule broken. The model breaks the
 // rule; the production state machines are unchanged.
-type UnsafeVariant string
+type UnsafeProtocolVariant string
 
 // Variants that are known to be unsafe.
 const (
-	LeaseFromReceipt UnsafeVariant = "lease-from-receipt"      // leases count from receipt, not from the send time
-	RelativeTimer    UnsafeVariant = "relative-timer"          // the guard's timer stops while the host is suspended
-	AgentEnforced    UnsafeVariant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
-	ForgetfulWitness UnsafeVariant = "witness-loses-records"   // the witness loses its records when it restarts
-	GatewayArbiter   UnsafeVariant = "gateway-as-tiebreaker"   // the tiebreaker is a stateless ping target
-	NoArbiter        UnsafeVariant = "no-tiebreaker"           // an unreachable peer is assumed to be dead
-	UnconfirmedFence UnsafeVariant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
-	OldHeartbeat     UnsafeVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
+	LeaseFromReceipt UnsafeProtocolVariant = "lease-from-receipt"      // leases count from receipt, not from the send time
+	RelativeTimer    UnsafeProtocolVariant = "relative-timer"          // the guard's timer stops while the host is suspended
+	AgentEnforced    UnsafeProtocolVariant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
+	ForgetfulWitness UnsafeProtocolVariant = "witness-loses-records"   // the witness loses its records when it restarts
+	GatewayArbiter   UnsafeProtocolVariant = "gateway-as-tiebreaker"   // the tiebreaker is a stateless ping target
+	NoArbiter        UnsafeProtocolVariant = "no-tiebreaker"           // an unreachable peer is assumed to be dead
+	UnconfirmedFence UnsafeProtocolVariant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
+	OldHeartbeat     UnsafeProtocolVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
 )
 
 // Variants lists all unsafe variants of the protocol.
-var Variants = []UnsafeVariant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
+var Variants = []UnsafeProtocolVariant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
 
 // extendFromReceipt implements LeaseFromReceipt: it counts a lease from the arrival of its
 // acknowledgement.

@@ -24,8 +24,8 @@ var (
 // timing returns short durations with almost no safety margin. With the clocks at their extreme
 // rates, a failover is allowed one millisecond after the last instant at which the guest may still
 // run.
-func timing() ha.Timing {
-	return ha.Timing{
+func timing() ha.LeaseTiming {
+	return ha.LeaseTiming{
 		Lease: 3 * time.Second, Stop: 600 * time.Millisecond, Tick: time.Millisecond,
 		Heartbeat: time.Second, Grace: 4 * time.Second, DriftPPM: 100_000,
 	}
@@ -112,7 +112,7 @@ type fenceRequest struct {
 // world is one state of the model. Copies share the state machines until they step them (copy on
 // write).
 type world struct {
-	variant       UnsafeVariant
+	variant       UnsafeProtocolVariant
 	guestCount    int // number of guests
 	core          [nodes]*ha.LeaseCore
 	witness       *ha.Witness

@@ -18,9 +18,9 @@ const (
 // CPUAndMemory is an amount of CPU, in processors, and of memory, in bytes.
 type CPUAndMemory struct{ CPU, Memory float64 }
 
-// BalanceThresholds are the fractions of a host's capacity above which guests should be migrated
+// LoadBalancingThresholds are the fractions of a host's capacity above which guests should be migrated
 // away.
-type BalanceThresholds struct {
+type LoadBalancingThresholds struct {
 	CPU, Memory float64
 	Window      time.Duration // the period over which load is averaged
 }
@@ -31,8 +31,8 @@ type HostLoad struct {
 	Capacity, Used CPUAndMemory
 }
 
-// BalanceGuest is a running guest, as the load balancer sees it.
-type BalanceGuest struct {
+// LoadBalancingGuest is a running guest, as the load balancer sees it.
+type LoadBalancingGuest struct {
 	Name         string
 	Host         int
 	Usage        CPUAndMemory
@@ -42,15 +42,15 @@ type BalanceGuest struct {
 	PinReason    string // why the guest must not migrate, or "" if it may
 }
 
-// BalanceInput is everything that a load balancing decision is based on.
-type BalanceInput struct {
+// LoadBalancingInput is everything that a load balancing decision is based on.
+type LoadBalancingInput struct {
 	Hosts      [2]HostLoad
-	Guests     []BalanceGuest
-	Thresholds BalanceThresholds
+	Guests     []LoadBalancingGuest
+	Thresholds LoadBalancingThresholds
 }
 
-// BalanceAdvice is the load balancer's recommendation.
-type BalanceAdvice struct {
+// LoadBalancingAdvice is the load balancer's recommendation.
+type LoadBalancingAdvice struct {
 	Guest       int // index of the guest to migrate, or -1
 	Reason      string
 	After       [2]HostLoad
@@ -59,14 +59,14 @@ type BalanceAdvice struct {
 
 // LoadToThresholdRatio returns the host's CPU or memory usage relative to its threshold, whichever
 // is higher. A value above 1 means that the host exceeds a threshold.
-func (p BalanceInput) LoadToThresholdRatio(host HostLoad) float64 {
+func (p LoadBalancingInput) LoadToThresholdRatio(host HostLoad) float64 {
 	return max(host.Used.CPU/host.Capacity.CPU/p.Thresholds.CPU, host.Used.Memory/host.Capacity.Memory/p.Thresholds.Memory)
 }
 
 // ChooseMigration returns the migration that lowers the busier host's load most, net of the
 // migration's own cost. The advice names no guest if no migration is worthwhile.
-func (p BalanceInput) ChooseMigration(now time.Time) BalanceAdvice {
-	a, busier := BalanceAdvice{Guest: -1, After: p.Hosts, StayReasons: map[string]string{}}, 0
+func (p LoadBalancingInput) ChooseMigration(now time.Time) LoadBalancingAdvice {
+	a, busier := LoadBalancingAdvice{Guest: -1, After: p.Hosts, StayReasons: map[string]string{}}, 0
 	if p.LoadToThresholdRatio(p.Hosts[1]) > p.LoadToThresholdRatio(p.Hosts[0]) {
 		busier = 1
 	}
@@ -75,7 +75,7 @@ func (p BalanceInput) ChooseMigration(now time.Time) BalanceAdvice {
 		a.Reason = "both hosts are below their thresholds"
 		return a
 	}
-	if i := slices.IndexFunc(p.Guests, func(g BalanceGuest) bool { return now.Sub(g.LastMigrated) < p.Thresholds.Window }); i >= 0 {
+	if i := slices.IndexFunc(p.Guests, func(g LoadBalancingGuest) bool { return now.Sub(g.LastMigrated) < p.Thresholds.Window }); i >= 0 {
 		a.Reason = p.Guests[i].Name + " was migrated a moment ago, or an attempt was made: the load since then is not known yet"
 		return a
 	}
@@ -105,14 +105,14 @@ func (p BalanceInput) ChooseMigration(now time.Time) BalanceAdvice {
 	return a
 }
 
-func (p BalanceInput) hostsAfter(g BalanceGuest) [2]HostLoad {
+func (p LoadBalancingInput) hostsAfter(g LoadBalancingGuest) [2]HostLoad {
 	from, to := &p.Hosts[g.Host].Used, &p.Hosts[1-g.Host].Used
 	*from = CPUAndMemory{max(0, from.CPU-g.Usage.CPU), max(0, from.Memory-g.Usage.Memory)}
 	*to = CPUAndMemory{to.CPU + g.Usage.CPU, to.Memory + g.Usage.Memory}
 	return p.Hosts
 }
 
-func (p BalanceInput) stayReason(g BalanceGuest, now time.Time) string {
+func (p LoadBalancingInput) stayReason(g LoadBalancingGuest, now time.Time) string {
 	if g.PinReason != "" {
 		return g.PinReason
 	}

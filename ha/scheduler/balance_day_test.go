@@ -16,13 +16,13 @@ type outcome struct{ moves, bounces, forbidden, above, imbalance, gigabytes floa
 // simulateDay simulates one day of 30 guests, two thirds of which start on the first host. The
 // guests have daytime or nightly load, and bursts. decide receives the mean load of the last ten
 // minutes and of the last minute, and returns the guest to migrate, or -1.
-func simulateDay(seed uint64, sum *outcome, decide func(mean, last BalanceInput, now time.Time) int) {
+func simulateDay(seed uint64, sum *outcome, decide func(mean, last LoadBalancingInput, now time.Time) int) {
 	const guests, minutes, giga = 30, 24 * 60, 1 << 30
 	random := rand.New(rand.NewPCG(seed, 1))
-	p := BalanceInput{Hosts: [2]HostLoad{{Name: "a", Capacity: CPUAndMemory{16, 96 * giga}}, {Name: "b", Capacity: CPUAndMemory{16, 96 * giga}}}, Thresholds: BalanceThresholds{0.8, 0.9, 10 * time.Minute}}
+	p := LoadBalancingInput{Hosts: [2]HostLoad{{Name: "a", Capacity: CPUAndMemory{16, 96 * giga}}, {Name: "b", Capacity: CPUAndMemory{16, 96 * giga}}}, Thresholds: LoadBalancingThresholds{0.8, 0.9, 10 * time.Minute}}
 	var work [guests][minutes]float64
 	for i := range guests {
-		g := BalanceGuest{Name: fmt.Sprint(i), Host: i % 3 / 2, Usage: CPUAndMemory{Memory: float64(int(1)<<random.IntN(4)) * giga}}
+		g := LoadBalancingGuest{Name: fmt.Sprint(i), Host: i % 3 / 2, Usage: CPUAndMemory{Memory: float64(int(1)<<random.IntN(4)) * giga}}
 		switch g.CopyBytes = g.Usage.Memory; i % 10 {
 		case 0:
 			g.PinReason = "it is pinned"
@@ -43,9 +43,9 @@ func simulateDay(seed uint64, sum *outcome, decide func(mean, last BalanceInput,
 			}
 		}
 	}
-	meanLoad := func(from, to int) BalanceInput {
+	meanLoad := func(from, to int) LoadBalancingInput {
 		q := p
-		q.Guests = append([]BalanceGuest(nil), p.Guests...)
+		q.Guests = append([]LoadBalancingGuest(nil), p.Guests...)
 		for i := range q.Guests {
 			g := &q.Guests[i]
 			for _, cpu := range work[i][from:to] {
@@ -77,7 +77,7 @@ func simulateDay(seed uint64, sum *outcome, decide func(mean, last BalanceInput,
 
 // byCPU is a naive balancer: whenever a host is busy, it migrates the guest that evens out CPU load
 // best.
-func byCPU(p BalanceInput) int {
+func byCPU(p LoadBalancingInput) int {
 	busiest := func(h [2]HostLoad) float64 { return max(h[0].Used.CPU, h[1].Used.CPU) }
 	best, least := -1, busiest(p.Hosts)
 	for i, g := range p.Guests {
@@ -92,10 +92,10 @@ func TestBalanceOverADay(t *testing.T) {
 	const days = 20
 	var nothing, cpu, byMean, ours outcome
 	for seed := range uint64(days) {
-		simulateDay(seed, &nothing, func(_, _ BalanceInput, _ time.Time) int { return -1 })
-		simulateDay(seed, &cpu, func(_, last BalanceInput, _ time.Time) int { return byCPU(last) })
-		simulateDay(seed, &byMean, func(mean, _ BalanceInput, _ time.Time) int { return byCPU(mean) })
-		simulateDay(seed, &ours, func(p, _ BalanceInput, now time.Time) int {
+		simulateDay(seed, &nothing, func(_, _ LoadBalancingInput, _ time.Time) int { return -1 })
+		simulateDay(seed, &cpu, func(_, last LoadBalancingInput, _ time.Time) int { return byCPU(last) })
+		simulateDay(seed, &byMean, func(mean, _ LoadBalancingInput, _ time.Time) int { return byCPU(mean) })
+		simulateDay(seed, &ours, func(p, _ LoadBalancingInput, now time.Time) int {
 			a := p.ChooseMigration(now)
 			if a.Guest >= 0 && max(p.LoadToThresholdRatio(p.Hosts[0]), p.LoadToThresholdRatio(p.Hosts[1])) <= 1 {
 				t.Errorf("day %d: a migration below the thresholds", seed)

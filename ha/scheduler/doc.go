@@ -8,13 +8,13 @@
 //
 // Step is pure: it does no I/O, reads no clock and starts no goroutine, and the same inputs produce
 // the same actions in the same order. One goroutine drives the planner, executes the actions in
-// list order, and reports the result of each AttemptStart.
+// list order, and reports the result of each AttemptGuestStart.
 //
 // # Starts and failback
 //
 // A randomized test checks these invariants:
 //
-//   - An AttemptStart allows one attempt. No second one follows before StartFailed, GuestExited or
+//   - An AttemptGuestStart allows one attempt. No second one follows before StartFailed, GuestExited or
 //     a new epoch.
 //   - No start is issued for a guest that this node does not own, that should not run or that
 //     already runs. A guest that is to be left stopped, or that the planner gave up on, starts only

@@ -13,9 +13,9 @@ type Event interface{ event() }
 // returns when the next Tick is due.
 type Tick struct{}
 
-// GuestReport reports the full current state of one guest and replaces any earlier report. The caller
+// GuestStateReport reports the full current state of one guest and replaces any earlier report. The caller
 // must report the peer's guests too, because local guests may depend on them.
-type GuestReport struct {
+type GuestStateReport struct {
 	ID     ha.GuestID
 	Name   string
 	Policy RecoveryPolicy
@@ -36,7 +36,7 @@ type GuestReport struct {
 	// running on this node, or while no lease has arrived. The planner decides nothing about the
 	// guest while Looking is set.
 	Looking bool
-	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistGiveUpReason,
+	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistStartAbandonedReason,
 	// or "".
 	GaveUp string
 	Synced bool   // while Running: the peer's replica is in sync, including memory
@@ -46,8 +46,8 @@ type GuestReport struct {
 // GuestRemoved reports that the guest was removed.
 type GuestRemoved struct{ ID ha.GuestID }
 
-// PeerReport reports the current state of the other node.
-type PeerReport struct {
+// PeerNodeStateReport reports the current state of the other node.
+type PeerNodeStateReport struct {
 	Name        string
 	Up          bool // the peer is reachable
 	Maintenance bool // the peer accepts no guests
@@ -55,13 +55,13 @@ type PeerReport struct {
 	Alarm       string // the peer's alarm, or ""
 }
 
-// NodeAlarmReport reports this node's alarm, or "" if it has none.
-type NodeAlarmReport struct{ Alarm string }
+// LocalNodeAlarmReport reports this node's alarm, or "" if it has none.
+type LocalNodeAlarmReport struct{ Alarm string }
 
 // StartFailed reports that an attempt to start a guest failed.
 type StartFailed struct {
 	ID     ha.GuestID
-	How    StartMethod // copied from the AttemptStart action
+	How    FailoverStartMethod // copied from the AttemptGuestStart action
 	Reason string
 }
 
@@ -70,7 +70,7 @@ type StartFailed struct {
 type GuestExited struct{ ID ha.GuestID }
 
 // UserRequestedStart reports that the user asked to start the guest. The start waits for no other
-// guest, and the attempt count is reset. Send this event before the GuestReport that sets Run.
+// guest, and the attempt count is reset. Send this event before the GuestStateReport that sets Run.
 type UserRequestedStart struct{ ID ha.GuestID }
 
 // FailbackDone answers StartFailback. Err is empty if the guest now runs on its home node.
@@ -79,18 +79,18 @@ type FailbackDone struct {
 	Err string
 }
 
-func (Tick) event()               {}
-func (GuestReport) event()        {}
-func (GuestRemoved) event()       {}
-func (PeerReport) event()         {}
-func (NodeAlarmReport) event()    {}
-func (StartFailed) event()        {}
-func (GuestExited) event()        {}
-func (UserRequestedStart) event() {}
-func (FailbackDone) event()       {}
+func (Tick) event()                 {}
+func (GuestStateReport) event()     {}
+func (GuestRemoved) event()         {}
+func (PeerNodeStateReport) event()  {}
+func (LocalNodeAlarmReport) event() {}
+func (StartFailed) event()          {}
+func (GuestExited) event()          {}
+func (UserRequestedStart) event()   {}
+func (FailbackDone) event()         {}
 
-// Timing holds the planner's durations.
-type Timing struct {
+// RecoveryTiming holds the planner's durations.
+type RecoveryTiming struct {
 	// DependencyTimeout is the longest that a guest waits for the guests that it depends on
 	// (RecoveryPolicy.After).
 	DependencyTimeout time.Duration
@@ -107,9 +107,9 @@ type Timing struct {
 	FailbackRetry, MaxFailbackDelay time.Duration
 }
 
-// DefaultTiming returns the timing used in production.
-func DefaultTiming() Timing {
-	return Timing{
+// DefaultRecoveryTiming returns the timing used in production.
+func DefaultRecoveryTiming() RecoveryTiming {
+	return RecoveryTiming{
 		DependencyTimeout: 2 * time.Minute, FailoverTimeout: 2 * time.Second, PriorityTimeout: 30 * time.Second, StableAfter: 10 * time.Second,
 		FailbackRetry: time.Minute, MaxFailbackDelay: time.Hour,
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // planFailback starts the failback of one guest that has been healthy for long enough.
-func (p *Planner) planFailback() {
+func (p *RecoveryPlanner) planFailback() {
 	list, _ := p.ranked(func(g *guest) bool {
 		return p.wantsFailback(g) || g.healthySince != 0 || g.lastNote.Word.isPendingFailback()
 	})
@@ -16,7 +16,7 @@ func (p *Planner) planFailback() {
 		if !p.wantsFailback(g) {
 			g.healthySince = 0
 			if g.lastNote.Word.isPendingFailback() && g.ID != p.failingBack { // the user changed the policy
-				g.lastNote = DecisionNote{}
+				g.lastNote = RecoveryExplanation{}
 			}
 			continue
 		}
@@ -48,12 +48,12 @@ func (p *Planner) planFailback() {
 
 // wantsFailback reports whether the guest runs here and its policy wants it on the peer. That is
 // never true on the home node, so a guest cannot bounce between the nodes.
-func (p *Planner) wantsFailback(g *guest) bool {
+func (p *RecoveryPlanner) wantsFailback(g *guest) bool {
 	return g.phase == running && g.Running && g.Policy.Failback == FailbackWhenSynced && g.Home != "" && g.Home != p.self && g.Home == p.peer.Name
 }
 
 // failbackBlocker returns what prevents a guest's failback, or "" if nothing does.
-func (p *Planner) failbackBlocker(g *guest) string {
+func (p *RecoveryPlanner) failbackBlocker(g *guest) string {
 	switch {
 	case !p.peer.Up:
 		return fmt.Sprintf("its home node %s is not back", g.Home)
@@ -74,7 +74,7 @@ func (p *Planner) failbackBlocker(g *guest) string {
 // failbackDelay returns how long the guest must be healthy before it fails back. The delay doubles
 // for every failback within the last MaxFailbackDelay, so that a flapping home node gets its guest
 // back less and less often.
-func (p *Planner) failbackDelay(g *guest) time.Duration {
+func (p *RecoveryPlanner) failbackDelay(g *guest) time.Duration {
 	delay := g.Policy.Settle
 	for _, at := range g.failbackTimes {
 		if p.now-at < ha.Time(p.timing.MaxFailbackDelay) {
@@ -84,7 +84,7 @@ func (p *Planner) failbackDelay(g *guest) time.Duration {
 	return delay
 }
 
-func (p *Planner) onFailbackDone(e FailbackDone) {
+func (p *RecoveryPlanner) onFailbackDone(e FailbackDone) {
 	if p.failingBack != e.ID {
 		return
 	}

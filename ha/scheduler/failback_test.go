@@ -12,11 +12,11 @@ func TestFailbackNeverClearsState(t *testing.T) {
 	if state := b.planner.RecoveryStatus("web"); state.Phase != PhaseRunning || state.Text == "" {
 		t.Fatalf("after the failover: %+v", state)
 	}
-	b.change("web", func(g *GuestReport) { g.Policy.Failback = FailbackNever })
+	b.change("web", func(g *GuestStateReport) { g.Policy.Failback = FailbackNever })
 	if state := b.planner.RecoveryStatus("web"); state != (RecoveryStatus{Phase: PhaseRunning}) {
 		t.Errorf("after disabling failback: %+v", state)
 	}
-	b.change("web", func(g *GuestReport) { g.Policy.Failback = FailbackWhenSynced })
+	b.change("web", func(g *GuestStateReport) { g.Policy.Failback = FailbackWhenSynced })
 	if state := b.planner.RecoveryStatus("web"); state.Text == "" {
 		t.Errorf("after enabling failback again: %+v", state)
 	}

@@ -93,7 +93,7 @@ func TestDecisions(t *testing.T) {
 			b.feed(StartFailed{ID: "db", How: Resume, Reason: "it panicked after 1 s"})
 			b.run(15 * second)
 			b.logf("-- db crashes: its restart policy applies")
-			b.change("db", func(g *GuestReport) { g.Running = false })
+			b.change("db", func(g *GuestStateReport) { g.Running = false })
 			b.feed(GuestExited{ID: "db"})
 			b.run(2 * second)
 		},
@@ -125,24 +125,24 @@ func TestDecisions(t *testing.T) {
 			b.run(3 * second)
 		},
 		"own-guests-after-a-boot": func(b *harness) {
-			b.guests["db"] = &GuestReport{ID: "db", Name: "db", Policy: policy(priority(1)), Run: true, Mine: true, Epoch: 3, Looking: true}
-			b.guests["run"] = &GuestReport{ID: "run", Name: "run", Policy: policy(nil), Run: true, Mine: true, Epoch: 3, Looking: true}
-			b.guests["web"] = &GuestReport{ID: "web", Name: "web", Policy: policy(after("db")), Run: true, Mine: true, Epoch: 1, Looking: true}
-			b.guests["bad"] = &GuestReport{ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times"}
+			b.guests["db"] = &GuestStateReport{ID: "db", Name: "db", Policy: policy(priority(1)), Run: true, Mine: true, Epoch: 3, Looking: true}
+			b.guests["run"] = &GuestStateReport{ID: "run", Name: "run", Policy: policy(nil), Run: true, Mine: true, Epoch: 3, Looking: true}
+			b.guests["web"] = &GuestStateReport{ID: "web", Name: "web", Policy: policy(after("db")), Run: true, Mine: true, Epoch: 1, Looking: true}
+			b.guests["bad"] = &GuestStateReport{ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times"}
 			for _, id := range []string{"bad", "db", "run", "web"} {
-				b.change(id, func(*GuestReport) {})
+				b.change(id, func(*GuestStateReport) {})
 			}
 			b.logf("-- web and bad: not running here; run: adopted")
-			b.change("web", func(g *GuestReport) { g.Looking = false })
-			b.change("bad", func(g *GuestReport) { g.Looking = false })
-			b.change("run", func(g *GuestReport) { g.Looking, g.Running = false, true })
+			b.change("web", func(g *GuestStateReport) { g.Looking = false })
+			b.change("bad", func(g *GuestStateReport) { g.Looking = false })
+			b.change("run", func(g *GuestStateReport) { g.Looking, g.Running = false, true })
 			b.run(second)
-			b.change("db", func(g *GuestReport) { g.Looking = false })
+			b.change("db", func(g *GuestStateReport) { g.Looking = false })
 			b.run(4 * second)
 			b.logf("-- the user stops bad, then starts it")
-			b.change("bad", func(g *GuestReport) { g.Run = false })
+			b.change("bad", func(g *GuestStateReport) { g.Run = false })
 			b.feed(UserRequestedStart{ID: "bad"})
-			b.change("bad", func(g *GuestReport) { g.Run = true })
+			b.change("bad", func(g *GuestStateReport) { g.Run = true })
 			b.run(3 * second)
 		},
 		"failback": func(b *harness) {
@@ -152,17 +152,17 @@ func TestDecisions(t *testing.T) {
 			b.peerDies()
 			b.takeOver("one", "two", "stays")
 			b.run(5 * second)
-			b.changePeer(func(p *PeerReport) { p.Up, p.Maintenance = true, true })
+			b.changePeer(func(p *PeerNodeStateReport) { p.Up, p.Maintenance = true, true })
 			b.run(second)
-			b.changePeer(func(p *PeerReport) { p.Maintenance = false })
+			b.changePeer(func(p *PeerNodeStateReport) { p.Maintenance = false })
 			for _, name := range []string{"one", "two", "stays"} {
-				b.change(name, func(g *GuestReport) { g.Synced = true })
+				b.change(name, func(g *GuestStateReport) { g.Synced = true })
 			}
 			b.run(30 * second)
 			b.logf("-- an alarm is raised and cleared: the settling time restarts")
-			b.feed(NodeAlarmReport{Alarm: "the witness is unreachable"})
+			b.feed(LocalNodeAlarmReport{Alarm: "the witness is unreachable"})
 			b.run(second)
-			b.feed(NodeAlarmReport{})
+			b.feed(LocalNodeAlarmReport{})
 			b.run(70 * second)
 		},
 		"failback-fails": func(b *harness) {
@@ -171,8 +171,8 @@ func TestDecisions(t *testing.T) {
 			b.peerDies()
 			b.takeOver("one")
 			b.run(2 * second)
-			b.changePeer(func(p *PeerReport) { p.Up = true })
-			b.change("one", func(g *GuestReport) { g.Synced = true })
+			b.changePeer(func(p *PeerNodeStateReport) { p.Up = true })
+			b.change("one", func(g *GuestStateReport) { g.Synced = true })
 			b.run(6 * time.Minute)
 			b.failbackErr = ""
 			b.run(10 * time.Minute)
@@ -183,8 +183,8 @@ func TestDecisions(t *testing.T) {
 				b.peerDies()
 				b.takeOver("one")
 				b.run(2 * second)
-				b.changePeer(func(p *PeerReport) { p.Up = true })
-				b.change("one", func(g *GuestReport) { g.Synced = true })
+				b.changePeer(func(p *PeerNodeStateReport) { p.Up = true })
+				b.change("one", func(g *GuestStateReport) { g.Synced = true })
 				b.run(5 * time.Minute)
 			}
 		},

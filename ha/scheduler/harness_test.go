@@ -17,14 +17,14 @@ const second = time.Second
 type harness struct {
 	t           *testing.T
 	now         ha.Time
-	planner     *Planner
-	guests      map[ha.GuestID]*GuestReport
-	peer        PeerReport
+	planner     *RecoveryPlanner
+	guests      map[ha.GuestID]*GuestStateReport
+	peer        PeerNodeStateReport
 	fails       map[ha.GuestID]string // why each start fails; "resume:..." fails only resumes
 	failbackErr string
 	startTime   time.Duration
 	pending     []pending
-	starts      []AttemptStart
+	starts      []AttemptGuestStart
 	log         strings.Builder
 }
 
@@ -34,8 +34,8 @@ type pending struct {
 }
 
 func newHarness(t *testing.T) *harness {
-	return &harness{t: t, now: ha.Time(100 * second), planner: NewPlanner("b", DefaultTiming()), guests: map[ha.GuestID]*GuestReport{},
-		fails: map[ha.GuestID]string{}, startTime: second, peer: PeerReport{Name: "a", Up: true}}
+	return &harness{t: t, now: ha.Time(100 * second), planner: NewRecoveryPlanner("b", DefaultRecoveryTiming()), guests: map[ha.GuestID]*GuestStateReport{},
+		fails: map[ha.GuestID]string{}, startTime: second, peer: PeerNodeStateReport{Name: "a", Up: true}}
 }
 
 func policy(change func(*RecoveryPolicy)) RecoveryPolicy {
@@ -56,7 +56,7 @@ func (b *harness) logf(format string, args ...any) {
 // addPeerGuest adds a guest that the peer owns and runs.
 func (b *harness) addPeerGuest(name string, change func(*RecoveryPolicy)) {
 	id := ha.GuestID(name)
-	b.guests[id] = &GuestReport{ID: id, Name: name, Policy: policy(change), Home: "a", Run: true, Epoch: 1, Covered: true}
+	b.guests[id] = &GuestStateReport{ID: id, Name: name, Policy: policy(change), Home: "a", Run: true, Epoch: 1, Covered: true}
 	b.peer.Running = append(b.peer.Running, id)
 	b.report(id)
 	b.feed(b.peer)
@@ -64,24 +64,26 @@ func (b *harness) addPeerGuest(name string, change func(*RecoveryPolicy)) {
 
 func (b *harness) report(id ha.GuestID) { b.feed(*b.guests[id]) }
 
-func (b *harness) change(name string, change func(*GuestReport)) {
+func (b *harness) change(name string, change func(*GuestStateReport)) {
 	change(b.guests[ha.GuestID(name)])
 	b.report(ha.GuestID(name))
 }
 
-func (b *harness) changePeer(change func(*PeerReport)) {
+func (b *harness) changePeer(change func(*PeerNodeStateReport)) {
 	change(&b.peer)
 	b.logf("peer up=%v maintenance=%v alarm=%q running=%v", b.peer.Up, b.peer.Maintenance, b.peer.Alarm, b.peer.Running)
 	b.feed(b.peer)
 }
 
-func (b *harness) peerDies() { b.changePeer(func(p *PeerReport) { p.Up, p.Running = false, nil }) }
+func (b *harness) peerDies() {
+	b.changePeer(func(p *PeerNodeStateReport) { p.Up, p.Running = false, nil })
+}
 
 // takeOver makes this node the owner of the guests, in order, as the lease core would.
 func (b *harness) takeOver(names ...string) {
 	for _, name := range names {
 		b.logf("-- %s fails over", name)
-		b.change(name, func(g *GuestReport) { g.Mine, g.Epoch, g.Taking, g.Resumable = true, g.Epoch+1, true, true })
+		b.change(name, func(g *GuestStateReport) { g.Mine, g.Epoch, g.Taking, g.Resumable = true, g.Epoch+1, true, true })
 	}
 }
 
@@ -94,16 +96,16 @@ func (b *harness) feed(ev Event) {
 
 func (b *harness) execute(action Action) {
 	switch a := action.(type) {
-	case AttemptStart:
+	case AttemptGuestStart:
 		b.logf("%s: start by %s, counts %v: %s", a.ID, a.How, a.Counts, a.Reason)
 		b.starts = append(b.starts, a)
 		b.later(b.startTime, func() { b.finishStart(a) })
-	case PersistGiveUpReason:
+	case PersistStartAbandonedReason:
 		b.logf("%s: persist give-up reason %q", a.ID, a.GaveUp)
 		b.guests[a.ID].GaveUp = a.GaveUp
 	case Alarm:
 		b.logf("%s: alarm %s on=%v %s", a.ID, a.Kind, a.On, a.Text)
-	case DecisionNote:
+	case RecoveryExplanation:
 		b.logf("%s: %s: %s", a.ID, a.Word, a.Text)
 	case StartFailback:
 		b.logf("%s: fail back to %s", a.ID, a.To)
@@ -116,7 +118,7 @@ func (b *harness) later(d time.Duration, f func()) {
 }
 
 // finishStart reports the result of a start attempt to the planner.
-func (b *harness) finishStart(s AttemptStart) {
+func (b *harness) finishStart(s AttemptGuestStart) {
 	g := b.guests[s.ID]
 	if g.Epoch != s.Epoch || !g.Mine {
 		return
@@ -131,12 +133,12 @@ func (b *harness) finishStart(s AttemptStart) {
 		return
 	}
 	b.logf("-- %s runs", s.ID)
-	b.change(string(s.ID), func(g *GuestReport) { g.Running, g.Taking = true, false })
+	b.change(string(s.ID), func(g *GuestStateReport) { g.Running, g.Taking = true, false })
 }
 
 func (b *harness) finishFailback(a StartFailback) {
 	if b.failbackErr == "" {
-		b.change(string(a.ID), func(g *GuestReport) { g.Mine, g.Running, g.Synced, g.Epoch = false, false, false, g.Epoch+1 })
+		b.change(string(a.ID), func(g *GuestStateReport) { g.Mine, g.Running, g.Synced, g.Epoch = false, false, false, g.Epoch+1 })
 		b.peer.Running = append(b.peer.Running, a.ID)
 		b.feed(b.peer)
 	}

@@ -8,7 +8,7 @@ import (
 
 // ranks returns each guest's effective start priority. If guest A depends on guest B and has the
 // higher priority, B inherits A's priority, because B must start first anyway.
-func (p *Planner) ranks() map[ha.GuestID]int {
+func (p *RecoveryPlanner) ranks() map[ha.GuestID]int {
 	ranks := map[ha.GuestID]int{}
 	for _, g := range p.guests {
 		ranks[g.ID] = g.Policy.Priority
@@ -32,7 +32,7 @@ func (p *Planner) ranks() map[ha.GuestID]int {
 // ranked returns the guests for which match is true, sorted by effective priority (rank), then by
 // name and ID. It also returns the ranks of all guests. If no guest matches, which is the usual
 // case, it computes no ranks.
-func (p *Planner) ranked(match func(*guest) bool) (list []*guest, ranks map[ha.GuestID]int) {
+func (p *RecoveryPlanner) ranked(match func(*guest) bool) (list []*guest, ranks map[ha.GuestID]int) {
 	for _, g := range p.guests {
 		if match(g) {
 			list = append(list, g)
@@ -58,7 +58,7 @@ func (p *Planner) ranked(match func(*guest) bool) (list []*guest, ranks map[ha.G
 // dependsOn reports whether guest from must start after guest to, directly or indirectly. Cycles
 // are possible: a spec that closes a cycle is refused, but the two nodes may each accept one half
 // at the same time.
-func (p *Planner) dependsOn(from, to *guest) bool {
+func (p *RecoveryPlanner) dependsOn(from, to *guest) bool {
 	seen := map[*guest]bool{}
 	var visit func(*guest) bool
 	visit = func(g *guest) bool {

@@ -8,15 +8,15 @@ import (
 	"vmctl/ha"
 )
 
-// Planner schedules the starts and failbacks of one node's guests. It is not safe for concurrent
+// RecoveryPlanner schedules the starts and failbacks of one node's guests. It is not safe for concurrent
 // use.
-type Planner struct {
+type RecoveryPlanner struct {
 	self   string
-	timing Timing
+	timing RecoveryTiming
 	now    ha.Time
 	guests []*guest // sorted by ID
-	peer   PeerReport
-	health NodeAlarmReport
+	peer   PeerNodeStateReport
+	health LocalNodeAlarmReport
 
 	failingBack      ha.GuestID // the guest that is failing back, or ""
 	failbackRetryAt  ha.Time    // no failback starts before this
@@ -31,7 +31,7 @@ type phase int
 const (
 	idle     phase = iota // not owned, or not wanted running
 	waiting               // waiting for other guests
-	starting              // the caller has not answered AttemptStart yet
+	starting              // the caller has not answered AttemptGuestStart yet
 	running
 	backOff // between two attempts
 	gaveUp
@@ -39,13 +39,13 @@ const (
 )
 
 type guest struct {
-	GuestReport
+	GuestStateReport
 	phase        phase
 	since        ha.Time // when waiting or running began
 	until        ha.Time // when the back-off ends
 	failed       int     // consecutive failed attempts
 	resumeErr    string  // why the resume failed in this epoch
-	startPending bool    // the caller has not answered an AttemptStart of this epoch
+	startPending bool    // the caller has not answered an AttemptGuestStart of this epoch
 	switchedOver bool    // the peer was up at the takeover, so it was a switchover
 	skipWait     bool    // start without waiting: a user's start or a retry
 	byUser       bool    // the user asked for this start and is told its result
@@ -53,17 +53,19 @@ type guest struct {
 
 	healthySince  ha.Time // since when nothing has blocked a failback; 0 while something does
 	failbackTimes []ha.Time
-	lastNote      DecisionNote
-	alarm         NoticeKind
+	lastNote      RecoveryExplanation
+	alarm         AlarmOrExplanationKind
 	alarmText     string
 }
 
-// NewPlanner returns a planner for the named local node, with no guests yet.
-func NewPlanner(localNode string, t Timing) *Planner { return &Planner{self: localNode, timing: t} }
+// NewRecoveryPlanner returns a planner for the named local node, with no guests yet.
+func NewRecoveryPlanner(localNode string, t RecoveryTiming) *RecoveryPlanner {
+	return &RecoveryPlanner{self: localNode, timing: t}
+}
 
 // Step handles one event that happened at local time now and returns the actions to execute. If the
 // clock goes back, the planner's time stands still.
-func (p *Planner) Step(now ha.Time, event Event) []Action {
+func (p *RecoveryPlanner) Step(now ha.Time, event Event) []Action {
 	p.now = max(p.now, now)
 	p.out = nil
 	p.handle(event)
@@ -71,15 +73,15 @@ func (p *Planner) Step(now ha.Time, event Event) []Action {
 	return p.out
 }
 
-func (p *Planner) handle(ev Event) {
+func (p *RecoveryPlanner) handle(ev Event) {
 	switch e := ev.(type) {
-	case GuestReport:
+	case GuestStateReport:
 		p.updateGuest(e)
 	case GuestRemoved:
 		p.removeGuest(e.ID)
-	case PeerReport:
+	case PeerNodeStateReport:
 		p.peer = e
-	case NodeAlarmReport:
+	case LocalNodeAlarmReport:
 		p.health = e
 	case StartFailed:
 		p.startFailed(e)
@@ -101,15 +103,15 @@ func (p *Planner) handle(ev Event) {
 
 // updateGuest records a guest's state and applies the transitions that follow from that state
 // alone.
-func (p *Planner) updateGuest(e GuestReport) {
+func (p *RecoveryPlanner) updateGuest(e GuestStateReport) {
 	g := p.find(e.ID)
 	if g == nil {
 		g = &guest{}
 		at := sort.Search(len(p.guests), func(i int) bool { return p.guests[i].ID >= e.ID })
 		p.guests = slices.Insert(p.guests, at, g)
 	}
-	before := g.GuestReport
-	g.GuestReport = e
+	before := g.GuestStateReport
+	g.GuestStateReport = e
 	if before.Mine && (before.Epoch != e.Epoch || !e.Mine) {
 		g.skipWait, g.byUser, g.startPending = false, false, false
 		p.resetToIdle(g)
@@ -137,16 +139,16 @@ func (p *Planner) updateGuest(e GuestReport) {
 }
 
 // resetToIdle clears a guest's start state, because there is nothing to start.
-func (p *Planner) resetToIdle(g *guest) {
+func (p *RecoveryPlanner) resetToIdle(g *guest) {
 	p.clearAlarm(g)
 	if g.GaveUp != "" && g.Mine && !g.Looking {
-		p.emit(PersistGiveUpReason{ID: g.ID})
+		p.emit(PersistStartAbandonedReason{ID: g.ID})
 		g.GaveUp = ""
 	}
-	g.phase, g.failed, g.resumeErr, g.isRecovery, g.lastNote, g.healthySince = idle, 0, "", false, DecisionNote{}, 0
+	g.phase, g.failed, g.resumeErr, g.isRecovery, g.lastNote, g.healthySince = idle, 0, "", false, RecoveryExplanation{}, 0
 }
 
-func (p *Planner) removeGuest(id ha.GuestID) {
+func (p *RecoveryPlanner) removeGuest(id ha.GuestID) {
 	for i, g := range p.guests {
 		if g.ID == id {
 			p.clearAlarm(g)
@@ -157,10 +159,10 @@ func (p *Planner) removeGuest(id ha.GuestID) {
 }
 
 // onUserStart handles a user's request to start a guest.
-func (p *Planner) onUserStart(g *guest) {
+func (p *RecoveryPlanner) onUserStart(g *guest) {
 	p.clearAlarm(g)
 	if g.GaveUp != "" {
-		p.emit(PersistGiveUpReason{ID: g.ID})
+		p.emit(PersistStartAbandonedReason{ID: g.ID})
 		g.GaveUp = ""
 	}
 	g.failed = 0
@@ -174,7 +176,7 @@ func (p *Planner) onUserStart(g *guest) {
 }
 
 // reconcile applies timeouts after an event, then starts guests and failbacks that are due.
-func (p *Planner) reconcile() {
+func (p *RecoveryPlanner) reconcile() {
 	for _, g := range p.guests {
 		switch {
 		case g.phase == backOff && p.now >= g.until:
@@ -191,7 +193,7 @@ func (p *Planner) reconcile() {
 }
 
 // NextTickAt returns the time by which the caller must send the next Tick, or 0 if none is needed.
-func (p *Planner) NextTickAt() (next ha.Time) {
+func (p *RecoveryPlanner) NextTickAt() (next ha.Time) {
 	sooner := func(at ha.Time) {
 		if at > p.now && (next == 0 || at < next) {
 			next = at
@@ -216,7 +218,7 @@ func (p *Planner) NextTickAt() (next ha.Time) {
 	return next
 }
 
-func (p *Planner) find(id ha.GuestID) *guest {
+func (p *RecoveryPlanner) find(id ha.GuestID) *guest {
 	i := sort.Search(len(p.guests), func(i int) bool { return p.guests[i].ID >= id })
 	if i < len(p.guests) && p.guests[i].ID == id {
 		return p.guests[i]
@@ -224,7 +226,7 @@ func (p *Planner) find(id ha.GuestID) *guest {
 	return nil
 }
 
-func (p *Planner) findByName(name string) *guest {
+func (p *RecoveryPlanner) findByName(name string) *guest {
 	for _, g := range p.guests {
 		if g.Name == name {
 			return g
@@ -233,11 +235,11 @@ func (p *Planner) findByName(name string) *guest {
 	return nil
 }
 
-func (p *Planner) emit(a Action) { p.out = append(p.out, a) }
+func (p *RecoveryPlanner) emit(a Action) { p.out = append(p.out, a) }
 
-// note emits a DecisionNote unless it repeats the guest's previous one.
-func (p *Planner) note(g *guest, kind NoticeKind, text string) {
-	n := DecisionNote{ID: g.ID, Word: kind, Text: text}
+// note emits a RecoveryExplanation unless it repeats the guest's previous one.
+func (p *RecoveryPlanner) note(g *guest, kind AlarmOrExplanationKind, text string) {
+	n := RecoveryExplanation{ID: g.ID, Word: kind, Text: text}
 	if g.lastNote == n {
 		return
 	}
@@ -245,7 +247,7 @@ func (p *Planner) note(g *guest, kind NoticeKind, text string) {
 	p.emit(n)
 }
 
-func (p *Planner) raiseAlarm(g *guest, kind NoticeKind, text string) {
+func (p *RecoveryPlanner) raiseAlarm(g *guest, kind AlarmOrExplanationKind, text string) {
 	if g.alarm == kind {
 		return
 	}
@@ -254,7 +256,7 @@ func (p *Planner) raiseAlarm(g *guest, kind NoticeKind, text string) {
 	p.emit(Alarm{Kind: kind, ID: g.ID, On: true, Text: text})
 }
 
-func (p *Planner) clearAlarm(g *guest) {
+func (p *RecoveryPlanner) clearAlarm(g *guest) {
 	if g.alarm != "" {
 		p.emit(Alarm{Kind: g.alarm, ID: g.ID})
 		g.alarm, g.alarmText = "", ""

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// StartMethod is how a guest is started after its owner has failed.
-type StartMethod string
+// FailoverStartMethod is how a guest is started after its owner has failed.
+type FailoverStartMethod string
 
-// Values of RecoveryPolicy.Action. An AttemptStart uses only Resume or Restart.
+// Values of RecoveryPolicy.Action. An AttemptGuestStart uses only Resume or Restart.
 const (
-	Resume  StartMethod = "resume"  // resume from the last checkpoint, or cold-boot if there is none
-	Restart StartMethod = "restart" // cold-boot from the newest consistent disks
-	Leave   StartMethod = "leave"   // take ownership, raise an alarm and let the user decide
+	Resume  FailoverStartMethod = "resume"  // resume from the last checkpoint, or cold-boot if there is none
+	Restart FailoverStartMethod = "restart" // cold-boot from the newest consistent disks
+	Leave   FailoverStartMethod = "leave"   // take ownership, raise an alarm and let the user decide
 )
 
 // FailbackPolicy selects when a guest returns to its home node after a failover.
@@ -27,7 +27,7 @@ const (
 
 // RecoveryPolicy is a guest's recovery policy, as the user set it. Guest names are cluster-wide.
 type RecoveryPolicy struct {
-	Action   StartMethod
+	Action   FailoverStartMethod
 	Priority int      // higher starts first
 	After    []string // guests that must run first, on either node
 	Attempts int      // consecutive failed starts before giving up

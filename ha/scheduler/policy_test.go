@@ -27,8 +27,8 @@ func TestOrderRefusesCyclesAndUnknownNames(t *testing.T) {
 }
 
 func TestBackOffIsCapped(t *testing.T) {
-	p := NewPlanner("b", DefaultTiming())
-	g := &guest{GuestReport: GuestReport{Policy: policy(nil)}}
+	p := NewRecoveryPlanner("b", DefaultRecoveryTiming())
+	g := &guest{GuestStateReport: GuestStateReport{Policy: policy(nil)}}
 	for failed, want := range map[int]time.Duration{1: 5 * second, 2: 10 * second, 3: 20 * second, 8: maxBackoff, 1000: maxBackoff} {
 		g.failed = failed
 		if got := p.backOffFor(g); got != want {
@@ -42,13 +42,13 @@ func TestBackOffIsCapped(t *testing.T) {
 }
 
 func TestIsFailedStart(t *testing.T) {
-	timing := DefaultTiming()
+	timing := DefaultRecoveryTiming()
 	for _, test := range []struct {
 		counts bool
 		ran    time.Duration
 		want   bool
 	}{{true, 0, true}, {true, timing.StableAfter - 1, true}, {true, timing.StableAfter, false}, {false, 0, false}} {
-		if got := (AttemptStart{Counts: test.counts}).IsFailedStart(test.ran, timing); got != test.want {
+		if got := (AttemptGuestStart{Counts: test.counts}).IsFailedStart(test.ran, timing); got != test.want {
 			t.Errorf("counts %v, ran %v: %v", test.counts, test.ran, got)
 		}
 	}

@@ -41,15 +41,15 @@ func runSeed(seed uint64, verbose bool) (violation string, trace *strings.Builde
 	return w.violation, &w.trace
 }
 
-// world simulates one node, with a caller that eventually answers every AttemptStart.
+// world simulates one node, with a caller that eventually answers every AttemptGuestStart.
 type world struct {
 	rand          *rand.Rand
 	now           ha.Time
-	planner       *Planner
-	peer          PeerReport
-	guests        []*GuestReport
-	pendingStarts map[ha.GuestID]*AttemptStart // unanswered starts
-	resumed       map[ha.GuestID]uint64        // epoch of the last resume attempt
+	planner       *RecoveryPlanner
+	peer          PeerNodeStateReport
+	guests        []*GuestStateReport
+	pendingStarts map[ha.GuestID]*AttemptGuestStart // unanswered starts
+	resumed       map[ha.GuestID]uint64             // epoch of the last resume attempt
 	ordered       map[ha.GuestID]bool
 	switchedOver  map[ha.GuestID]bool // the peer was up at the takeover
 	failingBack   ha.GuestID
@@ -63,13 +63,13 @@ var names = []string{"a", "b", "c", "d", "e"}
 func newWorld(seed uint64, verbose bool) *world {
 	w := &world{
 		verbose: verbose,
-		rand:    rand.New(rand.NewPCG(seed, 1)), now: ha.Time(time.Hour), planner: NewPlanner("here", DefaultTiming()), peer: PeerReport{Name: "there", Up: true},
-		pendingStarts: map[ha.GuestID]*AttemptStart{}, resumed: map[ha.GuestID]uint64{}, ordered: map[ha.GuestID]bool{}, switchedOver: map[ha.GuestID]bool{},
+		rand:    rand.New(rand.NewPCG(seed, 1)), now: ha.Time(time.Hour), planner: NewRecoveryPlanner("here", DefaultRecoveryTiming()), peer: PeerNodeStateReport{Name: "there", Up: true},
+		pendingStarts: map[ha.GuestID]*AttemptGuestStart{}, resumed: map[ha.GuestID]uint64{}, ordered: map[ha.GuestID]bool{}, switchedOver: map[ha.GuestID]bool{},
 	}
 	for _, name := range names {
-		g := &GuestReport{ID: ha.GuestID(name), Name: name, Run: true, Epoch: 1, Covered: true, Home: []string{"here", "there", ""}[w.rand.IntN(3)]}
+		g := &GuestStateReport{ID: ha.GuestID(name), Name: name, Run: true, Epoch: 1, Covered: true, Home: []string{"here", "there", ""}[w.rand.IntN(3)]}
 		g.Policy = policy(func(p *RecoveryPolicy) {
-			p.Action = []StartMethod{Resume, Resume, Restart, Leave}[w.rand.IntN(4)]
+			p.Action = []FailoverStartMethod{Resume, Resume, Restart, Leave}[w.rand.IntN(4)]
 			p.Priority = w.rand.IntN(3)
 			if w.rand.IntN(2) == 0 {
 				p.After = []string{names[w.rand.IntN(len(names))], "ghost"} // may form cycles
@@ -101,7 +101,7 @@ func (w *world) record(arrow string, what any) {
 	}
 }
 
-func (w *world) find(id ha.GuestID) *GuestReport {
+func (w *world) find(id ha.GuestID) *GuestStateReport {
 	for _, g := range w.guests {
 		if g.ID == id {
 			return g
@@ -112,9 +112,9 @@ func (w *world) find(id ha.GuestID) *GuestReport {
 
 func (w *world) check(action Action) string {
 	switch a := action.(type) {
-	case PersistGiveUpReason:
+	case PersistStartAbandonedReason:
 		w.find(a.ID).GaveUp = a.GaveUp
-	case AttemptStart:
+	case AttemptGuestStart:
 		return w.checkStart(a)
 	case StartFailback:
 		g := w.find(a.ID)
@@ -129,7 +129,7 @@ func (w *world) check(action Action) string {
 	return ""
 }
 
-func (w *world) checkStart(a AttemptStart) string {
+func (w *world) checkStart(a AttemptGuestStart) string {
 	g := w.find(a.ID)
 	if old := w.pendingStarts[a.ID]; old != nil && old.Epoch == a.Epoch {
 		return "a start is already pending in this epoch"
@@ -188,7 +188,7 @@ func (w *world) act() {
 }
 
 // answer reports the result of an outstanding start attempt.
-func (w *world) answer(g *GuestReport, succeed bool) {
+func (w *world) answer(g *GuestStateReport, succeed bool) {
 	s := w.pendingStarts[g.ID]
 	if s == nil || s.Epoch != g.Epoch || !g.Mine {
 		return
@@ -208,7 +208,7 @@ func (w *world) answer(g *GuestReport, succeed bool) {
 }
 
 // changeOwner makes this node gain or lose ownership of a guest.
-func (w *world) changeOwner(g *GuestReport, mine bool) {
+func (w *world) changeOwner(g *GuestStateReport, mine bool) {
 	g.Epoch++
 	g.Mine, g.Taking, g.Resumable, g.Running, g.Synced, g.GaveUp = mine, mine, mine && w.rand.IntN(3) > 0, false, false, ""
 	delete(w.pendingStarts, g.ID)
@@ -221,7 +221,7 @@ func (w *world) changeOwner(g *GuestReport, mine bool) {
 }
 
 // crash crashes a running guest.
-func (w *world) crash(g *GuestReport) {
+func (w *world) crash(g *GuestStateReport) {
 	if !g.Running {
 		return
 	}

@@ -10,7 +10,7 @@ import (
 
 // startReady starts every waiting guest that no longer needs to wait. Each start changes what the
 // others wait for, so the highest priority goes first.
-func (p *Planner) startReady() {
+func (p *RecoveryPlanner) startReady() {
 	list, ranks := p.ranked(func(g *guest) bool { return g.phase == waiting })
 	for _, g := range list {
 		if g.Taking && !g.switchedOver && g.Policy.Action == Leave && !g.skipWait {
@@ -28,8 +28,8 @@ func (p *Planner) startReady() {
 	}
 }
 
-func (p *Planner) start(g *guest) {
-	s := AttemptStart{ID: g.ID, Epoch: g.Epoch, How: p.startMethod(g), Counts: g.isRecovery, Reason: p.startReason(g)}
+func (p *RecoveryPlanner) start(g *guest) {
+	s := AttemptGuestStart{ID: g.ID, Epoch: g.Epoch, How: p.startMethod(g), Counts: g.isRecovery, Reason: p.startReason(g)}
 	g.phase, g.startPending = starting, true
 	if g.isRecovery {
 		p.note(g, KindRecoveryStarts, fmt.Sprintf("starting %s (%s): %s", g.Name, s.How, s.Reason))
@@ -40,14 +40,14 @@ func (p *Planner) start(g *guest) {
 // startMethod returns whether to resume or boot the guest now. The recovery policy's action applies
 // only after a failure, so a guest that was switched over resumes. A guest with the action Leave
 // also resumes when the user starts it.
-func (p *Planner) startMethod(g *guest) StartMethod {
+func (p *RecoveryPlanner) startMethod(g *guest) FailoverStartMethod {
 	if g.Taking && g.Resumable && g.resumeErr == "" && (g.switchedOver || g.Policy.Action != Restart) {
 		return Resume
 	}
 	return Restart
 }
 
-func (p *Planner) startReason(g *guest) string {
+func (p *RecoveryPlanner) startReason(g *guest) string {
 	switch {
 	case g.byUser:
 		return "the user started it"
@@ -71,7 +71,7 @@ func (p *Planner) startReason(g *guest) string {
 
 // startFailed counts a failed attempt. A failed resume is followed immediately by a cold boot,
 // which counts as the first attempt.
-func (p *Planner) startFailed(e StartFailed) {
+func (p *RecoveryPlanner) startFailed(e StartFailed) {
 	g := p.find(e.ID)
 	if g == nil {
 		return
@@ -91,7 +91,7 @@ func (p *Planner) startFailed(e StartFailed) {
 		text := fmt.Sprintf("%s failed to start %d times and stays stopped: %s. See `vmctl vm logs %s`, then try again with `vmctl vm start %s`", g.Name, g.failed, e.Reason, g.Name, g.Name)
 		g.phase, g.skipWait = gaveUp, false
 		g.GaveUp = text
-		p.emit(PersistGiveUpReason{ID: g.ID, GaveUp: text})
+		p.emit(PersistStartAbandonedReason{ID: g.ID, GaveUp: text})
 		p.raiseAlarm(g, KindRecoveryFailed, text)
 		return
 	}
@@ -105,7 +105,7 @@ func (p *Planner) startFailed(e StartFailed) {
 }
 
 // backOffFor returns the delay before the next attempt, which doubles with every failure.
-func (p *Planner) backOffFor(g *guest) time.Duration {
+func (p *RecoveryPlanner) backOffFor(g *guest) time.Duration {
 	wait := g.Policy.Backoff
 	for i := 1; i < g.failed && wait < maxBackoff; i++ {
 		wait *= 2
@@ -114,7 +114,7 @@ func (p *Planner) backOffFor(g *guest) time.Duration {
 }
 
 // waitReason returns what the guest is waiting for, or "" if it may start.
-func (p *Planner) waitReason(g *guest, ranks map[ha.GuestID]int) string {
+func (p *RecoveryPlanner) waitReason(g *guest, ranks map[ha.GuestID]int) string {
 	waited := time.Duration(p.now - g.since)
 	var missing []string
 	for _, name := range g.Policy.After {
@@ -142,7 +142,7 @@ func (p *Planner) waitReason(g *guest, ranks map[ha.GuestID]int) string {
 }
 
 // isUp reports whether a guest is running on either node.
-func (p *Planner) isUp(g *guest) bool {
+func (p *RecoveryPlanner) isUp(g *guest) bool {
 	if g.Mine {
 		return g.Running
 	}
@@ -159,11 +159,11 @@ func (p *Planner) isUp(g *guest) bool {
 
 // willNotStart reports whether waiting for a guest is pointless: it should not run, the planner
 // gave up on it, or its policy leaves it stopped.
-func (p *Planner) willNotStart(g *guest) bool {
+func (p *RecoveryPlanner) willNotStart(g *guest) bool {
 	return !g.Run || g.phase == gaveUp || g.phase == leftStopped
 }
 
 // isFailoverPending reports whether this node is about to take the guest over.
-func (p *Planner) isFailoverPending(g *guest) bool {
+func (p *RecoveryPlanner) isFailoverPending(g *guest) bool {
 	return !g.Mine && g.Run && g.Covered && !p.peer.Up && g.Policy.Action != Leave
 }

@@ -21,7 +21,7 @@ const (
 )
 
 // RecoveryStatus returns a guest's current recovery state.
-func (p *Planner) RecoveryStatus(id ha.GuestID) RecoveryStatus {
+func (p *RecoveryPlanner) RecoveryStatus(id ha.GuestID) RecoveryStatus {
 	g := p.find(id)
 	if g == nil {
 		return RecoveryStatus{Phase: PhaseIdle}
@@ -38,6 +38,6 @@ func (p *Planner) RecoveryStatus(id ha.GuestID) RecoveryStatus {
 }
 
 // isPendingFailback reports whether the kind describes a failback that has not completed yet.
-func (k NoticeKind) isPendingFailback() bool {
+func (k AlarmOrExplanationKind) isPendingFailback() bool {
 	return k == KindFailbackWaits || k == KindFailbackStarts || k == KindFailbackFailed
 }

@@ -42,9 +42,9 @@ func (w *world) drawRate() int64 {
 }
 
 // drawTiming returns random protocol durations. It varies the clock drift most, so that every term
-// of ha.Timing.LeaseExpiryWait is needed in some run. Half of the runs use the production values.
-func (w *world) drawTiming() ha.Timing {
-	t := ha.DefaultTiming()
+// of ha.LeaseTiming.LeaseExpiryWait is needed in some run. Half of the runs use the production values.
+func (w *world) drawTiming() ha.LeaseTiming {
+	t := ha.DefaultLeaseTiming()
 	switch w.rng.IntN(8) {
 	case 0, 1:
 		t.DriftPPM = 50_000

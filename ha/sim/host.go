@@ -99,7 +99,7 @@ func (h *host) newStepper() error {
 		h.core = core
 		return nil
 	}
-	core, err := ha.NewLeaseCore(ha.CoreSetup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
+	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
 	if err != nil {
 		return err
 	}

@@ -23,9 +23,9 @@ func newWorld(opt Options) *world {
 		w.opt.Mode = modes[w.rng.IntN(len(modes))]
 	}
 	switch {
-	case w.timing != ha.Timing{}:
+	case w.timing != ha.LeaseTiming{}:
 	case opt.Script != nil:
-		w.timing = ha.DefaultTiming()
+		w.timing = ha.DefaultLeaseTiming()
 	default:
 		w.timing = w.drawTiming()
 	}

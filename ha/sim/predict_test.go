@@ -45,7 +45,7 @@ func runToRest(t *testing.T, s *Scenario) *stage {
 // TestPredictionsComeTrue checks ha.PredictVoterLoss. At the end of every scenario it asks the cores
 // what would happen to each guest without one host, and then powers that host off.
 func TestPredictionsComeTrue(t *testing.T) {
-	seen := map[ha.LossOutcome]int{}
+	seen := map[ha.VoterLossOutcome]int{}
 	for i, dir := range scenarioDirs(t) {
 		if (underRace || testing.Short()) && i%8 != 0 {
 			continue
@@ -63,7 +63,7 @@ func TestPredictionsComeTrue(t *testing.T) {
 			if !lost.power || lost.isWitness() && st.w.hosts[0].cluster.Witness != lost.id {
 				continue
 			}
-			predicted := map[*host][]ha.LossPrediction{}
+			predicted := map[*host][]ha.VoterLossPrediction{}
 			for _, h := range st.w.hosts[:nodes] {
 				if h != lost && h.power {
 					predicted[h] = ha.PredictVoterLoss(h.core.(*ha.LeaseCore), !lost.isWitness())

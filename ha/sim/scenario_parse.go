@@ -242,7 +242,7 @@ func (g *guestLine) setOption(option, value string) (err error) {
 	case "attempts":
 		p.Attempts, err = strconv.Atoi(value)
 	case "action":
-		p.Action, err = scheduler.StartMethod(value), oneOf(value, "resume", "restart", "leave")
+		p.Action, err = scheduler.FailoverStartMethod(value), oneOf(value, "resume", "restart", "leave")
 	case "failback":
 		p.Failback = scheduler.FailbackWhenSynced
 		p.Settle, err = time.ParseDuration(value)

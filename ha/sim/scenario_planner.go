@@ -10,17 +10,17 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// plannerDriver connects a scheduler.Planner to the simulated node, for the lifetime of one agent
+// plannerDriver connects a scheduler.RecoveryPlanner to the simulated node, for the lifetime of one agent
 // process.
 type plannerDriver struct {
 	st       *stage
 	h        *host
 	agentGen uint64
-	planner  *scheduler.Planner
+	planner  *scheduler.RecoveryPlanner
 	reported map[ha.GuestID]guestView
 	probing  bool // the agent has just started and does not know yet which guests are running
-	peer     scheduler.PeerReport
-	health   scheduler.NodeAlarmReport
+	peer     scheduler.PeerNodeStateReport
+	health   scheduler.LocalNodeAlarmReport
 	taking   map[ha.GuestID]ha.TakeOver  // takeovers that are not carried out yet
 	starts   map[ha.GuestID]startedGuest // each guest's last start attempt, and when the guest began to run
 	leases   map[ha.GuestID]lease        // each guest's latest lease
@@ -33,7 +33,7 @@ type lease struct {
 }
 
 type startedGuest struct {
-	scheduler.AttemptStart
+	scheduler.AttemptGuestStart
 	since int64
 }
 
@@ -52,7 +52,7 @@ func (st *stage) driverOf(h *host) *plannerDriver {
 	s := st.drivers[h.index]
 	if s == nil || s.agentGen != h.agentGen {
 		s = &plannerDriver{
-			st: st, h: h, agentGen: h.agentGen, planner: scheduler.NewPlanner(string(h.id), scheduler.DefaultTiming()),
+			st: st, h: h, agentGen: h.agentGen, planner: scheduler.NewRecoveryPlanner(string(h.id), scheduler.DefaultRecoveryTiming()),
 			reported: map[ha.GuestID]guestView{}, taking: map[ha.GuestID]ha.TakeOver{}, starts: map[ha.GuestID]startedGuest{}, leases: map[ha.GuestID]lease{}, alarms: map[ha.GuestID][]ha.AlarmKind{},
 		}
 		st.drivers[h.index] = s
@@ -93,7 +93,7 @@ func (s *plannerDriver) reportNodes() {
 	}
 	status := core.Status()
 	peerUp := status.PeerLastSeen != 0 && status.Now-status.PeerLastSeen <= ha.Time(st.w.timing.LeaseExpiryWait())
-	peer := scheduler.PeerReport{Name: string(other.id), Up: peerUp, Maintenance: st.maintenance[other]}
+	peer := scheduler.PeerNodeStateReport{Name: string(other.id), Up: peerUp, Maintenance: st.maintenance[other]}
 	if peerUp && st.w.linked(s.h, other) {
 		peer.Alarm = st.driverOf(other).alarm("")
 		for _, v := range st.w.guests {
@@ -106,7 +106,7 @@ func (s *plannerDriver) reportNodes() {
 		s.peer = peer
 		s.step(peer)
 	}
-	if health := (scheduler.NodeAlarmReport{Alarm: s.alarm("")}); health != s.health {
+	if health := (scheduler.LocalNodeAlarmReport{Alarm: s.alarm("")}); health != s.health {
 		s.health = health
 		s.step(health)
 	}
@@ -161,9 +161,9 @@ func (s *plannerDriver) viewOf(v *volume, r ha.GuestRecord) guestView {
 }
 
 // guestEvent converts a guest's state into the planner's event.
-func (s *plannerDriver) guestEvent(v *volume, g guestView) scheduler.GuestReport {
+func (s *plannerDriver) guestEvent(v *volume, g guestView) scheduler.GuestStateReport {
 	line := s.st.config.guests[v.index]
-	return scheduler.GuestReport{
+	return scheduler.GuestStateReport{
 		ID: v.id, Name: string(v.id), Policy: line.policy, Home: string(line.on), Run: g.rec.Run && !g.rec.Gone,
 		Mine: g.rec.Owner == s.h.id && !g.rec.Gone, Epoch: g.rec.Epoch, Covered: g.rec.Level != ha.LevelNone,
 		Taking: g.taking, Resumable: g.resumable, Running: g.alive, Looking: g.probing, GaveUp: g.gaveUp,
@@ -174,9 +174,9 @@ func (s *plannerDriver) guestEvent(v *volume, g guestView) scheduler.GuestReport
 func (s *plannerDriver) execute(a scheduler.Action) {
 	st := s.st
 	switch a := a.(type) {
-	case scheduler.AttemptStart:
+	case scheduler.AttemptGuestStart:
 		st.after(startTime, func() { s.start(a) })
-	case scheduler.PersistGiveUpReason:
+	case scheduler.PersistStartAbandonedReason:
 		if st.gaveUp[s.h] == nil {
 			st.gaveUp[s.h] = map[ha.GuestID]string{}
 		}
@@ -198,7 +198,7 @@ func (s *plannerDriver) execute(a scheduler.Action) {
 			st.plannerAlarms[s.h] += name + "\n"
 		}
 		st.logf(string(s.h.id), "%s", alarmText(ha.Alarm{Kind: ha.AlarmKind(a.Kind), Guest: a.ID, On: a.On, Text: a.Text}))
-	case scheduler.DecisionNote:
+	case scheduler.RecoveryExplanation:
 		st.verdictCounts[ha.LeaseVerdict(a.Word)]++
 		st.logf(string(s.h.id), "%s: %s: %s", a.ID, a.Word, a.Text)
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // start executes the planner's start action as soon as the lease allows.
-func (s *plannerDriver) start(a scheduler.AttemptStart) {
+func (s *plannerDriver) start(a scheduler.AttemptGuestStart) {
 	st, v := s.st, s.st.w.volume(a.ID)
 	r := s.h.records[a.ID]
 	if !s.alive() || v == nil || r.Epoch != a.Epoch || r.Owner != s.h.id || r.Gone {
@@ -80,7 +80,7 @@ func (st *stage) onCrash(h *host, v *volume, why string) {
 	}
 	last := s.starts[v.id]
 	st.observe()
-	if last.IsFailedStart(time.Duration(st.w.now-last.since), scheduler.DefaultTiming()) {
+	if last.IsFailedStart(time.Duration(st.w.now-last.since), scheduler.DefaultRecoveryTiming()) {
 		s.reportGuests()
 		s.step(scheduler.StartFailed{ID: v.id, How: last.How, Reason: why})
 		return
@@ -93,7 +93,7 @@ func (st *stage) onCrash(h *host, v *volume, why string) {
 }
 
 // startError returns why a start fails, or "" if it succeeds.
-func (st *stage) startError(h *host, v *volume, how scheduler.StartMethod) string {
+func (st *stage) startError(h *host, v *volume, how scheduler.FailoverStartMethod) string {
 	if text := st.startErrs[v.id]; text != "" && (st.brokenOn[v.id] == "" || st.brokenOn[v.id] == h.id) && (how == scheduler.Resume || !st.resumeOnly[v.id]) {
 		return text
 	}

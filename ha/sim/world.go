@@ -14,7 +14,7 @@ type Options struct {
 	Seed   uint64
 	Guests int               // 0 means one or two, depending on the seed
 	Length time.Duration     // how long faults are injected; 0 means until twenty have been injected
-	Timing ha.Timing         // zero means the default with a Script, and random otherwise
+	Timing ha.LeaseTiming    // zero means the default with a Script, and random otherwise
 	Log    io.Writer         // nil disables logging
 	Script []Fault           // nil means a random schedule
 	Mode   ha.TiebreakerMode // "" means a random mode
@@ -29,7 +29,7 @@ type Options struct {
 	// leases. If it is not set, the seed decides.
 	FalseConfirm bool
 
-	Broken BrokenAssumptions
+	Broken InjectedProtocolViolations
 
 	// Prepare and PrepareWitness are called with every newly created state machine of a node and of
 	// a witness.
@@ -43,9 +43,9 @@ func OptionsForSeed(seed uint64) Options {
 	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7}
 }
 
-// BrokenAssumptions selects assumptions of the lease protocol or the replication engine that a run
+// InjectedProtocolViolations selects assumptions of the lease protocol or the replication engine that a run
 // violates, to prove that the simulator's checks can fail.
-type BrokenAssumptions struct {
+type InjectedProtocolViolations struct {
 	NoGuard         bool // the agent enforces deadlines, so a paused agent enforces none
 	ForgetfulVoter  bool // a restarted witness has lost its records
 	BothStopped     bool // a host's guard and agent may be stopped together
@@ -63,7 +63,7 @@ type BrokenAssumptions struct {
 type world struct {
 	opt      Options
 	rng      *rand.Rand
-	timing   ha.Timing
+	timing   ha.LeaseTiming
 	now      int64
 	queue    eventQueue
 	serial   uint64

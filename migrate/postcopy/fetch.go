@@ -13,7 +13,7 @@ var zeroes [pageSize]byte
 
 // serveFaults fetches faulted pages one at a time, each with the aligned faultWindow bytes around
 // it.
-func (p *Pull) serveFaults(ctx context.Context, conn *wire.Conn) error {
+func (p *MemoryPull) serveFaults(ctx context.Context, conn *wire.Conn) error {
 	reader, err := newReader(conn)
 	if err != nil {
 		return err
@@ -33,7 +33,7 @@ func (p *Pull) serveFaults(ctx context.Context, conn *wire.Conn) error {
 	}
 }
 
-func (p *Pull) fetchFault(reader *reader, offset int64) error {
+func (p *MemoryPull) fetchFault(reader *reader, offset int64) error {
 	if p.config.Memory.HasSent(offset) {
 		return nil
 	}
@@ -51,7 +51,7 @@ func (p *Pull) fetchFault(reader *reader, offset int64) error {
 }
 
 // putNonZero installs the non-zero pages of data and records the others as zero.
-func (p *Pull) putNonZero(offset int64, data []byte) error {
+func (p *MemoryPull) putNonZero(offset int64, data []byte) error {
 	for first := 0; first < len(data); {
 		zero := [pageSize]byte(data[first:first+pageSize]) == zeroes
 		last := first + pageSize
@@ -68,7 +68,7 @@ func (p *Pull) putNonZero(offset int64, data []byte) error {
 	return nil
 }
 
-func (p *Pull) setZero(from, to int64) {
+func (p *MemoryPull) setZero(from, to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for n := from / pageSize; n < to/pageSize; n++ {
@@ -76,7 +76,7 @@ func (p *Pull) setZero(from, to int64) {
 	}
 }
 
-func (p *Pull) isZero(offset int64) bool {
+func (p *MemoryPull) isZero(offset int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := offset / pageSize
@@ -84,7 +84,7 @@ func (p *Pull) isZero(offset int64) bool {
 }
 
 // fetchBackground fetches all the memory that the guest has not faulted in.
-func (p *Pull) fetchBackground(ctx context.Context) error {
+func (p *MemoryPull) fetchBackground(ctx context.Context) error {
 	select {
 	case <-p.begin:
 	case <-ctx.Done():
@@ -112,7 +112,7 @@ func (p *Pull) fetchBackground(ctx context.Context) error {
 }
 
 // listChunks returns the chunks that may contain data and records the others as zero.
-func (p *Pull) listChunks(reader *reader) (list []int64, err error) {
+func (p *MemoryPull) listChunks(reader *reader) (list []int64, err error) {
 	allocated, err := reader.fetchChunkMap()
 	if err != nil {
 		return nil, err
@@ -133,7 +133,7 @@ func (p *Pull) listChunks(reader *reader) (list []int64, err error) {
 
 // fetchChunks fetches the chunks in left, with up to pipelineDepth requests in flight. It removes
 // each chunk from left on arrival.
-func (p *Pull) fetchChunks(reader *reader, left *[]int64) error {
+func (p *MemoryPull) fetchChunks(reader *reader, left *[]int64) error {
 	inFlight := 0
 	for len(*left) > 0 {
 		for inFlight < min(pipelineDepth, len(*left)) {
@@ -159,7 +159,7 @@ func (p *Pull) fetchChunks(reader *reader, left *[]int64) error {
 	return nil
 }
 
-func (p *Pull) chunkRange(n int64) (from int64, size int) {
+func (p *MemoryPull) chunkRange(n int64) (from int64, size int) {
 	return n * chunkSize, int(min(chunkSize, p.config.Size-n*chunkSize))
 }
 
@@ -226,8 +226,8 @@ func (r *reader) receiveFrame(wanted wire.FrameKind, into any) error {
 	return wire.Decode(body, into)
 }
 
-// FetchRange fetches a range of guest memory from the migration's source node over conn.
-func FetchRange(conn *wire.Conn, offset int64, size int) ([]byte, error) {
+// FetchMemoryRange fetches a range of guest memory from the migration's source node over conn.
+func FetchMemoryRange(conn *wire.Conn, offset int64, size int) ([]byte, error) {
 	reader, err := newReader(conn)
 	if err != nil {
 		return nil, err

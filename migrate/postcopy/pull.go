@@ -24,8 +24,8 @@ type GuestMemory interface {
 	Close() error
 }
 
-// PullConfig configures the transfer of one guest's memory.
-type PullConfig struct {
+// MemoryPullConfig configures the transfer of one guest's memory.
+type MemoryPullConfig struct {
 	Memory GuestMemory
 	Size   int64 // RAM size in bytes
 	// Dial connects to the source. It returns ErrGone if the source no longer has the memory.
@@ -51,10 +51,10 @@ const (
 	redialInterval = 200 * time.Millisecond
 )
 
-// Pull fetches a guest's memory from the source. It runs until all memory has arrived, the memory
+// MemoryPull fetches a guest's memory from the source. It runs until all memory has arrived, the memory
 // is lost, or Close is called.
-type Pull struct {
-	config  PullConfig
+type MemoryPull struct {
+	config  MemoryPullConfig
 	cancel  context.CancelCauseFunc
 	workers sync.WaitGroup
 	faults  chan int64
@@ -71,10 +71,10 @@ type Pull struct {
 	err          error
 }
 
-// StartPull begins serving page faults. The background transfer waits for StartBackgroundFetch.
-func StartPull(config PullConfig) *Pull {
+// StartMemoryPull begins serving page faults. The background transfer waits for StartBackgroundFetch.
+func StartMemoryPull(config MemoryPullConfig) *MemoryPull {
 	ctx, cancel := context.WithCancelCause(context.Background())
-	p := &Pull{
+	p := &MemoryPull{
 		config: config, cancel: cancel, faults: make(chan int64, 1024), begin: make(chan struct{}), done: make(chan struct{}),
 		zero: make([]uint64, (config.Size/pageSize+63)/64),
 	}
@@ -90,13 +90,13 @@ func StartPull(config PullConfig) *Pull {
 }
 
 // StartBackgroundFetch starts fetching the pages that the guest has not touched.
-func (p *Pull) StartBackgroundFetch() { p.once.Do(func() { close(p.begin) }) }
+func (p *MemoryPull) StartBackgroundFetch() { p.once.Do(func() { close(p.begin) }) }
 
 // Done returns a channel that is closed when the transfer has ended.
-func (p *Pull) Done() <-chan struct{} { return p.done }
+func (p *MemoryPull) Done() <-chan struct{} { return p.done }
 
 // Err waits for the transfer to end, and returns nil if all memory has arrived.
-func (p *Pull) Err() error {
+func (p *MemoryPull) Err() error {
 	<-p.done
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -104,20 +104,20 @@ func (p *Pull) Err() error {
 }
 
 // Close aborts an unfinished transfer. The guest then blocks when it touches a missing page.
-func (p *Pull) Close() {
+func (p *MemoryPull) Close() {
 	p.fail(context.Canceled)
 	<-p.done
 }
 
 // Progress returns the received and the total bytes of the background transfer.
-func (p *Pull) Progress() (receivedBytes, totalBytes int64) {
+func (p *MemoryPull) Progress() (receivedBytes, totalBytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.received, p.total
 }
 
 // finish stops the transfer with the result err, unless it already has a result.
-func (p *Pull) finish(err error) {
+func (p *MemoryPull) finish(err error) {
 	p.mu.Lock()
 	if !p.finished {
 		p.finished, p.err = true, err
@@ -127,20 +127,20 @@ func (p *Pull) finish(err error) {
 }
 
 // fail calls finish if err is not nil.
-func (p *Pull) fail(err error) {
+func (p *MemoryPull) fail(err error) {
 	if err != nil {
 		p.finish(err)
 	}
 }
 
-func (p *Pull) markReceived() {
+func (p *MemoryPull) markReceived() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lastReceived = time.Now()
 }
 
 // receivedSince reports whether any data has arrived after moment.
-func (p *Pull) receivedSince(moment time.Time) bool {
+func (p *MemoryPull) receivedSince(moment time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.lastReceived.After(moment)
@@ -148,7 +148,7 @@ func (p *Pull) receivedSince(moment time.Time) bool {
 
 // readFaults queues the guest's page faults for fetching. It resolves faults on known zero pages
 // locally.
-func (p *Pull) readFaults(ctx context.Context) error {
+func (p *MemoryPull) readFaults(ctx context.Context) error {
 	for {
 		offset, err := p.config.Memory.NextRequest()
 		if errors.Is(err, io.EOF) {
@@ -172,7 +172,7 @@ func (p *Pull) readFaults(ctx context.Context) error {
 }
 
 // withReconnect runs do on a connection, and again on a new one whenever the connection is lost.
-func (p *Pull) withReconnect(ctx context.Context, do func(context.Context, *wire.Conn) error) error {
+func (p *MemoryPull) withReconnect(ctx context.Context, do func(context.Context, *wire.Conn) error) error {
 	var failingSince time.Time // start of the current outage
 	for {
 		conn, err := p.config.Dial(ctx)
@@ -208,7 +208,7 @@ type guestMemoryError struct{ error }
 
 func (e *guestMemoryError) Unwrap() error { return e.error }
 
-func (p *Pull) put(offset int64, data []byte) error {
+func (p *MemoryPull) put(offset int64, data []byte) error {
 	if err := p.config.Memory.SendPages(offset, data); err != nil {
 		return &guestMemoryError{err}
 	}

@@ -176,7 +176,7 @@ func TestAllMemoryArrives(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			guest, link := newFakeGuest(t, size), &flakyLink{t: t, memory: file, cut: cut}
-			p := StartPull(PullConfig{Memory: guest, Size: size, Dial: link.Dial, ReconnectTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)})
+			p := StartMemoryPull(MemoryPullConfig{Memory: guest, Size: size, Dial: link.Dial, ReconnectTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)})
 			guest.fault(7 * pageSize) // QEMU faults pages in like this while it loads the device state
 			for !guest.HasSent(7 * pageSize) {
 				time.Sleep(time.Millisecond)
@@ -214,7 +214,7 @@ func TestSourceLost(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			guest := newFakeGuest(t, 1<<20)
-			p := StartPull(PullConfig{
+			p := StartMemoryPull(MemoryPullConfig{
 				Memory: guest, Size: 1 << 20, ReconnectTimeout: 300 * time.Millisecond, Log: slog.New(slog.DiscardHandler),
 				Dial: func(context.Context) (*wire.Conn, error) { return nil, test.dial },
 			})
@@ -232,7 +232,7 @@ func TestSourceLost(t *testing.T) {
 func TestClose(t *testing.T) {
 	file, _ := memoryFile(t, 1<<20)
 	guest, link := newFakeGuest(t, 1<<20), &flakyLink{t: t, memory: file, cut: func() int { return 0 }}
-	p := StartPull(PullConfig{Memory: guest, Size: 1 << 20, Dial: link.Dial, ReconnectTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)})
+	p := StartMemoryPull(MemoryPullConfig{Memory: guest, Size: 1 << 20, Dial: link.Dial, ReconnectTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)})
 	p.Close()
 	link.serves.Wait()
 	if err := p.Err(); !errors.Is(err, context.Canceled) {
@@ -252,13 +252,13 @@ func TestRateLimit(t *testing.T) {
 			_ = serveMemory(t.Context(), wire.NewConn(server, wire.Options{}), file, func(n int) { sent.Add(int64(n)) }, func() int64 { return rate })
 		}()
 		conn, began := wire.NewConn(client, wire.Options{}), time.Now()
-		_, err := FetchRange(conn, 0, size)
+		_, err := FetchMemoryRange(conn, 0, size)
 		synctest.Wait()
 		took, want := time.Since(began), time.Duration(sent.Load())*time.Second/rate
 		if err != nil || took > want || took < want-time.Second/3 {
 			t.Errorf("%d bytes in %v: %v", sent.Load(), took, err)
 		}
-		if _, err := FetchRange(conn, 0, faultWindow); err != nil || time.Since(began) != took {
+		if _, err := FetchMemoryRange(conn, 0, faultWindow); err != nil || time.Since(began) != took {
 			t.Errorf("the guest waited for %v: %v", time.Since(began)-took, err)
 		}
 	})

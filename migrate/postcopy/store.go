@@ -13,10 +13,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// MemoryStore holds, on the source node, the RAM files of guests in a post-copy migration. Each
+// SourceRAMFileStore holds, on the source node, the RAM files of guests in a post-copy migration. Each
 // file is identified by the guest's ID and a random token of the migration. Dir must be on the file
 // system of guest memory, because the files are hard links. They outlive both QEMU and the agent.
-type MemoryStore struct{ Dir string }
+type SourceRAMFileStore struct{ Dir string }
 
 const (
 	// retention is how long a memory file is kept without requests. It is much longer than the
@@ -31,7 +31,7 @@ const (
 
 var tokenPattern = regexp.MustCompile(`^[0-9a-f]{16,64}$`)
 
-func (s MemoryStore) path(guest, token, stage string) string {
+func (s SourceRAMFileStore) path(guest, token, stage string) string {
 	return filepath.Join(s.Dir, guest+"."+stage+"-"+token)
 }
 
@@ -43,7 +43,7 @@ const (
 
 // Stage adds the memory of a paused guest to the store. The destination may read it, but must not
 // run the guest before Commit. Memory from the guest's earlier migrations is removed.
-func (s MemoryStore) Stage(guestID, migrationToken, ramPath string) error {
+func (s SourceRAMFileStore) Stage(guestID, migrationToken, ramPath string) error {
 	if err := s.remove(guestID, 0, stageStaged, stageCommitted); err != nil {
 		return fmt.Errorf("stage the guest's memory for post-copy: %w", err)
 	}
@@ -55,7 +55,7 @@ func (s MemoryStore) Stage(guestID, migrationToken, ramPath string) error {
 }
 
 // Commit records that the destination now owns the guest.
-func (s MemoryStore) Commit(guestID, migrationToken string) error {
+func (s SourceRAMFileStore) Commit(guestID, migrationToken string) error {
 	if err := os.Rename(s.path(guestID, migrationToken, stageStaged), s.path(guestID, migrationToken, stageCommitted)); err != nil {
 		return fmt.Errorf("commit the guest's memory for post-copy: %w", err)
 	}
@@ -63,7 +63,7 @@ func (s MemoryStore) Commit(guestID, migrationToken string) error {
 }
 
 // Remove deletes a guest's memory from the store, at either stage.
-func (s MemoryStore) Remove(guestID, migrationToken string) error {
+func (s SourceRAMFileStore) Remove(guestID, migrationToken string) error {
 	var failed error
 	for _, stage := range []string{stageStaged, stageCommitted} {
 		if err := os.Remove(s.path(guestID, migrationToken, stage)); !errors.Is(err, fs.ErrNotExist) {
@@ -75,11 +75,11 @@ func (s MemoryStore) Remove(guestID, migrationToken string) error {
 
 // Open opens a guest's memory. It returns ErrGone if there is none, or if committedOnly is set and
 // the memory is not committed.
-func (s MemoryStore) Open(guestID, migrationToken string, committedOnly bool) (*os.File, error) {
+func (s SourceRAMFileStore) Open(guestID, migrationToken string, committedOnly bool) (*os.File, error) {
 	return s.openWith(os.Open, guestID, migrationToken, committedOnly)
 }
 
-func (s MemoryStore) openWith(open func(string) (*os.File, error), guest, token string, committedOnly bool) (*os.File, error) {
+func (s SourceRAMFileStore) openWith(open func(string) (*os.File, error), guest, token string, committedOnly bool) (*os.File, error) {
 	if !tokenPattern.MatchString(token) || filepath.Base(guest) != guest {
 		return nil, fmt.Errorf("the memory of guest %q, %q: %w", guest, token, ErrGone)
 	}
@@ -98,7 +98,7 @@ func (s MemoryStore) openWith(open func(string) (*os.File, error), guest, token 
 
 // Serve answers the destination's requests for a memory file until the connection ends, and keeps
 // the file from being pruned meanwhile. The callbacks are those of the function that it wraps.
-func (s MemoryStore) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, onSent func(bytes int), rateLimit func() int64) error {
+func (s SourceRAMFileStore) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, onSent func(bytes int), rateLimit func() int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -116,16 +116,18 @@ func (s MemoryStore) Serve(ctx context.Context, conn *wire.Conn, memory *os.File
 }
 
 // HasCommittedMemory reports whether the store has committed memory of a guest.
-func (s MemoryStore) HasCommittedMemory(guestID string) bool {
+func (s SourceRAMFileStore) HasCommittedMemory(guestID string) bool {
 	files, _ := filepath.Glob(filepath.Join(s.Dir, guestID+"."+stageCommitted+"-*")) // the pattern is valid
 	return len(files) > 0
 }
 
 // InUse reports whether a destination is fetching memory from the store, is about to, or may be
 // waiting for it.
-func (s MemoryStore) InUse() bool { return s.stageInUse(stageStaged) || s.stageInUse(stageCommitted) }
+func (s SourceRAMFileStore) InUse() bool {
+	return s.stageInUse(stageStaged) || s.stageInUse(stageCommitted)
+}
 
-func (s MemoryStore) stageInUse(stage string) bool {
+func (s SourceRAMFileStore) stageInUse(stage string) bool {
 	files, _ := filepath.Glob(filepath.Join(s.Dir, "*."+stage+"-*")) // the pattern is valid
 	for _, path := range files {
 		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < inUseWindow {
@@ -136,14 +138,14 @@ func (s MemoryStore) stageInUse(stage string) bool {
 }
 
 // RemoveUncommitted removes memory that an earlier agent staged but never committed.
-func (s MemoryStore) RemoveUncommitted() error { return s.remove("*", 0, stageStaged) }
+func (s SourceRAMFileStore) RemoveUncommitted() error { return s.remove("*", 0, stageStaged) }
 
 // PruneExpired removes memory that has not been requested within the retention period.
-func (s MemoryStore) PruneExpired() error {
+func (s SourceRAMFileStore) PruneExpired() error {
 	return s.remove("*", retention, stageStaged, stageCommitted)
 }
 
-func (s MemoryStore) remove(guest string, age time.Duration, stages ...string) (failed error) {
+func (s SourceRAMFileStore) remove(guest string, age time.Duration, stages ...string) (failed error) {
 	var files []string
 	for _, stage := range stages {
 		found, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+stage+"-*")) // the pattern is valid

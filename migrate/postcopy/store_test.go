@@ -17,7 +17,7 @@ func TestStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	const guest, token = "a", "0123456789abcdef"
-	s := MemoryStore{dir}
+	s := SourceRAMFileStore{dir}
 	for _, token := range []string{"00112233445566778899", token} {
 		if err := s.Stage(guest, token, memory); err != nil {
 			t.Fatal(err)
@@ -72,7 +72,7 @@ func TestStore(t *testing.T) {
 // TestOpenDuringCommit checks that Open finds memory that is committed between its two lookups.
 func TestOpenDuringCommit(t *testing.T) {
 	const guest, token = "a", "0123456789abcdef"
-	s := MemoryStore{t.TempDir()}
+	s := SourceRAMFileStore{t.TempDir()}
 	if err := os.WriteFile(s.path(guest, token, stageStaged), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 // guest would be reliably reachable. allowDuplicate turns that error into a warning. Networks with
 // different names may still be connected, so a duplicate there gives a warning. oldSpec is the spec
 // being replaced, or nil. NICs that oldSpec already has are not reported again.
-func (p HostPair) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, allowDuplicate bool) (result Result, err error) {
+func (p HostPair) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, allowDuplicate bool) (result CheckWarnings, err error) {
 	for i, nic := range spec.NICs {
 		if nic.Type == vm.NICUser || oldSpec != nil && hasNIC(*oldSpec, nic) { // user-mode networks are private to the guest
 			continue

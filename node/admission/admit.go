@@ -9,15 +9,15 @@ import (
 	"vmctl/vm"
 )
 
-// Result holds the warnings of an admission check that passed.
-type Result struct {
+// CheckWarnings holds the warnings of an admission check that passed.
+type CheckWarnings struct {
 	Warnings []string
 	Forced   []string // the warnings that would have been errors without the user's --force
 }
 
-func (a *Result) warn(text string) { a.Warnings = append(a.Warnings, text) }
+func (a *CheckWarnings) warn(text string) { a.Warnings = append(a.Warnings, text) }
 
-func (a *Result) force(text string) {
+func (a *CheckWarnings) force(text string) {
 	a.warn(text)
 	a.Forced = append(a.Forced, text)
 }
@@ -33,7 +33,7 @@ func (p HostPair) CheckNewGuest(operation string, spec vm.Spec, ramDir string) e
 		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", operation, spec.Name, len(p.Guests)).
 			WithHint("Remove a guest first (see `vmctl vm ls`).")
 	}
-	need, has := spec.ResourceUse(), p.Host(p.Self).Capacity
+	need, has := spec.ResourceRequirements(), p.Host(p.Self).Capacity
 	if has.Memory > 0 && need.Memory > has.Memory {
 		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", operation, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
 			WithHint("Give the guest less memory.")
@@ -48,8 +48,8 @@ func (p HostPair) CheckNewGuest(operation string, spec vm.Spec, ramDir string) e
 // CheckLocalMemory rejects a guest that does not fit on this host alongside the host's running
 // guests and the replicas of the peer's guests. With allowOvercommit, the guest is admitted with a
 // warning.
-func (p HostPair) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result Result, err error) {
-	short := shortage(p.NeededWithoutPeer(p.Self, spec), p.Host(p.Self).Capacity)
+func (p HostPair) CheckLocalMemory(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
+	short := shortage(p.ResourcesNeededIfPeerFails(p.Self, spec), p.Host(p.Self).Capacity)
 	if short == "" {
 		return result, nil
 	}
@@ -65,12 +65,12 @@ func (p HostPair) CheckLocalMemory(operation string, spec vm.Spec, allowOvercomm
 // CheckFailoverCapacity rejects a guest if adding it would leave one node unable to run all
 // protected guests alone. operation, such as "start", begins the error message. With
 // allowOvercommit, the guest is admitted with a single warning that covers both hosts.
-func (p HostPair) CheckFailoverCapacity(operation string, spec vm.Spec, allowOvercommit bool) (result Result, err error) {
+func (p HostPair) CheckFailoverCapacity(operation string, spec vm.Spec, allowOvercommit bool) (result CheckWarnings, err error) {
 	without := spec
 	without.Name = ""
 	var shortages []string
 	for _, host := range p.Hosts {
-		need, before := p.NeededWithoutPeer(host.Name, spec), p.NeededWithoutPeer(host.Name, without)
+		need, before := p.ResourcesNeededIfPeerFails(host.Name, spec), p.ResourcesNeededIfPeerFails(host.Name, without)
 		if !host.Known || need == before {
 			continue
 		}
@@ -97,7 +97,7 @@ func (p HostPair) CPUOvercommitWarnings(spec vm.Spec) (warnings []string) {
 	without.Name = ""
 	var small, shared []string
 	for _, host := range p.Hosts {
-		need, before := p.NeededWithoutPeer(host.Name, spec).CPUs, p.NeededWithoutPeer(host.Name, without).CPUs
+		need, before := p.ResourcesNeededIfPeerFails(host.Name, spec).CPUs, p.ResourcesNeededIfPeerFails(host.Name, without).CPUs
 		if !host.Known || need == before {
 			continue
 		}
@@ -133,7 +133,7 @@ func (p HostPair) CheckpointMemoryWarning(spec vm.Spec, hostMemory, hostReserve 
 	if !spec.Protection.ResumesOnFailover() {
 		return ""
 	}
-	need := p.NeededWithoutPeer(p.Self, spec).Memory + checkpointOverhead(spec)
+	need := p.ResourcesNeededIfPeerFails(p.Self, spec).Memory + checkpointOverhead(spec)
 	for _, g := range p.Guests {
 		if g.Owner == p.Self && g.Wanted && g.Spec.UUID != spec.UUID && g.Spec.Protection.ResumesOnFailover() {
 			need += checkpointOverhead(g.Spec)

@@ -14,15 +14,15 @@ type FreeDiskSpace struct {
 	Free int64 // bytes
 }
 
-// DiskDemand pairs a node's free space with the space that a new guest's disks need there.
-type DiskDemand struct {
+// DiskSpaceDemand pairs a node's free space with the space that a new guest's disks need there.
+type DiskSpaceDemand struct {
 	FreeDiskSpace
-	Required vm.DiskSpace
+	Required vm.DiskSpaceRequirement
 }
 
 // CheckNewDisks rejects a new guest whose initial disk allocation exceeds a host's free space.
 // Sparse images that may later outgrow the free space give a single warning that covers both hosts.
-func CheckNewDisks(guestName string, needs []DiskDemand, allowOvercommit bool) (result Result, err error) {
+func CheckNewDisks(guestName string, needs []DiskSpaceDemand, allowOvercommit bool) (result CheckWarnings, err error) {
 	var shortages []string
 	fullSize := int64(0)
 	for _, n := range needs {
@@ -55,7 +55,7 @@ func roundSize(bytes int64) vm.Size {
 // CheckDiskGrowth rejects enlarging a disk by more than a host has free. With allowOvercommit it only
 // warns: images allocate space as they are written, so the user may know that the space will not be
 // used or will be free in time.
-func CheckDiskGrowth(guestName, diskName string, extraBytes int64, spaces []FreeDiskSpace, allowOvercommit bool) (result Result, err error) {
+func CheckDiskGrowth(guestName, diskName string, extraBytes int64, spaces []FreeDiskSpace, allowOvercommit bool) (result CheckWarnings, err error) {
 	for _, r := range spaces {
 		if extraBytes <= r.Free {
 			continue
@@ -72,7 +72,7 @@ func CheckDiskGrowth(guestName, diskName string, extraBytes int64, spaces []Free
 
 // CheckDiskRelocation rejects moving a disk whose allocated size exceeds the free space in dir. It
 // warns if the disk may later outgrow that space.
-func CheckDiskRelocation(guestName, diskName, dir string, allocatedBytes, virtualBytes, freeBytes int64, allowOvercommit bool) (result Result, err error) {
+func CheckDiskRelocation(guestName, diskName, dir string, allocatedBytes, virtualBytes, freeBytes int64, allowOvercommit bool) (result CheckWarnings, err error) {
 	switch {
 	case allocatedBytes > freeBytes:
 		text := fmt.Sprintf("move disk %s of %s: the disk takes %v, but %s has only %v free", diskName, guestName, roundSize(allocatedBytes), dir, roundSize(freeBytes))

@@ -10,17 +10,17 @@ import (
 // TestCheckNewDisks checks that the initial allocation must fit, while possible growth only gives a
 // warning.
 func TestCheckNewDisks(t *testing.T) {
-	need := func(node string, free vm.Size, now, full vm.Size) DiskDemand {
-		return DiskDemand{FreeDiskSpace{node, int64(free)}, vm.DiskSpace{Initial: int64(now), Full: int64(full)}}
+	need := func(node string, free vm.Size, now, full vm.Size) DiskSpaceDemand {
+		return DiskSpaceDemand{FreeDiskSpace{node, int64(free)}, vm.DiskSpaceRequirement{Initial: int64(now), Full: int64(full)}}
 	}
 	for name, c := range map[string]struct {
-		needs   []DiskDemand
+		needs   []DiskSpaceDemand
 		refused string
 		warned  string
 	}{
-		"it fits":           {needs: []DiskDemand{need("a", vm.GiB, 0, vm.GiB)}},
-		"it may grow":       {needs: []DiskDemand{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
-		"the peer is small": {needs: []DiskDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)}, refused: "need 1GiB immediately, but b has only 512MiB free"},
+		"it fits":           {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, vm.GiB)}},
+		"it may grow":       {needs: []DiskSpaceDemand{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
+		"the peer is small": {needs: []DiskSpaceDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)}, refused: "need 1GiB immediately, but b has only 512MiB free"},
 	} {
 		a, err := CheckNewDisks("web", c.needs, false)
 		if (err != nil) != (c.refused != "") || err != nil && !strings.Contains(err.Error(), c.refused) {

@@ -17,8 +17,8 @@ type Guest struct {
 // Host is a node's capacity for guests.
 type Host struct {
 	Name     string
-	Capacity vm.ResourceUse // zero fields are unknown
-	Known    bool           // the node has reported its capacity
+	Capacity vm.ResourceRequirements // zero fields are unknown
+	Known    bool                    // the node has reported its capacity
 }
 
 // HostPair describes both hosts and all guests as seen from one node.
@@ -38,13 +38,13 @@ func (p HostPair) Host(name string) Host {
 	return Host{Name: name}
 }
 
-// NeededWithoutPeer returns the resources that a node needs if its peer fails: those of its own
+// ResourcesNeededIfPeerFails returns the resources that a node needs if its peer fails: those of its own
 // guests and of the peer's protected guests. Only guests that run or are meant to run count. If
 // addedGuest has a name, it counts as a guest of p.Self and replaces any guest with the same UUID.
-func (p HostPair) NeededWithoutPeer(node string, addedGuest vm.Spec) (need vm.ResourceUse) {
+func (p HostPair) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
 	add := func(spec vm.Spec, owner string) {
 		if owner == node || spec.Protection.Level != vm.ProtectNone {
-			use := spec.ResourceUse()
+			use := spec.ResourceRequirements()
 			need.Memory += use.Memory
 			need.Files += use.Files
 			need.CPUs += use.CPUs
@@ -61,10 +61,10 @@ func (p HostPair) NeededWithoutPeer(node string, addedGuest vm.Spec) (need vm.Re
 	return need
 }
 
-// FitsWithoutPeer returns what a node needs without its peer and whether its capacity suffices.
+// GuestsFitIfPeerFails returns what a node needs without its peer and whether its capacity suffices.
 // fits is nil if the capacity is unknown.
-func (p HostPair) FitsWithoutPeer(node string) (need vm.ResourceUse, fits *bool) {
-	need = p.NeededWithoutPeer(node, vm.Spec{})
+func (p HostPair) GuestsFitIfPeerFails(node string) (need vm.ResourceRequirements, fits *bool) {
+	need = p.ResourcesNeededIfPeerFails(node, vm.Spec{})
 	if host := p.Host(node); host.Known {
 		ok := shortage(need, host.Capacity) == ""
 		fits = &ok
@@ -84,7 +84,7 @@ func (p HostPair) FailoverCapacityProblem() (text string, conclusive bool) {
 	for _, host := range p.Hosts {
 		if !host.Known {
 			conclusive = false
-		} else if need := p.NeededWithoutPeer(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
+		} else if need := p.ResourcesNeededIfPeerFails(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
 			shortages = append(shortages, FailoverShortageText(host.Name, need, host.Capacity))
 		}
 	}
@@ -95,13 +95,13 @@ func (p HostPair) FailoverCapacityProblem() (text string, conclusive bool) {
 }
 
 // FailoverShortageText describes what a node would have to run alone, compared with its capacity.
-func FailoverShortageText(node string, needed, capacity vm.ResourceUse) string {
+func FailoverShortageText(node string, needed, capacity vm.ResourceRequirements) string {
 	return fmt.Sprintf("if the other node fails, %s must run %s", node, shortage(needed, capacity))
 }
 
 // shortage describes the resource of which a node has too little, or returns "". A zero capacity is
 // unknown and is not checked.
-func shortage(need, has vm.ResourceUse) string {
+func shortage(need, has vm.ResourceRequirements) string {
 	switch {
 	case has.Memory > 0 && need.Memory > has.Memory:
 		return fmt.Sprintf("guests with %v of memory, but has only %v", roundToMiB(need.Memory), roundToMiB(has.Memory))

@@ -28,7 +28,7 @@ func TestCapacityProblem(t *testing.T) {
 		"there is no peer":            {alone: true, localMemory: vm.MiB, known: true},
 	} {
 		p := HostPair{Self: "a", Hosts: []Host{
-			{Name: "a", Capacity: vm.ResourceUse{Memory: c.localMemory}, Known: true}, {Name: "b", Capacity: vm.ResourceUse{Memory: c.peerMemory, Files: c.files}, Known: c.peerMemory > 0},
+			{Name: "a", Capacity: vm.ResourceRequirements{Memory: c.localMemory}, Known: true}, {Name: "b", Capacity: vm.ResourceRequirements{Memory: c.peerMemory, Files: c.files}, Known: c.peerMemory > 0},
 		}}
 		if c.alone {
 			p.Hosts = p.Hosts[:1]
@@ -46,7 +46,7 @@ func TestCapacityProblem(t *testing.T) {
 // the same for create and start.
 func TestOneWarningForBothHosts(t *testing.T) {
 	host := func(name string) Host {
-		return Host{Name: name, Capacity: vm.ResourceUse{Memory: vm.GiB, CPUs: 2}, Known: true}
+		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, Known: true}
 	}
 	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}
 	spec := vm.Spec{Name: "web", UUID: "u", CPUs: 4, Memory: vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}}
@@ -65,7 +65,7 @@ func TestOneWarningForBothHosts(t *testing.T) {
 // TestCPUWarnings checks that a new guest's CPUs are compared with those of each node on its own.
 func TestCPUWarnings(t *testing.T) {
 	host := func(name string) Host {
-		return Host{Name: name, Capacity: vm.ResourceUse{Memory: vm.GiB, CPUs: 2}, Known: true}
+		return Host{Name: name, Capacity: vm.ResourceRequirements{Memory: vm.GiB, CPUs: 2}, Known: true}
 	}
 	other := vm.Spec{Name: "db", UUID: "o", CPUs: 2, Protection: vm.Protection{Level: vm.ProtectResume}}
 	p := HostPair{Self: "a", Hosts: []Host{host("a"), host("b")}}

@@ -57,7 +57,7 @@ func (l Lanes) For(r *http.Request) *throttle.Lane {
 // older CLI releases do not retry a refused call. The limits never delay a single client that makes
 // one call at a time.
 func socketLanes() Lanes {
-	base := throttle.LaneLimits{
+	base := throttle.RequestQueueLimits{
 		Active: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, Queued: throttle.ConcurrencyLimit{PerClient: 512, Total: 1024}, Timeout: time.Minute,
 		Workers: 3, IdleFactor: 2, MaxWorkerTime: 50 * time.Millisecond, MaxBodyBytes: MaxOtherBody,
 	}
@@ -65,21 +65,21 @@ func socketLanes() Lanes {
 	reads.Active, reads.MaxWorkerTime, reads.Bandwidth, reads.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
 	streams.Bandwidth = 16 << 20 // no write timeout, because a pager may stop reading indefinitely
 	changes.MaxBodyBytes = MaxBody
-	return Lanes{Reads: throttle.NewAdmissionLane(reads), Streams: throttle.NewAdmissionLane(streams), Changes: throttle.NewAdmissionLane(changes)}
+	return Lanes{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
 }
 
 // LimitSocket applies admission control to the server of the agent's socket and returns the
 // listener to serve. Each process counts as one client. The agent's own calls are exempt, because
 // its web console has already admitted them.
 func LimitSocket(server *http.Server, listener net.Listener) net.Listener {
-	return limitSocket(server, listener, socketLanes(), throttle.ProcessClientKey(os.Getpid()))
+	return limitSocket(server, listener, socketLanes(), throttle.RateLimitKeyOfProcess(os.Getpid()))
 }
 
 func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt string) net.Listener {
 	next := server.Handler
 	server.MaxHeaderBytes = 32 << 10
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		client := throttle.RequestClientKey(r.Context())
+		client := throttle.RateLimitKeyOfRequest(r.Context())
 		if client == exempt || r.URL.Path == "/v1" { // /v1 is the liveness ping, which must be answered while the client's real call is queued
 			defer throttle.PreventConnEviction(r.Context())()
 			next.ServeHTTP(w, r)

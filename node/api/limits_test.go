@@ -152,7 +152,7 @@ func TestFullLaneRefuses(t *testing.T) {
 		}
 	})}
 	lanes := socketLanes()
-	lanes.Streams = throttle.NewAdmissionLane(throttle.LaneLimits{Active: throttle.ConcurrencyLimit{PerClient: 1, Total: 2}, Workers: 1})
+	lanes.Streams = throttle.NewRequestQueue(throttle.RequestQueueLimits{Active: throttle.ConcurrencyLimit{PerClient: 1, Total: 2}, Workers: 1})
 	listener = limitSocket(server, listener, lanes, "nobody")
 	var serving sync.WaitGroup
 	defer serving.Wait()

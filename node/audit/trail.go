@@ -36,9 +36,9 @@ const (
 type EventRecorder interface {
 	// Record appends an event. detail holds alternating keys and values.
 	Record(severity, kind, guest, message string, detail ...string)
-	// RecordExpendable is like Record, for an event that a client can trigger at will. Such events
+	// RecordLowPriorityEvent is like Record, for an event that a client can trigger at will. Such events
 	// have their own quota in the log, so a flood of them cannot push out other events.
-	RecordExpendable(severity, kind, guest, message string, detail ...string)
+	RecordLowPriorityEvent(severity, kind, guest, message string, detail ...string)
 }
 
 // Trail is the audit trail of one agent.
@@ -61,19 +61,19 @@ func (t *Trail) Run(ctx context.Context) {
 		summaries := t.throttle.summaries()
 		t.mu.Unlock()
 		for guest, text := range summaries {
-			t.Journal.RecordExpendable(events.Warning, Omitted, guest, text)
+			t.Journal.RecordLowPriorityEvent(events.Warning, Omitted, guest, text)
 		}
 	}
 }
 
-// WrapSocketHandler returns a handler that audits calls on the agent's socket. The server must use
+// AuditSocketCalls returns a handler that audits calls on the agent's socket. The server must use
 // WithSocketCredentials.
-func (t *Trail) WrapSocketHandler(next http.Handler) http.Handler {
+func (t *Trail) AuditSocketCalls(next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: localCaller(r)} })
 }
 
-// WrapForwardedHandler returns a handler that audits calls forwarded by the peer.
-func (t *Trail) WrapForwardedHandler(peerName string, next http.Handler) http.Handler {
+// AuditForwardedCalls returns a handler that audits calls forwarded by the peer.
+func (t *Trail) AuditForwardedCalls(peerName string, next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: sanitizedCaller(r), peer: peerName} })
 }
 
@@ -243,7 +243,7 @@ func (t *Trail) recordLimited(key topic, severity, guest, message string, detail
 	allowed := t.throttle.allow(key, time.Now())
 	t.mu.Unlock()
 	if allowed {
-		t.Journal.RecordExpendable(severity, key.kind, guest, message, detail...)
+		t.Journal.RecordLowPriorityEvent(severity, key.kind, guest, message, detail...)
 	}
 }
 

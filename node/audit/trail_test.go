@@ -39,7 +39,7 @@ func (j *fakeJournal) Record(_, kind, guest, message string, detail ...string) {
 	j.events = append(j.events, e)
 }
 
-func (j *fakeJournal) RecordExpendable(severity, kind, guest, message string, detail ...string) {
+func (j *fakeJournal) RecordLowPriorityEvent(severity, kind, guest, message string, detail ...string) {
 	j.Record(severity, kind, guest, message, detail...)
 	j.events[len(j.events)-1].expendable = true
 }
@@ -63,7 +63,7 @@ func forwardCall(t *Trail, agent http.Handler, call, body string) {
 	method, path, _ := strings.Cut(call, " ")
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	api.SetCaller(api.WithCaller(context.Background(), api.Caller{User: "root", SudoUser: "anna"}), r.Header)
-	t.WrapForwardedHandler("b", agent).ServeHTTP(httptest.NewRecorder(), r)
+	t.AuditForwardedCalls("b", agent).ServeHTTP(httptest.NewRecorder(), r)
 }
 
 var wildcard = regexp.MustCompile(`\{\w+\}`)
@@ -169,7 +169,7 @@ func TestFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		trail, j := newTrail()
 		const calls = 1000
-		refusing := trail.WrapForwardedHandler("b", respondWith(404, `{"error": {"code": "not_found", "message": "no such guest"}}`))
+		refusing := trail.AuditForwardedCalls("b", respondWith(404, `{"error": {"code": "not_found", "message": "no such guest"}}`))
 		for i := range calls {
 			r := httptest.NewRequest(http.MethodPost, fmt.Sprintf("/v1/vms/none%d/start", i), nil)
 			r.RemoteAddr = fmt.Sprintf("10.0.%d.%d:1", i/256, i%256)

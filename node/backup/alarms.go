@@ -49,12 +49,12 @@ func (b *Manager) updateAlarms(now time.Time) error {
 			unreachable[r.Place] = r.Failure
 		}
 	}
-	b.Alarms.Set(alarmTargetUnreachable, "", len(unreachable) > 0, "backups are pending for "+targetReasonsText(targets, unreachable))
-	b.Alarms.Set(alarmTargetFull, "", len(full) > 0, "no free space for backups in "+targetReasonsText(targets, full))
+	b.Alarms.RaiseOrClear(alarmTargetUnreachable, "", len(unreachable) > 0, "backups are pending for "+targetReasonsText(targets, unreachable))
+	b.Alarms.RaiseOrClear(alarmTargetFull, "", len(full) > 0, "no free space for backups in "+targetReasonsText(targets, full))
 	low := b.lowSpaceText(targets, rows)
 	unchecked := func(p records.BackupTarget) bool { _, seen := b.lowSpace.Load(p.Name); return !seen }
 	if low != "" || !slices.ContainsFunc(targets, unchecked) { // until every target is checked, keep the alarm as the previous agent left it
-		b.Alarms.Set(alarmTargetLow, "", low != "", "backups will soon run out of space in "+low)
+		b.Alarms.RaiseOrClear(alarmTargetLow, "", low != "", "backups will soon run out of space in "+low)
 	}
 	plans := map[string][]records.BackupPlan{}
 	for _, p := range targets {
@@ -77,8 +77,8 @@ func (b *Manager) updateAlarms(now time.Time) error {
 		}
 		failedTest := lastFailedTest(rows, g.ID)
 		bad := failedTest != nil && g.IsOwner() && (isDamaged(failedTest) || hasBooted(g, loginPrompt)) // a missing login prompt counts only if the original guest shows one
-		b.Alarms.Set(alarmRestoreTestFailed, g.Name(), bad, failedTestText(g.Name(), failedTest))
-		b.Alarms.Set(alarmLate, g.Name(), len(text) > 0, "the last backups of "+g.Name()+" were missed: "+strings.Join(text, ", "))
+		b.Alarms.RaiseOrClear(alarmRestoreTestFailed, g.Name(), bad, failedTestText(g.Name(), failedTest))
+		b.Alarms.RaiseOrClear(alarmLate, g.Name(), len(text) > 0, "the last backups of "+g.Name()+" were missed: "+strings.Join(text, ", "))
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ import (
 	"vmctl/vm"
 )
 
-func TestMain(m *testing.M) { os.Exit(shmtest.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(shmtest.RunTestsOnTmpfs(m)) }
 
 // fixture is a node with a snapshot store and no guests.
 type fixture struct {
@@ -262,7 +262,7 @@ func TestBucketMustExist(t *testing.T) {
 	if _, err := b.AddPlace(t.Context(), options); errorCode(err) != api.Unreachable || !strings.Contains(err.Error(), "there is no bucket") {
 		t.Fatalf("no bucket: %v", err)
 	}
-	made, err := repository.NewBucket(repository.BucketOptions{URL: options.URL, AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
+	made, err := repository.NewS3Backend(repository.S3BackendOptions{URL: options.URL, AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
 	b.must(err)
 	b.must(made.InitLayout(t.Context(), nil))
 	added, err := b.AddPlace(t.Context(), options)

@@ -137,7 +137,7 @@ func (c *Catalog) recordTest(test records.RestoreTest) error {
 // retained, because the user may rotate several disks through the target's path, and those backups
 // may be on another disk.
 func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []string) error {
-	if err := c.list(records.BackupDamageKey(target), func(r records.BackupCatalogEntry) {
+	if err := c.list(records.DamagedBackupsKey(target), func(r records.BackupCatalogEntry) {
 		for _, id := range r.Damage.IDs {
 			if r.Damage.Place == target && !slices.ContainsFunc(checked, func(t storedBackup) bool { return t.ID == id }) {
 				ids = append(ids, id)
@@ -153,10 +153,10 @@ func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []strin
 // setDamaged replaces the list of damaged backups in a target.
 func (c *Catalog) setDamaged(target string, ids []string) error {
 	if len(ids) == 0 {
-		return c.remove(records.BackupDamageKey(target))
+		return c.remove(records.DamagedBackupsKey(target))
 	}
-	return c.update(records.BackupDamageKey(target), func(r *records.BackupCatalogEntry) error {
-		r.Damage = &records.BackupDamage{Place: target, IDs: ids}
+	return c.update(records.DamagedBackupsKey(target), func(r *records.BackupCatalogEntry) error {
+		r.Damage = &records.DamagedBackups{Place: target, IDs: ids}
 		return nil
 	})
 }

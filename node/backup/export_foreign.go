@@ -177,12 +177,14 @@ func selectDisk(g *guest.Guest, name string) (string, error) {
 }
 
 // sparseDisk is a snapshot's disk that reports its holes.
-type sparseDisk struct{ *repository.Stream }
+type sparseDisk struct {
+	*repository.SnapshotStreamReader
+}
 
 // NextDataRange returns the first range at or after from that is not a hole. It implements
 // convert.SparseReader and nbd.SparseDevice.
 func (c sparseDisk) NextDataRange(from int64) (start, end int64, err error) {
-	run, err := c.Stream.NextDataRange(from)
+	run, err := c.SnapshotStreamReader.NextDataRange(from)
 	return run.Start, run.End, err
 }
 
@@ -230,7 +232,7 @@ type nbdDisk struct{ sparseDisk }
 var _ nbd.SparseDevice = nbdDisk{}
 
 func (s nbdDisk) ReadAt(p []byte, off int64) (int, error) {
-	n, err := s.Stream.ReadAt(p, off)
+	n, err := s.SnapshotStreamReader.ReadAt(p, off)
 	if errors.Is(err, io.EOF) {
 		clear(p[n:])
 		return len(p), nil

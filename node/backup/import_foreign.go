@@ -30,7 +30,7 @@ type importJob struct {
 	options  api.ImportOptions
 	progress func(api.ExportWork)
 
-	set       *convert.SourceBundle
+	set       *convert.ImportSource
 	diskSizes map[string]int64 // disk sizes of a Proxmox VE backup or P2V source, for which the field set is unused
 	guest     convert.SourceGuest
 	spool     string // directory for unpacked disks; empty if none is needed
@@ -93,7 +93,7 @@ func (c *importJob) inspect(ctx context.Context) (err error) {
 		}
 		return c.plan(ctx)
 	}
-	if c.set, err = convert.OpenSourceBundle(ctx, c.options.Path, c.options.DiskDir); err != nil {
+	if c.set, err = convert.OpenImportSource(ctx, c.options.Path, c.options.DiskDir); err != nil {
 		return err
 	}
 	descriptor, text, err := c.set.ReadVMDescription()
@@ -101,12 +101,12 @@ func (c *importJob) inspect(ctx context.Context) (err error) {
 		return err
 	}
 	if descriptor == "" {
-		c.guest = convert.SourceGuest{Kind: "a disk", Disks: []convert.Disk{{File: c.set.BareDiskName()}}, NICs: []convert.NIC{{}}}
+		c.guest = convert.SourceGuest{Kind: "a disk", Disks: []convert.Disk{{File: c.set.StandaloneDiskName()}}, NICs: []convert.NIC{{}}}
 	} else {
 		if _, err := c.set.VerifyManifest(ctx, descriptor); err != nil {
 			return err
 		}
-		if c.guest, err = convert.ParseSelectedGuest(descriptor, text, c.options.Guest); err != nil {
+		if c.guest, err = convert.ParseVAppGuest(descriptor, text, c.options.Guest); err != nil {
 			return err
 		}
 		if err := c.set.CheckDistinctDisks(c.guest.Disks); err != nil {

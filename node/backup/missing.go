@@ -22,7 +22,7 @@ import (
 // catalogLabel returns a backup's label in the repository catalog: its ID, guest name and origin
 // ID, separated by spaces.
 func catalogLabel(stored repository.Snapshot) string {
-	snap, err := snapshot.ParseRecord(stored)
+	snap, err := snapshot.FromRepositorySnapshot(stored)
 	if err != nil {
 		return ""
 	}
@@ -79,12 +79,12 @@ func (b *Manager) missingWarnings(ctx context.Context, target records.BackupTarg
 // audit returns the backups and data that are missing from a target. It omits backups that this
 // cluster deleted with an older release, which did not update the repository catalog. If
 // updateCatalog is set and nothing else is missing, audit updates the repository catalog.
-func (b *Manager) audit(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) (repository.AuditFindings, error) {
+func (b *Manager) audit(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) (repository.MissingDataReport, error) {
 	r, err := b.repositories().get(ctx, target)
 	if err != nil {
-		return repository.AuditFindings{}, err
+		return repository.MissingDataReport{}, err
 	}
-	all, err := r.Audit(ctx, thorough)
+	all, err := r.FindMissingData(ctx, thorough)
 	if err != nil {
 		return all, err
 	}
@@ -99,7 +99,7 @@ func (b *Manager) audit(ctx context.Context, target records.BackupTarget, thorou
 		}
 	}
 	if updateCatalog && unexplained.IsClean() {
-		if err = r.AcceptFindings(ctx, all); errors.Is(err, repository.ErrFull) { // the update can wait for free space
+		if err = r.AcknowledgeMissingData(ctx, all); errors.Is(err, repository.ErrFull) { // the update can wait for free space
 			err = nil
 		}
 	}
@@ -107,7 +107,7 @@ func (b *Manager) audit(ctx context.Context, target records.BackupTarget, thorou
 }
 
 // describeLosses returns one sentence for each finding.
-func describeLosses(f repository.AuditFindings) (list []string) {
+func describeLosses(f repository.MissingDataReport) (list []string) {
 	for _, e := range f.Missing {
 		list = append(list, parseEntry(e).String()+" is missing: its record is snapshots/"+e.ID)
 	}
@@ -156,9 +156,9 @@ func (b *Manager) acceptLoss(ctx context.Context, target records.BackupTarget, r
 	if err != nil {
 		return nil, err
 	}
-	f, err := r.Audit(ctx, true)
+	f, err := r.FindMissingData(ctx, true)
 	if err == nil {
-		err = r.AcceptFindings(ctx, f)
+		err = r.AcknowledgeMissingData(ctx, f)
 	}
 	if err != nil || f.IsClean() {
 		return nil, err

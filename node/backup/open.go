@@ -37,11 +37,11 @@ func newBackend(p records.BackupTarget) (repository.Backend, error) {
 	case isDirectory && !filepath.IsAbs(path):
 		return nil, api.Errorf(api.Usage, "%s: the directory must be an absolute path", p.URL).WithHint("For example dir:/mnt/nas/vmctl.")
 	case isDirectory:
-		return &repository.Directory{Path: filepath.Clean(path), Leave: snapshot.ReservedFreeBytes}, nil
+		return &repository.DirectoryBackend{Path: filepath.Clean(path), Leave: snapshot.ReservedFreeBytes}, nil
 	case !strings.HasPrefix(p.URL, bucketScheme):
 		return nil, api.Errorf(api.Usage, "%q is not a valid backup target", redact.URL(p.URL)).WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
 	}
-	bucket, err := repository.NewBucket(repository.BucketOptions{URL: p.URL, AccessKey: p.AccessKey, SecretKey: p.SecretKey, SessionToken: p.SessionToken, Region: p.Region, CA: p.CA})
+	bucket, err := repository.NewS3Backend(repository.S3BackendOptions{URL: p.URL, AccessKey: p.AccessKey, SecretKey: p.SecretKey, SessionToken: p.SessionToken, Region: p.Region, CA: p.CA})
 	if err != nil {
 		return nil, api.Errorf(api.Usage, "%v", err)
 	}
@@ -207,7 +207,7 @@ func (o *repositoryCache) openOrInit(ctx context.Context, p *records.BackupTarge
 // checkEmpty fails if a new repository cannot be created in backend. A directory must exist and be
 // empty.
 func checkEmpty(ctx context.Context, backend repository.Backend) error {
-	directory, ok := backend.(*repository.Directory)
+	directory, ok := backend.(*repository.DirectoryBackend)
 	if !ok { // a bucket may also hold unrelated objects
 		return backend.List(ctx, "snapshots/", func(string, int64) error { return nil })
 	}

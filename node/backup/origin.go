@@ -70,7 +70,7 @@ type site struct {
 	origin
 	clustered bool
 	nodes     []string        // names of the cluster's nodes, this node first
-	marks     map[string]bool // the Catalog's keys of the forms records.BackupOriginKey and records.BackupRestoredKey
+	marks     map[string]bool // the Catalog's keys of the forms records.StandaloneBackupOriginKey and records.RestoredGuestFlagKey
 }
 
 func (b *Manager) site(ctx context.Context) (s site, err error) {
@@ -96,7 +96,7 @@ func (b *Manager) site(ctx context.Context) (s site, err error) {
 // backups that record no origin. Two clusters may use the same node names, so this node's name is
 // omitted for a guest that was restored from another cluster's backup.
 func (s site) nodesFor(vm string) []string {
-	if s.marks[records.BackupRestoredKey(vm, true)] {
+	if s.marks[records.RestoredGuestFlagKey(vm, true)] {
 		return s.nodes[1:]
 	}
 	return s.nodes
@@ -107,7 +107,7 @@ func (s site) nodesFor(vm string) []string {
 // here.
 func (s site) owns(t storedBackup, known []records.BackupStatus, created time.Time) bool {
 	if id := t.provenance.Origin.ID; id != "" {
-		return id == s.ID || s.marks[records.BackupOriginKey(id)]
+		return id == s.ID || s.marks[records.StandaloneBackupOriginKey(id)]
 	}
 	if slices.ContainsFunc(known, func(r records.BackupStatus) bool { return r.LastID == t.ID }) {
 		return true
@@ -118,7 +118,7 @@ func (s site) owns(t storedBackup, known []records.BackupStatus, created time.Ti
 	if created.IsZero() {
 		return slices.ContainsFunc(known, func(r records.BackupStatus) bool { return r.LastID != "" })
 	}
-	return !t.Time.Before(created) || s.marks[records.BackupRestoredKey(t.VM, false)]
+	return !t.Time.Before(created) || s.marks[records.RestoredGuestFlagKey(t.VM, false)]
 }
 
 // assignOrigins sets the origin of each backup in list, that is, the cluster that wrote the backup.
@@ -171,13 +171,13 @@ func (b *Manager) newProvenance(ctx context.Context, vm, target string) (provena
 		return provenance{}, err
 	}
 	p := provenance{Origin: s.origin, Nodes: s.nodesFor(vm)}
-	if key := records.BackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // lets a cluster that this node joins later claim these backups
+	if key := records.StandaloneBackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // lets a cluster that this node joins later claim these backups
 		if err := b.Catalog.mark(key); err != nil {
 			return p, err
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.marks)) {
-		if id, ok := strings.CutPrefix(key, records.BackupOriginKey("")); ok && s.clustered {
+		if id, ok := strings.CutPrefix(key, records.StandaloneBackupOriginKey("")); ok && s.clustered {
 			p.Formerly = append(p.Formerly, id)
 		}
 	}

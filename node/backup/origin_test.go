@@ -95,8 +95,8 @@ func TestBackupsWithoutOrigin(t *testing.T) {
 		{"of a removed guest", "a", "", wrote, time.Time{}, true},
 		{"of a guest that was never here", "a", "", nil, time.Time{}, false},
 		{"older than the guest here", "a", "", wrote, takenAt.Add(time.Hour), false},
-		{"of a guest restored from its own backup", "a", records.BackupRestoredKey("vm", false), wrote, takenAt.Add(time.Hour), true},
-		{"of a guest from a site with the same node names", "a", records.BackupRestoredKey("vm", true), wrote, takenAt.Add(-time.Hour), false},
+		{"of a guest restored from its own backup", "a", records.RestoredGuestFlagKey("vm", false), wrote, takenAt.Add(time.Hour), true},
+		{"of a guest from a site with the same node names", "a", records.RestoredGuestFlagKey("vm", true), wrote, takenAt.Add(-time.Hour), false},
 	} {
 		s := site{nodes: []string{"a", "b"}, marks: map[string]bool{c.mark: true}}
 		stored := storedBackup{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: "ID", VM: "vm", Node: c.node, Time: takenAt}}}

@@ -161,7 +161,7 @@ func (b *Manager) takeWithQuiesceFallback(name string, quiesce bool, take func(q
 // findReusableSnapshot returns the guest's newest backup snapshot that was taken after since and
 // satisfies plan. It returns errSnapshotGone if there is none.
 func (b *Manager) findReusableSnapshot(ctx context.Context, uuid string, plan records.BackupPlan, since time.Time) (snapshot.Snapshot, error) {
-	list, err := b.Snapshots.ListAll(ctx)
+	list, err := b.Snapshots.ListOnBothNodes(ctx)
 	if err != nil {
 		return snapshot.Snapshot{}, err
 	}

@@ -121,7 +121,7 @@ func testResults(b *Manager, target string) ([]records.BackupStatus, error) {
 	results = slices.DeleteFunc(results, func(r records.BackupStatus) bool {
 		return r.Place != target && r.Tried != nil && isDamaged(r.Tried)
 	})
-	err = b.Catalog.list(records.BackupDamageKey(target), func(r records.BackupCatalogEntry) {
+	err = b.Catalog.list(records.DamagedBackupsKey(target), func(r records.BackupCatalogEntry) {
 		for _, id := range r.Damage.IDs {
 			if r.Damage.Place == target { // the key prefix also matches targets with longer names
 				results = append(results, records.BackupStatus{Tried: &records.RestoreTest{ID: id, Failed: "it is damaged"}})

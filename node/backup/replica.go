@@ -55,7 +55,7 @@ func (b *Manager) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOp
 	snap.Record = snapshot.Record{
 		ID: created.ID, VM: g.ID, Name: created.Name, Node: created.Node, Time: created.Time.Time, Before: g.State().Record().Snapshots, Spec: g.Spec(), Bytes: created.Bytes,
 	}
-	return snap, g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.LineageIDs() })
+	return snap, g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.SelfAndAncestorIDs() })
 }
 
 func (b *Manager) peer(guest string) api.BackupClient {
@@ -134,7 +134,7 @@ func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 
 // copyFromPeer asks the peer to copy its snapshot to the target. If the peer cannot reach the
 // target, this node relays the copy.
-func (b *Manager) copyFromPeer(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (view api.Backup, err error) {
+func (b *Manager) copyFromPeer(ctx context.Context, p records.BackupTarget, snap SnapshotWithStore, progress func(read int64)) (view api.Backup, err error) {
 	work, err := b.peer(snap.VM).KeepReplica(ctx, snap.VM, api.ReplicaOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaWork) error {
 		progress(w.DoneBytes)
 		return nil

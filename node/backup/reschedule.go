@@ -34,7 +34,7 @@ func (b *Manager) reschedule(ctx context.Context, from storedBackup, uuid, name 
 		return nil, nil
 	}
 	foreign := from.foreign || uuid != from.VM
-	if err := b.Catalog.mark(records.BackupRestoredKey(uuid, foreign)); err != nil || !foreign { // a guest from this cluster still has its plans
+	if err := b.Catalog.mark(records.RestoredGuestFlagKey(uuid, foreign)); err != nil || !foreign { // a guest from this cluster still has its plans
 		return nil, err
 	}
 	if plans, err := b.scheduledPlans(uuid); err != nil || len(plans) > 0 {
@@ -70,7 +70,7 @@ func (b *Manager) reschedule(ctx context.Context, from storedBackup, uuid, name 
 // foreignRestoreStatus reports whether a guest was restored from another cluster's backup and, if
 // so, whether it has a backup schedule.
 func (b *Manager) foreignRestoreStatus(vm string) (restored, scheduled bool) {
-	key := records.BackupRestoredKey(vm, true)
+	key := records.RestoredGuestFlagKey(vm, true)
 	if marks, err := b.Catalog.marks(key); err != nil || !marks[key] {
 		return false, false
 	}

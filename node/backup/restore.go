@@ -64,7 +64,7 @@ func (b *Manager) restore(ctx context.Context, found storedBackup, o api.BackupR
 		work.SnapshotWork, err = b.Snapshots.CloneSnapshot(ctx, found.VM, snap.ID, api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force}, snapshotProgress)
 		return work, err
 	case g == nil:
-		work.SnapshotWork, err = b.Snapshots.Recreate(ctx, snap.ID, restore, snapshotProgress)
+		work.SnapshotWork, err = b.Snapshots.RecreateDeletedGuest(ctx, snap.ID, restore, snapshotProgress)
 	default:
 		work.SnapshotWork, err = b.Snapshots.RestoreSnapshot(ctx, found.VM, snap.ID, restore, snapshotProgress)
 	}

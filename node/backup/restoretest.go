@@ -117,11 +117,11 @@ func verifyInTarget(ctx context.Context, b *Manager, found storedBackup, progres
 // checkTestResources fails if this host lacks the memory or disk space to run the backup next to
 // its guests.
 func (b *Manager) checkTestResources(snap snapshot.Snapshot) error {
-	free, err := host.KernelFiles{}.AvailableMemoryBytes()
+	free, err := host.ProcAndSysFS{}.AvailableMemoryBytes()
 	if err != nil {
 		return err
 	}
-	if needs := int64(snap.Spec.ResourceUse().Memory) + b.Commands.Budget.ReservedBytes(); free < needs {
+	if needs := int64(snap.Spec.ResourceRequirements().Memory) + b.Commands.Budget.ReservedBytes(); free < needs {
 		return fmt.Errorf("it needs %v of memory, and %v are free", vm.Size(needs), vm.Size(free)/vm.MiB*vm.MiB)
 	}
 	left, total, err := disk.FileSystemSpace(b.Commands.StateDir)

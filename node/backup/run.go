@@ -102,26 +102,26 @@ func (b *Manager) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOpt
 }
 
 // findSnapshot returns the snapshot with the given ID from either node, preferring the local copy.
-func (b *Manager) findSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
+func (b *Manager) findSnapshot(ctx context.Context, id string) (snap SnapshotWithStore, err error) {
 	if snap, err = b.findLocalSnapshot(ctx, id); !errors.Is(err, errSnapshotGone) {
 		return snap, err
 	}
-	all, err := b.Snapshots.ListAll(ctx)
-	if i := slices.IndexFunc(all, func(s LocatedSnapshot) bool { return s.ID == id }); i >= 0 {
+	all, err := b.Snapshots.ListOnBothNodes(ctx)
+	if i := slices.IndexFunc(all, func(s SnapshotWithStore) bool { return s.ID == id }); i >= 0 {
 		return all[i], nil
 	}
 	return snap, errors.Join(err, errSnapshotGone)
 }
 
 // findLocalSnapshot returns the snapshot with the given ID from this node.
-func (b *Manager) findLocalSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
+func (b *Manager) findLocalSnapshot(ctx context.Context, id string) (snap SnapshotWithStore, err error) {
 	store, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return snap, err
 	}
 	list, err := store.List(ctx)
 	if i := slices.IndexFunc(list, func(s snapshot.Snapshot) bool { return s.ID == id }); i >= 0 {
-		return LocatedSnapshot{Snapshot: list[i], Store: store, Local: true}, nil
+		return SnapshotWithStore{Snapshot: list[i], Store: store, Local: true}, nil
 	}
 	return snap, errors.Join(err, errSnapshotGone)
 }
@@ -178,7 +178,7 @@ func (b *Manager) copyAndRecord(ctx context.Context, p records.BackupTarget, sna
 	return view, err
 }
 
-func (b *Manager) copyToTarget(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (created storedBackup, err error) {
+func (b *Manager) copyToTarget(ctx context.Context, p records.BackupTarget, snap SnapshotWithStore, progress func(read int64)) (created storedBackup, err error) {
 	unlock, err := b.locks.lockTarget(ctx, p.Name)
 	if err != nil {
 		return created, err

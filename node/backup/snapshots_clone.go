@@ -47,7 +47,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 			work.Warnings = append(work.Warnings, fmt.Sprintf("nic %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, snap.Spec.Name))
 		}
 	}
-	v, err := s.Commands.CreateKeepingHardware(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
+	v, err := s.Commands.CreateGuestFromExactSpec(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
@@ -140,7 +140,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 		if err != nil {
 			return spec, err
 		}
-		if err = errors.Join(snap.store.RestoreBootFile(ctx, snap.Key, part, snapshot.LimitTargetSize(file, maxBootFileSize)), file.Close()); err != nil {
+		if err = errors.Join(snap.store.RestoreKernelOrInitrd(ctx, snap.Key, part, snapshot.LimitRestoreTargetSize(file, maxBootFileSize)), file.Close()); err != nil {
 			return spec, err
 		}
 	}

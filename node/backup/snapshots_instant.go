@@ -53,10 +53,10 @@ func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snap
 		}
 		spec.Disks[i].Format, spec.Disks[i].Preallocate = vm.FormatQcow2, false
 	}
-	v, err = s.Commands.CreateKeepingHardware(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
+	v, err = s.Commands.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
 		for _, d := range spec.Disks {
 			tool, path := disk.QEMUImg{Path: s.Commands.Host.QEMUImg}, l.DiskFile(d, false).Path
-			if err := tool.SetNBDBacking(ctx, path, l.BackingNBDSocket(), d.Name); err != nil {
+			if err := tool.SetNBDBacking(ctx, path, l.InstantRestoreNBDSocket(), d.Name); err != nil {
 				return err
 			}
 			holes, err := store.DiskHoles(ctx, snap.Key, d.Name)

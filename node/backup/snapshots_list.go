@@ -116,19 +116,19 @@ func (s *SnapshotManager) list(ctx context.Context) ([]storedSnapshot, error) {
 	return all, nil
 }
 
-// LocatedSnapshot is a snapshot on either node, with the store from which it can be read.
-type LocatedSnapshot struct {
+// SnapshotWithStore is a snapshot on either node, with the store from which it can be read.
+type SnapshotWithStore struct {
 	snapshot.Snapshot
 	Store *snapshot.Store // this node's store if Local is set, otherwise the peer's
 	Local bool
 }
 
-// ListAll returns the snapshots of both nodes, oldest first. The peer's snapshots are omitted if
+// ListOnBothNodes returns the snapshots of both nodes, oldest first. The peer's snapshots are omitted if
 // the peer is unreachable.
-func (s *SnapshotManager) ListAll(ctx context.Context) (all []LocatedSnapshot, err error) {
+func (s *SnapshotManager) ListOnBothNodes(ctx context.Context) (all []SnapshotWithStore, err error) {
 	list, err := s.list(ctx)
 	for _, snap := range list {
-		all = append(all, LocatedSnapshot{snap.Snapshot, snap.store, snap.isOn(s.Commands.Node)})
+		all = append(all, SnapshotWithStore{snap.Snapshot, snap.store, snap.isOn(s.Commands.Node)})
 	}
 	return all, err
 }

@@ -29,7 +29,7 @@ func (s *SnapshotManager) syncToPeer(ctx context.Context) error {
 		return err
 	}
 	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool { return copies[k.ID].Made || !s.needsPeerCopy(k) })
-	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.SnapshotCopy) bool { return c.Remove })
+	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.PeerSnapshotCopyStatus) bool { return c.Remove })
 	if len(missing) == 0 && !stale {
 		return nil
 	}
@@ -82,8 +82,8 @@ func (s *SnapshotManager) needsPeerCopy(k storedSnapshot) bool {
 	return k.Node == s.Commands.Node && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
 }
 
-func (s *SnapshotManager) copyRecords() (map[string]records.SnapshotCopy, error) {
-	copies := map[string]records.SnapshotCopy{}
+func (s *SnapshotManager) copyRecords() (map[string]records.PeerSnapshotCopyStatus, error) {
+	copies := map[string]records.PeerSnapshotCopyStatus{}
 	err := s.Commands.DB.View(func(tx *store.Tx) error {
 		for row, err := range records.SnapshotCopies.ScanPrefix(tx, "") {
 			if err != nil {
@@ -111,7 +111,7 @@ func (s *SnapshotManager) markCopied(id string) error {
 }
 
 // setCopyRecord stores the record of a peer copy, or deletes the record if c is nil.
-func (s *SnapshotManager) setCopyRecord(id string, c *records.SnapshotCopy) error {
+func (s *SnapshotManager) setCopyRecord(id string, c *records.PeerSnapshotCopyStatus) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		if c == nil {
 			return records.SnapshotCopies.DeleteIfExists(tx, id)
@@ -139,7 +139,7 @@ func (s *SnapshotManager) remove(ctx context.Context, snap storedSnapshot) error
 	}
 	onPeer := copies[snap.ID].Made || len(snap.nodes) > 1 || snap.Node != s.Commands.Node
 	if onPeer { // record the removal first, or syncToPeer would copy the snapshot again
-		if err := s.setCopyRecord(snap.ID, &records.SnapshotCopy{Remove: true}); err != nil {
+		if err := s.setCopyRecord(snap.ID, &records.PeerSnapshotCopyStatus{Remove: true}); err != nil {
 			return err
 		}
 	}

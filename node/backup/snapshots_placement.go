@@ -46,7 +46,7 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 			written = final
 		} else {
 			target := disk.FollowSymlinks(final.Path)
-			if err := disk.CheckReplaceable(target); err != nil {
+			if err := disk.CheckNotMountPoint(target); err != nil {
 				return p, err
 			}
 			written.Path, replaced[final.Path] = disk.UnusedPath(target+".restoring"), true

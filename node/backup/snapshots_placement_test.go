@@ -27,8 +27,8 @@ func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 		t.Fatal(err)
 	}
 	var after records.LocalState
-	to.plan.ApplyDisks(&after)
-	if f, ok := after.UserDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Moved) > 0 {
+	to.plan.SwitchToRestoredDisks(&after)
+	if f, ok := after.UserSuppliedDiskFile(d.Name); !ok || f.Format != vm.FormatQcow2 || len(after.Moved) > 0 {
 		t.Errorf("the user's files are %v, the relocated files are %v", after.UserFiles, after.Moved)
 	}
 }

@@ -14,11 +14,11 @@ import (
 	"vmctl/vm"
 )
 
-// Recreate restores a deleted guest from a local snapshot, with its name, UUID and MAC addresses.
+// RecreateDeletedGuest restores a deleted guest from a local snapshot, with its name, UUID and MAC addresses.
 // The guest resumes from the snapshot's memory, or stays stopped if there is none. The old UUID
 // cannot be reused until the peer and the witness have acknowledged the deletion. If they have not,
 // the guest gets a new UUID and boots instead of resuming.
-func (s *SnapshotManager) Recreate(ctx context.Context, snapshotID string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {
 		return work, err
@@ -103,7 +103,7 @@ func (s *SnapshotManager) createGuest(ctx context.Context, snap storedSnapshot, 
 	}
 	spec.Accel = vm.AccelAuto
 	adjust(&spec)
-	return s.Commands.CreateKeepingHardware(ctx, spec, force, s.diskWriter(snap, spec, work, progress))
+	return s.Commands.CreateGuestFromExactSpec(ctx, spec, force, s.diskWriter(snap, spec, work, progress))
 }
 
 // diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
@@ -136,7 +136,7 @@ func (s *SnapshotManager) ResumeFromMemory(ctx context.Context, snap snapshot.Sn
 	if err != nil {
 		return false, err
 	}
-	plan := records.PendingRestore{Snapshot: snap.Key, Place: target, Name: snap.Name, From: snap.LineageIDs(), Spec: g.Spec(), Memory: true}
+	plan := records.PendingRestore{Snapshot: snap.Key, Place: target, Name: snap.Name, From: snap.SelfAndAncestorIDs(), Spec: g.Spec(), Memory: true}
 	for _, d := range plan.Spec.Disks {
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})

@@ -27,7 +27,7 @@ func (s *SnapshotManager) SnapshotReplica(ctx context.Context, g *guest.Guest, o
 	defer cancel(nil)
 	defer watchSpace(ctx, s.Commands.StateDir, cancel)()
 	request := replication.CheckpointViewOptions{After: notBefore}
-	request.Memory, request.Usable = !options.NoMemory, func(id string) bool { return store.HasMemory(ctx, g.ID, id) }
+	request.Memory, request.Usable = !options.NoMemory, func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) }
 	snap, err := s.storeReplicaView(ctx, g, options, store, request, progress)
 	if errors.Is(err, memory.ErrNotCopied) {
 		request.Usable = func(string) bool { return false }
@@ -67,7 +67,7 @@ func (s *SnapshotManager) storeReplicaView(ctx context.Context, g *guest.Guest, 
 	if snap, err = store.Put(ctx, t, progress); err != nil {
 		return snap, err
 	}
-	if err := replicaView.MarkStored(ctx); err != nil {
+	if err := replicaView.MarkStoredAsSnapshot(ctx); err != nil {
 		s.Commands.Log.Info("the next backup will read the entire replica", "vm", g.Name(), "reason", err)
 	}
 	return snap, nil
@@ -76,7 +76,7 @@ func (s *SnapshotManager) storeReplicaView(ctx context.Context, g *guest.Guest, 
 // errChangesUnknown means that the changes since a snapshot were not tracked.
 var errChangesUnknown = errors.New("the changed blocks are unknown")
 
-func changedExtents(replicaView *checkpoint.ReplicaView, disk int, id string) (repository.Extents, error) {
+func changedExtents(replicaView *checkpoint.ReplicaPointInTimeView, disk int, id string) (repository.Extents, error) {
 	spans, known := replicaView.ChangedSince(disk, id)
 	if !known {
 		return nil, errChangesUnknown

@@ -124,7 +124,7 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 // over to them.
 func (s *SnapshotManager) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to placement, resumes bool, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
 	plan := to.plan
-	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.LineageIDs(), resumes
+	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.SelfAndAncestorIDs(), resumes
 	return g.Primary.Relocator.StageDiskFiles(ctx, to.paths(), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
@@ -186,7 +186,7 @@ func (s *SnapshotManager) fillDisks(ctx context.Context, snap storedSnapshot, fi
 		if err != nil {
 			return err
 		}
-		err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitTargetSize(file, d.Size), func(n int) { done.Add(int64(n)) })
+		err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitRestoreTargetSize(file, d.Size), func(n int) { done.Add(int64(n)) })
 		if err == nil {
 			err = file.Sync()
 		}

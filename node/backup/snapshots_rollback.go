@@ -11,10 +11,10 @@ import (
 	"vmctl/node/events"
 )
 
-// RollBackAfterCrash resumes a crashed guest from its newest snapshot with memory. If takenBefore
+// RollBackCrashedGuest resumes a crashed guest from its newest snapshot with memory. If takenBefore
 // is not zero, the snapshot must be older than that time. The crashed state is saved as a snapshot
 // first. If the rollback fails, the guest boots instead.
-func (s *SnapshotManager) RollBackAfterCrash(ctx context.Context, uuid string, takenBefore time.Time) {
+func (s *SnapshotManager) RollBackCrashedGuest(ctx context.Context, uuid string, takenBefore time.Time) {
 	g := s.Commands.Guests.Get(uuid)
 	if g == nil {
 		return
@@ -24,7 +24,7 @@ func (s *SnapshotManager) RollBackAfterCrash(ctx context.Context, uuid string, t
 		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotWork) {})
 	}
 	if err != nil {
-		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.OneLine(err.Error())))
+		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.JoinLines(err.Error())))
 		g.ClearStartDelay()
 	}
 }

@@ -36,7 +36,7 @@ func (s *SnapshotManager) updateSpaceAlarm(ctx context.Context) error {
 	}
 	next := snapshot.EstimateRepositoryGrowth(all)
 	s.lowSpace = len(all) > 0 && snapshot.IsSpaceLow(left, total, next, s.lowSpace)
-	s.Alarms.Set(alarmSnapshotsLow, "", s.lowSpace, "snapshots and backups will soon run out of space on this node: "+freeSpaceText(left, next))
+	s.Alarms.RaiseOrClear(alarmSnapshotsLow, "", s.lowSpace, "snapshots and backups will soon run out of space on this node: "+freeSpaceText(left, next))
 	return nil
 }
 

@@ -89,7 +89,7 @@ func TestCloneRespectsSpaceReserve(t *testing.T) {
 		t.Fatal("cannot mount a tmpfs: ", err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, 0) })
-	r, err := repository.Init(t.Context(), &repository.Directory{Path: t.TempDir()}, repository.Options{})
+	r, err := repository.Init(t.Context(), &repository.DirectoryBackend{Path: t.TempDir()}, repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -85,7 +85,7 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 		return snap, nil, causeOr(ctx, err)
 	}
 	snap = storedSnapshot{stored, store, []string{c.Node}}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.LineageIDs() }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.SelfAndAncestorIDs() }); err != nil {
 		warnings = append(warnings, fmt.Sprintf("cannot record the snapshot as the parent of the guest's current state: %v", err))
 	}
 	c.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest was paused for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds()))
@@ -124,12 +124,12 @@ func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, o
 		progress(update)
 	})
 	if errors.Is(err, memory.ErrNotCopied) {
-		captured.DropMemoryBaseline()
+		captured.DropSnapshotPageHashes()
 	}
 	if err != nil {
 		return stored, causeOr(ctx, err)
 	}
-	if err := captured.MarkStored(ctx); err != nil {
+	if err := captured.MarkStoredAsSnapshot(ctx); err != nil {
 		c.Log.Info("the next snapshot will read the entire disks", "vm", g.Name(), "reason", err)
 	}
 	return stored, nil
@@ -169,12 +169,12 @@ func (s *SnapshotManager) capture(ctx context.Context, g *guest.Guest, store *sn
 	t.BootFiles = bootFiles(g.Layout, spec)
 	if m == nil {
 		for _, d := range spec.Disks {
-			t.Files = append(t.Files, g.DiskChangeStamp(d))
+			t.Files = append(t.Files, g.DiskFileChangeToken(d))
 		}
 		captured, err = g.Primary.Capturer.CaptureOffline(ctx, replication.CaptureOptions{ID: t.ID, Transient: options.Passing})
 	} else {
 		captured, err = g.Primary.Capturer.CaptureLive(ctx, m, replication.CaptureOptions{
-			ID: t.ID, Transient: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce, IsUsableBase: func(id string) bool { return store.HasMemory(ctx, g.ID, id) },
+			ID: t.ID, Transient: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce, IsUsableBase: func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) },
 		})
 	}
 	if err != nil {

@@ -138,7 +138,7 @@ func (b *Manager) serveFromBackup(ctx context.Context, g *guest.Guest, from reco
 	defer cancel()
 	exports, stalled := map[string]nbd.Export{}, stalledDisks{causes: map[string]error{}}
 	stalled.notify = func(text string) {
-		b.Alarms.Set(alarmGuestWaitsForBackup, g.Name(), text != "", g.Name()+" waits for its disks: "+text)
+		b.Alarms.RaiseOrClear(alarmGuestWaitsForBackup, g.Name(), text != "", g.Name()+" waits for its disks: "+text)
 	}
 	stalled.notify("") // clear an alarm left by a previous agent
 	for _, d := range from.Disks {
@@ -148,7 +148,7 @@ func (b *Manager) serveFromBackup(ctx context.Context, g *guest.Guest, from reco
 		}
 		exports[d.Name] = export.NBDExport(ctx)
 	}
-	listener, err := listenForQEMU(g.Layout.BackingNBDSocket())
+	listener, err := listenForQEMU(g.Layout.InstantRestoreNBDSocket())
 	if err != nil {
 		return err
 	}

@@ -184,7 +184,7 @@ func (b *Manager) RemovePlace(_ context.Context, targetName string) error {
 			return err
 		}
 	}
-	if err := errors.Join(b.Catalog.remove(records.BackupDamageKey(targetName)), b.Catalog.remove(records.BackupTargetKey(targetName))); err != nil {
+	if err := errors.Join(b.Catalog.remove(records.DamagedBackupsKey(targetName)), b.Catalog.remove(records.BackupTargetKey(targetName))); err != nil {
 		return err
 	}
 	b.Commands.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("removed backup target %s; the backups in %s are not deleted", targetName, p.URL))

@@ -46,8 +46,8 @@ func TestTimingText(t *testing.T) {
 			t.Error(got)
 		}
 	}
-	for _, length := range []time.Duration{ha.MinLease, ha.DefaultTiming().Lease, ha.MaxLease} {
-		timing := ha.DefaultTiming()
+	for _, length := range []time.Duration{ha.MinLease, ha.DefaultLeaseTiming().Lease, ha.MaxLease} {
+		timing := ha.DefaultLeaseTiming()
 		timing.Lease = length
 		if got := timingText(api.Cluster{LeaseSeconds: length.Seconds(), TakeoverSeconds: timing.LeaseExpiryWait().Seconds()}); strings.Contains(got, "sooner") {
 			t.Error(got)

@@ -32,7 +32,7 @@ func checkConfigFile(file string) doctor.Finding {
 	listen, missing := "", ""
 	err := node.CheckConfigFile(file, func(config *node.Config) {
 		listen = config.Listen
-		if config.Fence != nil && errors.Is(config.Fence.CheckAgentInstalled(), cluster.ErrFenceAgentMissing) {
+		if config.Fence != nil && errors.Is(config.Fence.CheckFenceAgentInstalled(), cluster.ErrFenceAgentMissing) {
 			missing = config.Fence.Agent
 		}
 		config.StateDir, config.RuntimeDir = cmp.Or(config.StateDir, defaultStateDir), cmp.Or(config.RuntimeDir, defaultRuntimeDir)

@@ -44,7 +44,7 @@ func tuneGuest(c *cli.Context) error {
 	}
 	dry := c.Bool("dry-run")
 	if c.Bool("print") {
-		_, err := fmt.Fprint(c.App.Writer, convert.GuestTuningScript(dry))
+		_, err := fmt.Fprint(c.App.Writer, convert.PostImportTuningScript(dry))
 		return err
 	}
 	user, name, hasUser := strings.Cut(args[0], "@")
@@ -100,14 +100,14 @@ func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Tu
 	var output []byte
 	if err == nil {
 		ssh := exec.CommandContext(c.Context, argv[0], argv[1:]...)
-		ssh.Stdin, ssh.Stderr = strings.NewReader(convert.GuestTuningScript(c.Bool("dry-run"))), c.App.ErrWriter
+		ssh.Stdin, ssh.Stderr = strings.NewReader(convert.PostImportTuningScript(c.Bool("dry-run"))), c.App.ErrWriter
 		output, err = ssh.Output()
 	}
 	if err != nil {
 		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: cannot run the script through the guest agent or ssh: %s", v.Name, api.AsError(err).Message).
 			WithHint("Give the guest an address from its console (`dhclient`) and specify a user: USER@%s. Or run the output of --print as root in the guest.", v.Name)
 	}
-	return api.Tuned{Steps: convert.ParseGuestTuningOutput(string(output))}, nil
+	return api.Tuned{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
 }
 
 func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {

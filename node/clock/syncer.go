@@ -57,7 +57,7 @@ type Config struct {
 	// own queries.
 	OnPoll func(context.Context, GuestAgent)
 	// Resumed is set if the guest was resumed from a checkpoint. The clock is then checked as soon
-	// as possible. The caller must report the downtime with AddLostTime.
+	// as possible. The caller must report the downtime with RecordGuestPause.
 	Resumed bool
 	// Now returns this host's time.
 	Now func() time.Time
@@ -73,8 +73,8 @@ type GuestAgentStatus struct {
 	Reason      string // why the guest agent does not answer
 }
 
-// Syncer corrects the clock of one guest. Its Run goroutine owns the connection to the guest agent.
-type Syncer struct {
+// GuestClockSyncer corrects the clock of one guest. Its Run goroutine owns the connection to the guest agent.
+type GuestClockSyncer struct {
 	config Config
 	agent  GuestAgent // nil when disconnected; Run goroutine only
 	// behind is the largest lag that the Syncer has tried to correct since the last success. It is
@@ -96,13 +96,13 @@ type Syncer struct {
 	status        GuestAgentStatus
 }
 
-// NewSyncer returns a Syncer, which does nothing until Run is called.
-func NewSyncer(c Config) *Syncer {
-	return &Syncer{config: c, resumePending: c.Resumed, since: c.Now(), requests: make(chan accessRequest)}
+// NewGuestClockSyncer returns a Syncer, which does nothing until Run is called.
+func NewGuestClockSyncer(c Config) *GuestClockSyncer {
+	return &GuestClockSyncer{config: c, resumePending: c.Resumed, since: c.Now(), requests: make(chan accessRequest)}
 }
 
-// AddLostTime records that the guest was paused for the given duration.
-func (k *Syncer) AddLostTime(pauseDuration time.Duration) {
+// RecordGuestPause records that the guest was paused for the given duration.
+func (k *GuestClockSyncer) RecordGuestPause(pauseDuration time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.lost == 0 && !k.resumePending {
@@ -111,15 +111,15 @@ func (k *Syncer) AddLostTime(pauseDuration time.Duration) {
 	k.lost += max(pauseDuration, 0)
 }
 
-// UncorrectedLostTime returns how much of the guest's pause time has not yet been added to its clock.
-func (k *Syncer) UncorrectedLostTime() time.Duration {
+// UncorrectedPauseTime returns how much of the guest's pause time has not yet been added to its clock.
+func (k *GuestClockSyncer) UncorrectedPauseTime() time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.lost
 }
 
 // GuestAgentStatus returns the last known state of the guest agent.
-func (k *Syncer) GuestAgentStatus() GuestAgentStatus {
+func (k *GuestClockSyncer) GuestAgentStatus() GuestAgentStatus {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.status
@@ -127,14 +127,14 @@ func (k *Syncer) GuestAgentStatus() GuestAgentStatus {
 
 // isDue reports whether the clock must be checked now, because the guest was resumed or has lost
 // enough time to pauses.
-func (k *Syncer) isDue() bool {
+func (k *GuestClockSyncer) isDue() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.resumePending || k.lost >= MaxLag || k.lost > 0 && k.config.Now().Sub(k.since) >= maxCorrectionDelay
 }
 
 // Run syncs the clock until ctx is done.
-func (k *Syncer) Run(ctx context.Context) {
+func (k *GuestClockSyncer) Run(ctx context.Context) {
 	defer k.disconnect()
 	ticker := time.NewTicker(tickInterval)
 	defer ticker.Stop()
@@ -173,7 +173,7 @@ type accessRequest struct {
 
 // WithExclusiveGuestAgent disconnects from the guest agent, which serves one client at a time, and
 // calls do while syncing is suspended.
-func (k *Syncer) WithExclusiveGuestAgent(ctx context.Context, do func(context.Context) error) error {
+func (k *GuestClockSyncer) WithExclusiveGuestAgent(ctx context.Context, do func(context.Context) error) error {
 	l := accessRequest{ctx, do, make(chan error, 1)}
 	select {
 	case k.requests <- l:
@@ -184,7 +184,7 @@ func (k *Syncer) WithExclusiveGuestAgent(ctx context.Context, do func(context.Co
 }
 
 // syncOnce reads the guest's clock and sets it if it is behind because of lost time.
-func (k *Syncer) syncOnce(ctx context.Context) (err error) {
+func (k *GuestClockSyncer) syncOnce(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if k.agent == nil {
@@ -221,7 +221,7 @@ func (k *Syncer) syncOnce(ctx context.Context) (err error) {
 // updateOffset updates k.offset, the part of the measured lag late that the pause time lost does
 // not explain. It ignores small differences, because the latency of each correction would otherwise
 // add up to a drift.
-func (k *Syncer) updateOffset(late, lost time.Duration, resumePending bool) {
+func (k *GuestClockSyncer) updateOffset(late, lost time.Duration, resumePending bool) {
 	switch unexplained := late - lost; {
 	case unexplained > k.offset+tolerance:
 		k.offset = unexplained
@@ -237,7 +237,7 @@ func (k *Syncer) updateOffset(late, lost time.Duration, resumePending bool) {
 }
 
 // measure returns how far the guest's clock is behind this host's.
-func (k *Syncer) measure(ctx context.Context) (time.Duration, error) {
+func (k *GuestClockSyncer) measure(ctx context.Context) (time.Duration, error) {
 	asked := k.config.Now()
 	guest, err := k.agent.Time(ctx)
 	if err != nil {
@@ -249,7 +249,7 @@ func (k *Syncer) measure(ctx context.Context) (time.Duration, error) {
 
 // set sets the clock and returns the remaining lag. Success is judged by reading the clock back,
 // because the guest agent also returns an error if it only failed to write the RTC.
-func (k *Syncer) set(ctx context.Context) (time.Duration, error) {
+func (k *GuestClockSyncer) set(ctx context.Context) (time.Duration, error) {
 	setErr := k.agent.SetTime(ctx, k.config.Now().Add(-k.offset))
 	late, err := k.measure(ctx)
 	if err != nil {
@@ -262,7 +262,7 @@ func (k *Syncer) set(ctx context.Context) (time.Duration, error) {
 }
 
 // recordSuccess records a successful sync that accounted for the given lost time.
-func (k *Syncer) recordSuccess(lost, late time.Duration) {
+func (k *GuestClockSyncer) recordSuccess(lost, late time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := k.config.Now()
@@ -273,7 +273,7 @@ func (k *Syncer) recordSuccess(lost, late time.Duration) {
 
 // recordFailure records that the guest agent could not be used, and calls OnLate once if the
 // guest's clock is affected.
-func (k *Syncer) recordFailure(err error) {
+func (k *GuestClockSyncer) recordFailure(err error) {
 	k.disconnect()
 	k.mu.Lock()
 	k.status.Responding, k.status.Reason, k.status.LastFailure = false, err.Error(), k.config.Now()
@@ -288,7 +288,7 @@ func (k *Syncer) recordFailure(err error) {
 
 // disconnect closes the connection to the guest agent. The next request reconnects, which discards
 // any partial or late reply.
-func (k *Syncer) disconnect() {
+func (k *GuestClockSyncer) disconnect() {
 	if k.agent != nil {
 		_ = k.agent.Close()
 		k.agent = nil

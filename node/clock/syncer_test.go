@@ -58,9 +58,9 @@ func (g *fakeGuest) SetTime(_ context.Context, t time.Time) error {
 func (g *fakeGuest) Close() error { return nil }
 
 // lose simulates a pause of length d.
-func (g *fakeGuest) lose(k *Syncer, d time.Duration) {
+func (g *fakeGuest) lose(k *GuestClockSyncer, d time.Duration) {
 	g.change(func() { g.behind += d })
-	k.AddLostTime(d)
+	k.RecordGuestPause(d)
 }
 
 func (g *fakeGuest) change(f func()) {
@@ -70,8 +70,8 @@ func (g *fakeGuest) change(f func()) {
 }
 
 // startSyncer runs a Syncer for the guest until the test ends.
-func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *Syncer {
-	k := NewSyncer(Config{
+func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *GuestClockSyncer {
+	k := NewGuestClockSyncer(Config{
 		Dial: func(ctx context.Context) (GuestAgent, error) {
 			g.change(func() { g.dials++ })
 			_, err := g.Time(ctx)
@@ -84,7 +84,7 @@ func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *Syncer {
 		Resumed:   resumed, Now: time.Now,
 	})
 	if resumed {
-		k.AddLostTime(cmp.Or(g.downtime, g.behind))
+		k.RecordGuestPause(cmp.Or(g.downtime, g.behind))
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var run sync.WaitGroup
@@ -139,7 +139,7 @@ func TestOnlyForward(t *testing.T) {
 				g := &fakeGuest{behind: test.behind}
 				k := g.startSyncer(t, test.resumed)
 				if test.lost > 0 {
-					k.AddLostTime(test.lost)
+					k.RecordGuestPause(test.lost)
 				}
 				advance(5 * time.Minute)
 				if len(g.sets) > 0 || g.behind != test.behind {
@@ -210,12 +210,12 @@ func TestNoAgentNothingLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{silent: true}
 		k := g.startSyncer(t, false)
-		k.AddLostTime(minReportedLag - time.Millisecond)
+		k.RecordGuestPause(minReportedLag - time.Millisecond)
 		advance(time.Hour)
 		if len(g.late) != 0 {
 			t.Errorf("late %v", g.late)
 		}
-		k.AddLostTime(time.Millisecond)
+		k.RecordGuestPause(time.Millisecond)
 		advance(time.Hour)
 		if len(g.late) != 1 || g.late[0] != minReportedLag {
 			t.Errorf("late %v", g.late)
@@ -290,7 +290,7 @@ func TestWithAgent(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := NewSyncer(Config{Now: time.Now}).WithExclusiveGuestAgent(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
+		if err := NewGuestClockSyncer(Config{Now: time.Now}).WithExclusiveGuestAgent(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("without a running syncer: %v", err)
 		}
 	})

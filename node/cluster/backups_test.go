@@ -19,8 +19,8 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	x := NewRecordExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
-	x.members.identity = &transport.Identity{}
+	x := NewPeerRecordSyncer(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
+	x.members.identity = &transport.TLSIdentity{}
 	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
 	at := func(seconds int, url string) records.BackupCatalogEntry {
 		return records.BackupCatalogEntry{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Place: &records.BackupTarget{Name: "nas", URL: url}}
@@ -29,7 +29,7 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		said records.BackupCatalogEntry
 		want string
 	}{{at(2, "dir:/b"), "dir:/b"}, {at(1, "dir:/a"), "dir:/b"}, {at(3, ""), ""}, {at(2, "dir:/b"), ""}, {at(4, "dir:/c"), "dir:/c"}} {
-		if err := x.MergeFromPeer(RecordSyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
+		if err := x.MergeFromPeer(PeerSyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": step.said}}); err != nil {
 			t.Fatal(err)
 		}
 		ours, err := x.collect()

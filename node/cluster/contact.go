@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// PeerContact tracks when messages from the peer last arrived and when they last stopped. Waiting
+// PeerLastSeenTracker tracks when messages from the peer last arrived and when they last stopped. Waiting
 // for a connection to break would reveal a dead peer only much later.
-type PeerContact struct {
+type PeerLastSeenTracker struct {
 	mu                sync.Mutex
 	last, lastSilence time.Time
 }
@@ -17,7 +17,7 @@ type PeerContact struct {
 const silenceThreshold = time.Second
 
 // MarkSeen records that a message from the peer arrived at now.
-func (c *PeerContact) MarkSeen(now time.Time) {
+func (c *PeerLastSeenTracker) MarkSeen(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isSilent(now) {
@@ -27,20 +27,20 @@ func (c *PeerContact) MarkSeen(now time.Time) {
 }
 
 // LastSeen returns when the peer's last message arrived, or the zero Time if none has.
-func (c *PeerContact) LastSeen() time.Time {
+func (c *PeerLastSeenTracker) LastSeen() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
 // isSilent reports whether the peer is currently silent. The caller must hold c.mu.
-func (c *PeerContact) isSilent(now time.Time) bool {
+func (c *PeerLastSeenTracker) isSilent(now time.Time) bool {
 	return !c.last.IsZero() && now.Sub(c.last) > silenceThreshold
 }
 
-// LatestSilenceStart returns the start of the peer's most recent silence, which may still last. It
+// LastContactLossTime returns the start of the peer's most recent silence, which may still last. It
 // returns the zero Time if the peer has never gone silent.
-func (c *PeerContact) LatestSilenceStart(now time.Time) time.Time {
+func (c *PeerLastSeenTracker) LastContactLossTime(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isSilent(now) {

@@ -6,11 +6,11 @@ import (
 )
 
 func TestContact(t *testing.T) {
-	var c PeerContact
+	var c PeerLastSeenTracker
 	at := func(seconds float64) time.Time { return time.Unix(1000, int64(seconds*1e9)) }
 	want := func(now float64, since time.Time) {
 		t.Helper()
-		if got := c.LatestSilenceStart(at(now)); !got.Equal(since) {
+		if got := c.LastContactLossTime(at(now)); !got.Equal(since) {
 			t.Errorf("at %v s: unreachable since %v, want %v", now, got, since)
 		}
 	}

@@ -12,11 +12,11 @@ import (
 const maxBatchBytes = 1 << 20
 
 // versions returns the version of every guest record that the sender of k has.
-func (k RecordSyncMessage) versions() map[string]records.GuestVersion {
+func (k PeerSyncMessage) versions() map[string]records.GuestRecordVersion {
 	if k.Versions != nil {
 		return k.Versions
 	}
-	versions := make(map[string]records.GuestVersion, len(k.Guests))
+	versions := make(map[string]records.GuestRecordVersion, len(k.Guests))
 	for id, record := range k.Guests {
 		versions[id] = records.VersionOf(record)
 	}
@@ -24,14 +24,14 @@ func (k RecordSyncMessage) versions() map[string]records.GuestVersion {
 }
 
 // needsRecord reports whether a node that holds peerVersions would store a record of version v.
-func needsRecord(peerVersions map[string]records.GuestVersion, id string, v records.GuestVersion) bool {
+func needsRecord(peerVersions map[string]records.GuestRecordVersion, id string, v records.GuestRecordVersion) bool {
 	theirs, known := peerVersions[id]
 	return known && v.NewerThan(theirs) || !known && !v.Removed
 }
 
 // delta returns a copy of k, which holds all guest records, with only the records that the peer
 // needs. peerVersions lists the record versions that the peer already has.
-func (k RecordSyncMessage) delta(peerVersions map[string]records.GuestVersion) (RecordSyncMessage, error) {
+func (k PeerSyncMessage) delta(peerVersions map[string]records.GuestRecordVersion) (PeerSyncMessage, error) {
 	all, size := k.Guests, 0
 	k.Versions, k.Guests = k.versions(), map[string]records.Guest{}
 	for id, version := range k.Versions {
@@ -60,7 +60,7 @@ func (k RecordSyncMessage) delta(peerVersions map[string]records.GuestVersion) (
 
 // hasUnsent reports whether a node that holds peerVersions needs a record that message k did not
 // include.
-func (k RecordSyncMessage) hasUnsent(peerVersions map[string]records.GuestVersion) bool {
+func (k PeerSyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVersion) bool {
 	for id, version := range k.Versions {
 		if _, included := k.Guests[id]; !included && needsRecord(peerVersions, id, version) {
 			return true

@@ -14,11 +14,11 @@ import (
 // TestDeltaSendsMissingRecords checks that 8 MB of records, which do not fit into one frame, arrive
 // in several messages, and that later messages carry only changed records.
 func TestDeltaSendsMissingRecords(t *testing.T) {
-	all, other := RecordSyncMessage{Guests: map[string]records.Guest{}}, RecordSyncMessage{Guests: map[string]records.Guest{}}
+	all, other := PeerSyncMessage{Guests: map[string]records.Guest{}}, PeerSyncMessage{Guests: map[string]records.Guest{}}
 	for i := range 1000 {
 		all.Guests[strconv.Itoa(i)] = records.Guest{Epoch: 1, Version: 1, Spec: vm.Spec{Name: strings.Repeat("x", 8<<10)}}
 	}
-	send := func() RecordSyncMessage {
+	send := func() PeerSyncMessage {
 		message, err := all.delta(other.versions())
 		if err != nil {
 			t.Fatal(err)
@@ -43,7 +43,7 @@ func TestDeltaSendsMissingRecords(t *testing.T) {
 	if len(last.Guests) != 1 || !last.Guests["7"].Removed {
 		t.Errorf("%d records were sent after one change", len(last.Guests))
 	}
-	if !last.hasUnsent(RecordSyncMessage{}.versions()) {
+	if !last.hasUnsent(PeerSyncMessage{}.versions()) {
 		t.Error("no records are pending for a peer that lost its database")
 	}
 }

@@ -28,9 +28,9 @@ const syncInterval = 15 * time.Second
 // milliseconds.
 const minSyncGap = 50 * time.Millisecond
 
-// RecordSyncMessage carries one node's guest records, settings and status to the other node. Applying
+// PeerSyncMessage carries one node's guest records, settings and status to the other node. Applying
 // messages is idempotent and independent of their order.
-type RecordSyncMessage struct {
+type PeerSyncMessage struct {
 	Guests    map[string]records.Guest              `msgpack:"guests"`
 	Witnesses []Witness                             `msgpack:"witnesses"`
 	Node      NodeInfo                              `msgpack:"node"`  // empty if sent by an earlier release
@@ -41,7 +41,7 @@ type RecordSyncMessage struct {
 	// Versions lists the version of every guest record that the sender has. Guests then holds only
 	// the records that the receiver lacks. An earlier release omits Versions and sends all records
 	// in Guests.
-	Versions map[string]records.GuestVersion `msgpack:"versions,omitempty"`
+	Versions map[string]records.GuestRecordVersion `msgpack:"versions,omitempty"`
 	// More is set if the receiver is missing more records than fit into one message.
 	More bool `msgpack:"more,omitempty"`
 }
@@ -78,11 +78,11 @@ type NodeInfo struct {
 	Leading []string `msgpack:"leading,omitempty"`
 	// Fallbacks holds, for each of the node's out-of-sync replicas, the older guest state from
 	// which a manual failover could start. The key is the guest's UUID.
-	Fallbacks map[string]records.ReplicaFallback `msgpack:"fallbacks,omitempty"`
+	Fallbacks map[string]records.ReplicaRecoveryPoint `msgpack:"fallbacks,omitempty"`
 }
 
-// RecordExchange synchronizes the guest records, settings and backup records of the two nodes.
-type RecordExchange struct {
+// PeerRecordSyncer synchronizes the guest records, settings and backup records of the two nodes.
+type PeerRecordSyncer struct {
 	// These fields must be set before the first sync.
 	OnGuestRecord func(id string, record records.Guest)                       // receives a newer guest record from the peer
 	LocalInfo     func() NodeInfo                                             // returns this node's info
@@ -99,33 +99,33 @@ type RecordExchange struct {
 	mergeMu sync.Mutex
 
 	mu             sync.Mutex
-	tombstoneSince map[string]time.Time            // by guest ID: when this node first saw that both nodes know of the guest's removal
-	peerInfo       NodeInfo                        // the peer's latest advertised info
-	peerVersions   map[string]records.GuestVersion // the peer's record versions at the last sync; replaced, never modified
-	peerInfoSeq    uint64                          // sequence number of peerInfo
+	tombstoneSince map[string]time.Time                  // by guest ID: when this node first saw that both nodes know of the guest's removal
+	peerInfo       NodeInfo                              // the peer's latest advertised info
+	peerVersions   map[string]records.GuestRecordVersion // the peer's record versions at the last sync; replaced, never modified
+	peerInfoSeq    uint64                                // sequence number of peerInfo
 }
 
-// NewRecordExchange returns an exchange that is idle until Run starts the periodic syncs.
-func NewRecordExchange(db *store.DB, members *Members, log *slog.Logger) *RecordExchange {
-	return &RecordExchange{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
+// NewPeerRecordSyncer returns an exchange that is idle until Run starts the periodic syncs.
+func NewPeerRecordSyncer(db *store.DB, members *Members, log *slog.Logger) *PeerRecordSyncer {
+	return &PeerRecordSyncer{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
 }
 
 // PeerInfo returns the peer's latest advertised info and its sequence number, which is 0 if none
 // has arrived yet.
-func (x *RecordExchange) PeerInfo() (info NodeInfo, sequence uint64) {
+func (x *PeerRecordSyncer) PeerInfo() (info NodeInfo, sequence uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.peerInfo, x.peerInfoSeq
 }
 
-// BlockMerges keeps this node from merging the peer's records until release is called.
-func (x *RecordExchange) BlockMerges() (release func()) {
+// SuspendPeerRecordMerges keeps this node from merging the peer's records until release is called.
+func (x *PeerRecordSyncer) SuspendPeerRecordMerges() (release func()) {
 	x.mergeMu.Lock()
 	return x.mergeMu.Unlock
 }
 
 // TriggerSync requests a sync in the background. It never blocks.
-func (x *RecordExchange) TriggerSync() {
+func (x *PeerRecordSyncer) TriggerSync() {
 	select {
 	case x.kick <- struct{}{}:
 	default:
@@ -133,7 +133,7 @@ func (x *RecordExchange) TriggerSync() {
 }
 
 // Run syncs with the peer periodically and whenever a sync is requested, until ctx is done.
-func (x *RecordExchange) Run(ctx context.Context) {
+func (x *PeerRecordSyncer) Run(ctx context.Context) {
 	ticker := time.NewTicker(syncInterval)
 	defer ticker.Stop()
 	for {
@@ -155,8 +155,8 @@ func (x *RecordExchange) Run(ctx context.Context) {
 }
 
 // SyncWith synchronizes once with the named node and returns when each node has the other's records.
-func (x *RecordExchange) SyncWith(ctx context.Context, nodeName string) error {
-	x.BlockMerges()() // wait for a join in progress, which must drop this node's old settings before any are sent
+func (x *PeerRecordSyncer) SyncWith(ctx context.Context, nodeName string) error {
+	x.SuspendPeerRecordMerges()() // wait for a join in progress, which must drop this node's old settings before any are sent
 	for range maxRounds {
 		if done, err := x.round(ctx, nodeName); done || err != nil {
 			return err
@@ -170,7 +170,7 @@ const maxRounds = 256
 
 // round sends one message and reads the answer. done is false if either node is still missing
 // records.
-func (x *RecordExchange) round(ctx context.Context, node string) (done bool, err error) {
+func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, err error) {
 	all, err := x.collect()
 	if err != nil {
 		return false, err
@@ -187,7 +187,7 @@ func (x *RecordExchange) round(ctx context.Context, node string) (done bool, err
 		return false, err
 	}
 	defer conn.Close()
-	var theirs RecordSyncMessage
+	var theirs PeerSyncMessage
 	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
@@ -199,8 +199,8 @@ func (x *RecordExchange) round(ctx context.Context, node string) (done bool, err
 }
 
 // ServeSync answers a sync request from the peer.
-func (x *RecordExchange) ServeSync(_ context.Context, conn *wire.Conn, _ wire.Hello) {
-	var theirs, ours RecordSyncMessage
+func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, _ wire.Hello) {
+	var theirs, ours PeerSyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
 		// Merge before answering, so that both nodes see changes that were made concurrently.
 		if err := x.MergeFromPeer(theirs); err != nil {
@@ -222,15 +222,15 @@ func (x *RecordExchange) ServeSync(_ context.Context, conn *wire.Conn, _ wire.He
 }
 
 // updatePeerAddr stores the peer's address, which may change with its configuration.
-func (x *RecordExchange) updatePeerAddr(theirs RecordSyncMessage, conn *wire.Conn) {
+func (x *PeerRecordSyncer) updatePeerAddr(theirs PeerSyncMessage, conn *wire.Conn) {
 	if err := x.members.UpdateMemberAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr()); err != nil {
 		x.log.Warn("cannot store the peer's address", "error", err)
 	}
 }
 
-func (x *RecordExchange) collect() (RecordSyncMessage, error) {
-	record, _ := x.members.RecordAndIdentity()
-	k := RecordSyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.BackupCatalogEntry{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.LocalInfo()}
+func (x *PeerRecordSyncer) collect() (PeerSyncMessage, error) {
+	record, _ := x.members.MembershipAndTLSIdentity()
+	k := PeerSyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.BackupCatalogEntry{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.LocalInfo()}
 	k.State, k.Kept = x.LocalState()
 	err := x.db.View(func(tx *store.Tx) error {
 		for row, err := range records.Guests.ScanPrefix(tx, "") {
@@ -257,7 +257,7 @@ func (x *RecordExchange) collect() (RecordSyncMessage, error) {
 }
 
 // MergeFromPeer stores the records in a message from the peer that are newer than this node's.
-func (x *RecordExchange) MergeFromPeer(theirs RecordSyncMessage) error {
+func (x *PeerRecordSyncer) MergeFromPeer(theirs PeerSyncMessage) error {
 	x.mergeMu.Lock()
 	defer x.mergeMu.Unlock()
 	if x.members.Identity() == nil {
@@ -319,7 +319,7 @@ const tombstoneTTL = 10 * time.Minute
 
 // pruneTombstones deletes the records of removed guests. Each is deleted tombstoneTTL after a
 // message from the peer first showed that the peer knows of the removal.
-func (x *RecordExchange) pruneTombstones(ours, theirs RecordSyncMessage) error {
+func (x *PeerRecordSyncer) pruneTombstones(ours, theirs PeerSyncMessage) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	var expired []string

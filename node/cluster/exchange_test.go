@@ -19,13 +19,13 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 	}
 	defer db.Close()
 	var added []string
-	x := NewRecordExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
+	x := NewPeerRecordSyncer(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
 	x.OnGuestRecord = func(id string, _ records.Guest) { added = append(added, id) }
 	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeAdminState, map[string][]records.DivergedDisks) { return NodeAdminState{}, nil }
-	message := RecordSyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
+	message := PeerSyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
 	for _, member := range []bool{false, true} {
 		if member {
-			x.members.identity = &transport.Identity{}
+			x.members.identity = &transport.TLSIdentity{}
 		}
 		err := x.MergeFromPeer(message)
 		stored, failed := x.collect()

@@ -59,9 +59,9 @@ func (d FenceDevice) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent
 	return a, nil
 }
 
-// CheckAgentInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not
+// CheckFenceAgentInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not
 // installed on this host.
-func (d FenceDevice) CheckAgentInstalled() error {
+func (d FenceDevice) CheckFenceAgentInstalled() error {
 	_, err := findFenceAgent(d.Agent)
 	return err
 }

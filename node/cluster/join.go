@@ -22,11 +22,11 @@ const tokenTTL = time.Hour
 
 // NewJoinToken creates and stores a token that admits one node until the returned expiry time.
 func (m *Members) NewJoinToken() (tokenText string, expiresAt time.Time, _ error) {
-	_, id := m.RecordAndIdentity()
+	_, id := m.MembershipAndTLSIdentity()
 	if id == nil {
 		return "", time.Time{}, NotInClusterError("make a token")
 	}
-	token, err := transport.NewToken(transport.JoinToken, id.CACert)
+	token, err := transport.NewOneTimeToken(transport.JoinToken, id.CACert)
 	if err != nil {
 		return "", time.Time{}, err
 	}
@@ -72,7 +72,7 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
 		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s", m.self, other.Name)
 	}
-	if err := m.useToken(transport.Token{Secret: request.Secret}.SecretHash(), request.Node); err != nil {
+	if err := m.useToken(transport.OneTimeToken{Secret: request.Secret}.SecretHash(), request.Node); err != nil {
 		return transport.JoinReply{}, err
 	}
 	record := m.record
@@ -165,7 +165,7 @@ func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.Ti
 		return "", model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", memberAddr).
 			WithHint("Give the address of the other node, where the token is from.")
 	}
-	token, err := transport.ParseToken(tokenText, transport.JoinToken)
+	token, err := transport.ParseOneTimeToken(tokenText, transport.JoinToken)
 	if err != nil {
 		return "", model.Errorf(model.Usage, "%v", err)
 	}
@@ -187,7 +187,7 @@ func (m *Members) Join(ctx context.Context, memberAddr, tokenText string) (ha.Ti
 
 // SetPeerAddr stores a new address for the peer, after verifying that the peer answers there.
 func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
-	record, id := m.RecordAndIdentity()
+	record, id := m.MembershipAndTLSIdentity()
 	peerNode, ok := record.PeerOf(m.self)
 	if id == nil || !ok {
 		return model.Errorf(model.Conflict, "look for the peer at %s: this node has none", addr)

@@ -11,7 +11,7 @@ import (
 // reachability and advertised capabilities.
 type PeerLink struct {
 	Members  *Members
-	Exchange *RecordExchange
+	Exchange *PeerRecordSyncer
 	Core     *lease.Driver
 }
 

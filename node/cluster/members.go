@@ -35,8 +35,8 @@ type Members struct {
 
 	mu         sync.Mutex
 	record     MembershipRecord
-	identity   *transport.Identity // nil if the node is not in a cluster
-	dialFailed bool                // the last dial of the peer got no answer
+	identity   *transport.TLSIdentity // nil if the node is not in a cluster
+	dialFailed bool                   // the last dial of the peer got no answer
 }
 
 // NewMembers returns the cluster membership of this node, given its name and the address that it
@@ -65,7 +65,7 @@ func (m *Members) Load() error {
 		return fmt.Errorf("load the cluster: %w", err)
 	}
 	m.record = row.Value
-	if m.identity, err = transport.ParseIdentity(row.Value.Identity); err != nil {
+	if m.identity, err = transport.ParseTLSIdentity(row.Value.Identity); err != nil {
 		return err
 	}
 	return m.UpdateMemberAddr(m.self, m.addr, nil)
@@ -73,7 +73,7 @@ func (m *Members) Load() error {
 
 // save stores record durably and then makes it current. The caller must hold m.mu.
 func (m *Members) save(record MembershipRecord) error {
-	identity, err := transport.ParseIdentity(record.Identity)
+	identity, err := transport.ParseTLSIdentity(record.Identity)
 	if err != nil {
 		return err
 	}
@@ -88,21 +88,21 @@ func (m *Members) save(record MembershipRecord) error {
 	return nil
 }
 
-func (m *Members) RecordAndIdentity() (MembershipRecord, *transport.Identity) {
+func (m *Members) MembershipAndTLSIdentity() (MembershipRecord, *transport.TLSIdentity) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.record, m.identity
 }
 
 // Identity returns this node's identity, or nil if the node is not in a cluster.
-func (m *Members) Identity() *transport.Identity {
-	_, id := m.RecordAndIdentity()
+func (m *Members) Identity() *transport.TLSIdentity {
+	_, id := m.MembershipAndTLSIdentity()
 	return id
 }
 
 // Peer returns the other node and reports whether there is one.
 func (m *Members) Peer() (peer Member, ok bool) {
-	record, id := m.RecordAndIdentity()
+	record, id := m.MembershipAndTLSIdentity()
 	if id == nil {
 		return Member{}, false
 	}
@@ -161,9 +161,9 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 	return m.save(record)
 }
 
-// CheckMember returns an error if the named node is not currently a member of the cluster.
-func (m *Members) CheckMember(nodeName string) error {
-	record, _ := m.RecordAndIdentity()
+// CheckIsMember returns an error if the named node is not currently a member of the cluster.
+func (m *Members) CheckIsMember(nodeName string) error {
+	record, _ := m.MembershipAndTLSIdentity()
 	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == nodeName }) {
 		return fmt.Errorf("node %q has left this cluster: %w", nodeName, transport.ErrUntrusted)
 	}
@@ -219,7 +219,7 @@ func (r MembershipRecord) Witness(id ha.NodeID) (witness Witness, ok bool) {
 // ReplaceWitnessIDsWithNames replaces the witness IDs in a text from the lease state machine with the
 // witnesses' names. The IDs are derived from keys and mean nothing to users.
 func (m *Members) ReplaceWitnessIDsWithNames(text string) string {
-	record, _ := m.RecordAndIdentity()
+	record, _ := m.MembershipAndTLSIdentity()
 	for _, w := range record.Witnesses {
 		if w.Name != "" {
 			text = strings.ReplaceAll(text, w.ID, w.Name)
@@ -253,7 +253,7 @@ func (m *Members) AddWitnesses(witnesses []Witness) error {
 
 // DialVoter connects to the peer or a witness for the lease protocol.
 func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, error) {
-	record, id := m.RecordAndIdentity()
+	record, id := m.MembershipAndTLSIdentity()
 	if id == nil {
 		return nil, transport.ErrNoCluster
 	}

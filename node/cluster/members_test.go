@@ -33,7 +33,7 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 	}
 	old := closed.Addr().String()
 	closed.Close()
-	record, _ := m.RecordAndIdentity()
+	record, _ := m.MembershipAndTLSIdentity()
 	record.Members = append(record.Members, Member{Name: "b", Addr: old, Told: ":7440"})
 	if err := m.save(record); err != nil {
 		t.Fatal(err)
@@ -94,7 +94,7 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		check("before "+peer+" has joined", "")
-		record, _ := m.RecordAndIdentity()
+		record, _ := m.MembershipAndTLSIdentity()
 		record.Members = append(record.Members, Member{Name: peer, Addr: listener.Addr().String()})
 		if err := m.save(record); err != nil {
 			t.Fatal(err)

@@ -24,8 +24,8 @@ const (
 	networkTimeout                     = 3 * time.Second // silence after which a connection is closed
 )
 
-// PrivateNetworks connects the private guest networks of the two nodes.
-type PrivateNetworks struct {
+// PrivateNetworkTunnels connects the private guest networks of the two nodes.
+type PrivateNetworkTunnels struct {
 	Specs func() []vm.Spec
 	Peer  func() string // returns the name of the node to connect the networks to
 	Dial  func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
@@ -35,7 +35,7 @@ type PrivateNetworks struct {
 }
 
 // Run keeps every network that a guest uses connected to the peer, until ctx is done.
-func (n *PrivateNetworks) Run(ctx context.Context) {
+func (n *PrivateNetworkTunnels) Run(ctx context.Context) {
 	joined := map[string]func(){}
 	task.Every(ctx, networkPollInterval, func() {
 		var wanted []string
@@ -61,7 +61,7 @@ func (n *PrivateNetworks) Run(ctx context.Context) {
 	}
 }
 
-func (n *PrivateNetworks) join(ctx context.Context, name string) {
+func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) {
 	for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
 		conn, err := n.Dial(ctx, n.Peer(), PurposeNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
 		if err != nil {
@@ -77,7 +77,7 @@ func (n *PrivateNetworks) join(ctx context.Context, name string) {
 // send forwards the Ethernet frames of one private network to the peer, for as long as the peer
 // answers. Each call opens a new trunk, this node's port on that network, so that no stale frames
 // are queued in it.
-func (n *PrivateNetworks) send(ctx context.Context, name string, conn *wire.Conn) error {
+func (n *PrivateNetworkTunnels) send(ctx context.Context, name string, conn *wire.Conn) error {
 	defer conn.Close()
 	trunk, err := network.OpenPrivateNetworkTap(name)
 	if err != nil {
@@ -102,7 +102,7 @@ func (n *PrivateNetworks) send(ctx context.Context, name string, conn *wire.Conn
 
 // ReceivePeerFrames receives a private network's Ethernet frames from the peer, and sends
 // keepalives in return.
-func (n *PrivateNetworks) ReceivePeerFrames(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (n *PrivateNetworkTunnels) ReceivePeerFrames(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, networkTimeout)
 	defer task.Start(ctx, func(ctx context.Context) {
 		defer conn.Close()

@@ -118,8 +118,8 @@ func (p *PeerMonitor) Forget(peerName string) error {
 	return p.db.Update(func(tx *store.Tx) error { return peerTable.DeleteIfExists(tx, peerName) })
 }
 
-// SetState stores the peer's advertised state, unless a newer version is already known.
-func (p *PeerMonitor) SetState(state NodeAdminState) {
+// SetAdminState stores the peer's advertised state, unless a newer version is already known.
+func (p *PeerMonitor) SetAdminState(state NodeAdminState) {
 	p.storeMu.Lock()
 	defer p.storeMu.Unlock()
 	if state.Version <= p.state.Version && state.Node == p.state.Node {
@@ -163,7 +163,7 @@ func (p *PeerMonitor) updateAlarms() {
 			p.journal.Record(events.Info, "peer-back", "", "the peer answers again")
 		}
 	}
-	p.alarms.Set(string(ha.AlarmPeerLost), "", p.lost && !planned, p.lostText)
+	p.alarms.RaiseOrClear(string(ha.AlarmPeerLost), "", p.lost && !planned, p.lostText)
 	p.updatePlannedAlarms()
 }
 
@@ -171,8 +171,8 @@ func (p *PeerMonitor) updateAlarms() {
 // shutdown. The caller must hold p.mu.
 func (p *PeerMonitor) updatePlannedAlarms() {
 	state := p.state.describe()
-	p.alarms.Set("peer-off", "", p.state.Down && !p.state.Maintenance, "protection is reduced: "+state+" on purpose")
-	p.alarms.Set("peer-maintenance", "", p.state.Maintenance, "protection is reduced: "+state)
+	p.alarms.RaiseOrClear("peer-off", "", p.state.Down && !p.state.Maintenance, "protection is reduced: "+state+" on purpose")
+	p.alarms.RaiseOrClear("peer-maintenance", "", p.state.Maintenance, "protection is reduced: "+state)
 }
 
 // DescribeMaintenanceOrShutdown describes the peer's maintenance or shutdown for display. It

@@ -21,7 +21,7 @@ func TestPeerAlarms(t *testing.T) {
 	}
 	p := fresh()
 	advertise := func(version uint64, maintenance, down bool) {
-		p.SetState(NodeAdminState{Node: "b", Version: version, Maintenance: maintenance, Down: down})
+		p.SetAdminState(NodeAdminState{Node: "b", Version: version, Maintenance: maintenance, Down: down})
 	}
 	advertise(0, false, false)
 	p.SetContactLost(true, "b was not heard")

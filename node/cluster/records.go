@@ -39,8 +39,8 @@ type joinToken struct {
 	UsedBy  string    `msgpack:"used_by"`
 }
 
-// NodeRecord is this node's stored record about itself.
-type NodeRecord struct {
+// LocalNodeRecord is this node's stored record about itself.
+type LocalNodeRecord struct {
 	Name        string `msgpack:"name"`
 	Boot        uint64 `msgpack:"boot"` // counts agent starts
 	Maintenance bool   `msgpack:"maintenance"`
@@ -55,5 +55,5 @@ var (
 	Clusters   = store.NewTable[MembershipRecord]("cluster")
 	tokenTable = store.NewTable[joinToken]("tokens")
 	peerTable  = store.NewTable[NodeAdminState]("peers")
-	nodeTable  = store.NewTable[NodeRecord]("node")
+	nodeTable  = store.NewTable[LocalNodeRecord]("node")
 )

@@ -12,12 +12,12 @@ import (
 	"vmctl/store"
 )
 
-// LocalNode holds this node's NodeRecord. Changes are durable before they become visible.
+// LocalNode holds this node's LocalNodeRecord. Changes are durable before they become visible.
 type LocalNode struct {
 	db *store.DB
 
 	mu     sync.Mutex
-	record NodeRecord
+	record LocalNodeRecord
 }
 
 // ReadNodeName returns the node name stored in a database file, or "" if it cannot be read. The
@@ -68,7 +68,7 @@ func RecordAgentStart(db *store.DB, nodeName string) (*LocalNode, error) {
 	return s, err
 }
 
-func (s *LocalNode) Record() NodeRecord {
+func (s *LocalNode) Record() LocalNodeRecord {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.record
@@ -102,7 +102,7 @@ func renameNode(tx *store.Tx, old, name string) error {
 }
 
 // Update durably changes the state that this node advertises, and increments its version.
-func (s *LocalNode) Update(change func(*NodeRecord)) error {
+func (s *LocalNode) Update(change func(*LocalNodeRecord)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	record := s.record
@@ -112,7 +112,7 @@ func (s *LocalNode) Update(change func(*NodeRecord)) error {
 }
 
 // put stores the record. The caller must hold s.mu.
-func (s *LocalNode) put(record NodeRecord) error {
+func (s *LocalNode) put(record LocalNodeRecord) error {
 	err := s.db.Update(func(tx *store.Tx) error {
 		_, err := nodeTable.Put(tx, store.SingletonKey, record)
 		return err

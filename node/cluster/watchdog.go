@@ -108,7 +108,7 @@ func (a *Watchdog) MinSafeLeaseDuration() time.Duration {
 	if a.config.Device == "" { // a previous agent's watchdog process would not learn of a shorter lease, and would reset a healthy host
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
 	}
-	declared := watchdog.ShortestSafeLease(watchdog.InspectDevice(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
+	declared := watchdog.ShortestSafeLease(watchdog.InspectDevice(a.config.Device).MinTimeout, ha.DefaultLeaseTiming().Stop)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return max(a.minLease, declared)

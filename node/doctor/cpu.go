@@ -18,9 +18,9 @@ func checkCPULevel() Finding {
 func cpuLevelFinding(qemu host.QEMUCapabilities) Finding {
 	const subject = "guest CPU"
 	switch {
-	case !qemu.KVM.IsReported() && !qemu.TCG.IsReported():
+	case !qemu.KVM.FeaturesKnown() && !qemu.TCG.FeaturesKnown():
 		return Finding{Weak, subject, "QEMU does not report its CPU features", "new guests get x86-64-v2, on which RHEL 10 does not boot"}
-	case !qemu.KVM.IsReported():
+	case !qemu.KVM.FeaturesKnown():
 		return Finding{Good, subject, "up to " + qemu.TCG.HighestPSABILevel() + ", emulated", ""}
 	case !qemu.Vhost:
 		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor, host.VhostDevice),

@@ -71,8 +71,8 @@ func checkGuestHardware(ctx context.Context) Finding {
 	}
 	defer os.RemoveAll(dir)
 	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.WithDefaults(host)
-	place := vm.CompatCheckEnv{Host: host, Runtime: dir, RAMDir: dir}
-	if err := vm.NewHardwareStartChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
+	place := vm.QEMUCompatCheckEnv{Host: host, Runtime: dir, RAMDir: dir}
+	if err := vm.NewQEMUDryRunChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
 		return Finding{Bad, subject, spec.Machine + ": " + oneLine(err), advice}
 	}
 	if without := spec.DisabledOptionalDevices(); len(without) > 0 {
@@ -88,7 +88,7 @@ func checkSnapshots(ctx context.Context) Finding {
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
-	missing, err := host.MissingSnapshotDrivers(ctx, hostInfo.QEMU)
+	missing, err := host.MissingSnapshotBlockDrivers(ctx, hostInfo.QEMU)
 	if err != nil {
 		return Finding{Weak, subject, "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	}
@@ -240,12 +240,12 @@ func watchdogFinding(device string, info watchdog.DeviceInfo) Finding {
 	if info.Identity == "Software Watchdog" {
 		found += " (softdog: cannot reset a kernel that hangs with interrupts off)"
 	}
-	lease := watchdog.ShortestSafeLease(info.MinTimeout, ha.DefaultTiming().Stop)
+	lease := watchdog.ShortestSafeLease(info.MinTimeout, ha.DefaultLeaseTiming().Stop)
 	found += fmt.Sprintf(", minimum timeout %v, needs leases of at least %v", info.MinTimeout, lease)
 	switch {
 	case info.NoWayOut:
 		return Finding{Weak, "watchdog", found + ", cannot be disarmed", "after a protected guest ran here, the device must be fed until the host shuts down, else it resets the host; load the driver with nowayout=0"}
-	case lease > ha.DefaultTiming().Lease && !info.Active:
+	case lease > ha.DefaultLeaseTiming().Lease && !info.Active:
 		return Finding{Weak, "watchdog", found, fmt.Sprintf("to use it, set `watchdog: %s` in /etc/vmctl/vmctl.yaml and run `vmctl ha timing %v`; with a shorter lease it resets this host too late", device, lease)}
 	case info.Active:
 		return Finding{Good, "watchdog", found + ", armed", "if another program feeds it, such as systemd (RuntimeWatchdogSec=), vmctl cannot use it"}

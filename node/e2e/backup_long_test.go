@@ -35,7 +35,7 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 	b.must(os.Rename(target, target+"-away"))
 	var pending api.VM
 	b.must(lab.Eventually(t.Context(), 2*time.Minute, func() error {
-		if pending, err = b.A.ShowGuest(t.Context()); err != nil || pending.Backup == nil || len(pending.Backup.Waiting) != 1 {
+		if pending, err = b.A.GetTestGuest(t.Context()); err != nil || pending.Backup == nil || len(pending.Backup.Waiting) != 1 {
 			return api.Errorf(api.Failed, "no backup waits: %+v, %v", pending.Backup, err)
 		}
 		return nil

@@ -44,7 +44,7 @@ func writeSparseImage(t *testing.T, size, used int64) string {
 // "cloud".
 func (b *testbed) addS3Target() {
 	b.t.Helper()
-	dir, clients := b.t.TempDir(), b.SwitchNamespace()
+	dir, clients := b.t.TempDir(), b.SwitchNetNamespace()
 	server, err := s3test.Start(b.t.Context(), dir, s3test.Network{
 		Address: lab.SwitchAddr, CommandPrefix: []string{"ip", "netns", "exec", clients},
 		Dial: func(ctx context.Context, network, address string) (conn net.Conn, err error) {
@@ -72,14 +72,14 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	b.addS3Target()
 	b.waitForSteps(20)
 	backup, at := b.runBackup(b.A)
-	timeStart := func(args ...string) (lab.RunPeriod, time.Duration) {
+	timeStart := func(args ...string) (lab.GuestRunPeriod, time.Duration) {
 		b.t.Helper()
 		b.recorder.ExpectSnapshotRestore()
 		began := time.Now()
 		out, err := b.A.RunVmctl(t.Context(), args...)
 		b.must(err)
 		commandTime := time.Since(began)
-		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
+		runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, began, time.Minute)
 		b.must(err)
 		t.Logf("%v until the command returned, %v until the guest's first output: %s", commandTime.Round(time.Millisecond), runPeriod.First.Sub(began).Round(time.Millisecond), out)
 		return runPeriod, runPeriod.First.Sub(began)

@@ -53,7 +53,7 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	out, err = b.B.RunVmctl(t.Context(), "backup", "restore", lab.GuestName)
 	b.must(err)
 	t.Logf("restored within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
 		t.Errorf("the guest resumed with %+v; the backup has counter %d", runPeriod, at)
@@ -76,5 +76,5 @@ func (b *testbed) runBackup(on *lab.Host, args ...string) (backup api.Backup, co
 		b.t.Fatalf("the backup run returned %+v", list)
 	}
 	b.t.Logf("backed up within %v: %d KiB, %d KiB of them new", time.Since(began).Round(time.Millisecond), list[0].Bytes>>10, list[0].StoredBytes>>10)
-	return list[0], b.recorder.StepCounterAt(list[0].Time.Time)
+	return list[0], b.recorder.WorkloadStepCountAt(list[0].Time.Time)
 }

@@ -74,7 +74,7 @@ func TestBalance(t *testing.T) {
 
 	allowed := time.Now()
 	b.cli(b.B, "balance --auto on") // set on host b; host a migrates the guest, so it must receive the setting
-	_, err := b.recorder.WaitForRunPeriod(ctx, b.B.Name, allowed, 2*time.Minute)
+	_, err := b.recorder.WaitForGuestRunningOn(ctx, b.B.Name, allowed, 2*time.Minute)
 	b.must(err)
 	b.expectResumed(b.B, allowed)
 	b.expectEvent(b.A, "balance-moves")

@@ -18,7 +18,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var bufferingFaultsRandom = seedtest.New()
+var bufferingFaultsRandom = seedtest.NewRand()
 
 var bufferingFaultCount = flag.Int("held.faults", 3, "take a guest whose output is held over so many times while clients talk with it")
 
@@ -48,7 +48,7 @@ func TestHeldAmidFaults(t *testing.T) {
 	_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--protection", "ft")
 	b.must(err)
 	b.waitForBuffering()
-	recordsBefore := b.recorder.StatusRecordCount()
+	recordsBefore := b.recorder.GuestDatagramCount()
 	clients = b.startTraffic()
 	for n := range *bufferingFaultCount {
 		fault := hostFaults[n%len(hostFaults)]
@@ -67,7 +67,7 @@ func TestHeldAmidFaults(t *testing.T) {
 			t.Fatalf("after %s: %v", fault.name, err)
 		}
 	}
-	if outOfOrder := b.recorder.OutOfOrderRecords(recordsBefore); len(outOfOrder) > 0 {
+	if outOfOrder := b.recorder.OutOfOrderGuestDatagrams(recordsBefore); len(outOfOrder) > 0 {
 		t.Errorf("records were duplicated or out of order: %q", outOfOrder)
 	}
 	t.Logf("%d responses over one connection, %d MB over another", clients.responses.Load(), clients.fetched.Load()>>20)
@@ -87,13 +87,13 @@ var hostFaults = []hostFault{
 
 // failOverWith injects a fault, waits for the failover and repairs the fault. last is the last step
 // counter that the guest reported from the old owner.
-func (b *testbed) failOverWith(fault hostFault) (last uint64, runPeriod lab.RunPeriod) {
+func (b *testbed) failOverWith(fault hostFault) (last uint64, runPeriod lab.GuestRunPeriod) {
 	b.t.Helper()
 	time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(time.Second))))
 	injected := time.Now()
 	b.must(fault.inject(b))
 	runPeriod = b.expectResumed(b.B, injected)
-	runPeriods := b.recorder.RunPeriods()
+	runPeriods := b.recorder.GuestRunPeriods()
 	last = runPeriods[len(runPeriods)-2].To
 	b.must(fault.repair(b))
 	b.swap()

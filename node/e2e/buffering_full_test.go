@@ -43,7 +43,7 @@ func TestOutputBufferFull(t *testing.T) {
 	if n, err := io.Copy(io.Discard, response.Body); err != nil || n != 1_000_000 {
 		t.Errorf("received %d bytes, %v", n, err)
 	}
-	if outOfOrder := b.recorder.OutOfOrderRecords(0); len(outOfOrder) > 0 {
+	if outOfOrder := b.recorder.OutOfOrderGuestDatagrams(0); len(outOfOrder) > 0 {
 		t.Errorf("records were duplicated or out of order: %q", outOfOrder)
 	}
 }

@@ -24,7 +24,7 @@ func TestBufferingWithoutPeer(t *testing.T) {
 		b.waitSynced(b.A)
 	}
 	set("--protection", "ft")
-	last, _, _ := b.recorder.LastStatus()
+	last, _, _ := b.recorder.LastGuestStatus()
 	b.killAgent(b.A)
 	b.must(b.A.StartAgent(t.Context()))
 	b.waitForProgress(last)
@@ -32,7 +32,7 @@ func TestBufferingWithoutPeer(t *testing.T) {
 
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForAlarm(b.A, "unprotected", true)
-	last, _, _ = b.recorder.LastStatus()
+	last, _, _ = b.recorder.LastGuestStatus()
 	b.waitForProgress(last)
 	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
@@ -40,14 +40,14 @@ func TestBufferingWithoutPeer(t *testing.T) {
 	set("--degraded", "hold")
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForAlarm(b.A, "unprotected", true)
-	before := b.recorder.StatusRecordCount()
+	before := b.recorder.GuestDatagramCount()
 	time.Sleep(3 * time.Second) // only waiting can show that nothing arrives
-	if received := b.recorder.StatusRecordCount() - before; received > 0 {
+	if received := b.recorder.GuestDatagramCount() - before; received > 0 {
 		t.Errorf("%d records left the host without being replicated to the peer", received)
 	}
 	b.must(b.HealFaults(t.Context()))
 	b.waitSynced(b.A)
-	last, _, _ = b.recorder.LastStatus()
+	last, _, _ = b.recorder.LastGuestStatus()
 	b.waitForProgress(last)
 }
 
@@ -70,6 +70,6 @@ func TestBufferingOverheadReport(t *testing.T) {
 		return lab.ReplicaSynced(v)
 	})
 	b.must(err)
-	last, _, _ := b.recorder.LastStatus()
+	last, _, _ := b.recorder.LastGuestStatus()
 	b.waitForProgress(last)
 }

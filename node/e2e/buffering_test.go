@@ -27,8 +27,8 @@ func TestOutputBuffering(t *testing.T) {
 		})
 		b.must(err)
 		_, err = b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
-			last, _, _ := b.recorder.LastStatus()
-			if level == "resume" && last.Counter < b.recorder.StepCounterAt(v.Checkpoint.Time.Time)+lab.StepsPerSecond {
+			last, _, _ := b.recorder.LastGuestStatus()
+			if level == "resume" && last.Counter < b.recorder.WorkloadStepCountAt(v.Checkpoint.Time.Time)+lab.StepsPerSecond {
 				return errors.New("it has done little since its last checkpoint")
 			}
 			return nil
@@ -36,7 +36,7 @@ func TestOutputBuffering(t *testing.T) {
 		b.must(err)
 		cut := b.powerCut(b.A)
 		runPeriod := b.expectResumed(b.B, cut)
-		runPeriods := b.recorder.RunPeriods()
+		runPeriods := b.recorder.GuestRunPeriods()
 		last := runPeriods[len(runPeriods)-2].To
 		t.Logf("%s: %+v; received up to counter %d, resumed at %d", level, v.Protection.Output, last, runPeriod.From)
 		if buffered := runPeriod.From > last; buffered != (level == "ft") {

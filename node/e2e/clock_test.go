@@ -108,7 +108,7 @@ func TestClock(t *testing.T) {
 	_, err = b.B.WaitForGuestState(t.Context(), 30*time.Second, onB)
 	b.must(err)
 	time.Sleep(3 * time.Second) // clock synchronization must not unpause the guest
-	v, err := b.B.ShowGuest(t.Context())
+	v, err := b.B.GetTestGuest(t.Context())
 	b.must(errors.Join(err, onB(v)))
 	unpaused := time.Now()
 	_, err = b.B.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
@@ -141,7 +141,7 @@ func TestClockWithoutAgent(t *testing.T) {
 		t.Error("the clock is correct without a guest agent, so TestClock proves nothing")
 	}
 	b.waitForGuestEvent(b.B, "clock-behind")
-	v, err := b.B.ShowGuest(t.Context())
+	v, err := b.B.GetTestGuest(t.Context())
 	b.must(err)
 	if v.GuestAgent == nil || v.GuestAgent.Answers || v.GuestAgent.Reason == "" {
 		t.Errorf("guest agent: %+v", v.GuestAgent)

@@ -32,7 +32,7 @@ func TestResourceLimits(t *testing.T) {
 			t.Errorf("%s is not within a tenth of the limit", what)
 		}
 	}
-	rate := func(g *lab.ShellGuest, megabytes float64, command string) float64 {
+	rate := func(g *lab.SerialShellGuest, megabytes float64, command string) float64 {
 		t.Helper()
 		began := time.Now()
 		s.must(g.WaitForOutput(t.Context(), command+" 2>/dev/null; echo $?", "0"))
@@ -46,7 +46,7 @@ func TestResourceLimits(t *testing.T) {
 		s.must(hog.WaitForOutput(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]), ""))
 		var conn net.Conn
 		s.must(lab.Eventually(t.Context(), time.Minute, func() error {
-			return lab.RunInNetNamespace(s.lab.SwitchNamespace(), func() (err error) { conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i)); return err })
+			return lab.RunInNetNamespace(s.lab.SwitchNetNamespace(), func() (err error) { conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i)); return err })
 		}))
 		began := time.Now()
 		sent, err := conn.Write(make([]byte, i*4<<20))

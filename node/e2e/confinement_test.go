@@ -13,7 +13,7 @@ func TestNICFilters(t *testing.T) {
 	s := cliLab{bareLab: newClusterLab(t)}
 	nics := []string{"--nic", "bridge=br0,ip=10.77.0.60/30", "--nic", "bridge=br0,vlan=20", "--nic", "network=back"}
 	one, two := s.newShellGuest(s.lab.A, "one", "10.77.0.61", nics...), s.newShellGuest(s.lab.B, "two", "10.77.0.62", nics...)
-	for i, g := range []*lab.ShellGuest{one, two} {
+	for i, g := range []*lab.SerialShellGuest{one, two} {
 		s.must(g.WaitForOutput(t.Context(), fmt.Sprintf("for n in 1 2; do ip link set eth$n up; ip addr add 10.$n.0.%d/24 dev eth$n; done", i+1), ""))
 	}
 	expectReachable := func(want bool, nic, from, to string) {

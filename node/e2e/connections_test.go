@@ -21,7 +21,7 @@ type client struct {
 func (b *testbed) dialGuest() *client {
 	b.t.Helper()
 	c := &client{}
-	b.must(lab.RunInNetNamespace(b.SwitchNamespace(), func() (err error) {
+	b.must(lab.RunInNetNamespace(b.SwitchNetNamespace(), func() (err error) {
 		c.conn, err = net.DialTimeout("tcp", lab.GuestAddr+":80", 5*time.Second)
 		return err
 	}))

@@ -22,7 +22,7 @@ func TestCrashResumes(t *testing.T) {
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	b.expectResumed(b.B, killed)
 	b.recovered = time.Now()
-	runPeriods := b.recorder.RunPeriods()
+	runPeriods := b.recorder.GuestRunPeriods()
 	downtime := runPeriods[len(runPeriods)-1].First.Sub(runPeriods[len(runPeriods)-2].Last)
 	t.Logf("downtime %v", downtime.Round(time.Millisecond))
 	// The test does not check the downtime, which depends on the load of the machine. vmctl only
@@ -45,10 +45,10 @@ func TestCrashResumes(t *testing.T) {
 // crash policy is to resume an earlier state.
 func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 	b.t.Helper()
-	last, _, _ := b.recorder.LastStatus()
+	last, _, _ := b.recorder.LastGuestStatus()
 	crashed := time.Now()
 	b.must(b.PanicGuest(b.t.Context()))
-	runPeriod, err := b.recorder.WaitForRunPeriod(b.t.Context(), on.Name, crashed, time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(b.t.Context(), on.Name, crashed, time.Minute)
 	b.must(err)
 	if runPeriod.Token == last.Token {
 		b.t.Errorf("the guest resumed with %+v, want a reboot", runPeriod)
@@ -70,14 +70,14 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	hung := time.Now()
 	b.must(b.PanicGuest(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
-		if _, _, lastSeen := b.recorder.LastStatus(); time.Since(lastSeen) < 2*time.Second {
+		if _, _, lastSeen := b.recorder.LastGuestStatus(); time.Since(lastSeen) < 2*time.Second {
 			return errors.New("it works")
 		}
 		return nil
 	}))
 	_, err = b.A.RunVmctl(t.Context(), "snapshot", "create", lab.GuestName, "hung")
 	b.must(err)
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
 	b.must(err)
 	t.Logf("recovered after %v", runPeriod.First.Sub(hung).Round(time.Millisecond))
 	if runPeriod.Token != b.initial.Token || runPeriod.From < counter || runPeriod.From > counter+5 {
@@ -91,7 +91,7 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	}
 	again := time.Now()
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	runPeriod, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, again, time.Minute)
+	runPeriod, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, again, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Errorf("after the second crash the guest continued with %+v", runPeriod)

@@ -51,7 +51,7 @@ func testTrackerLifecycle(t *testing.T, setting, method string) {
 	}))
 	thawed := time.Now()
 	b.must(b.A.SignalAgent(syscall.SIGCONT))
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	b.waitForProgress(before)
 	b.must(b.B.SignalAgent(syscall.SIGCONT))
 	_, err := b.A.WaitForGuestState(t.Context(), time.Minute, lab.ReplicaSyncedSince(thawed))
@@ -80,7 +80,7 @@ func testExactCheckpoints(t *testing.T, setting string) {
 	b := trackingTestbed(t, setting)
 	b.cli(b.A, "vm set "+lab.GuestName+" --interval 0.1s")
 	b.expectTracking(b.A, "uffd")
-	image, err := filepath.Glob(filepath.Join(b.B.RAMDir(), b.vm.UUID+"-*.ram"))
+	image, err := filepath.Glob(filepath.Join(b.B.GuestRAMDir(), b.vm.UUID+"-*.ram"))
 	if b.must(err); len(image) != 1 {
 		t.Fatalf("the replica's images are %q", image)
 	}
@@ -98,7 +98,7 @@ func testExactCheckpoints(t *testing.T, setting string) {
 			return nil
 		})
 		b.must(err)
-		primary, err := os.ReadFile(filepath.Join(b.A.RAMDir(), b.vm.UUID+".ram"))
+		primary, err := os.ReadFile(filepath.Join(b.A.GuestRAMDir(), b.vm.UUID+".ram"))
 		b.must(err)
 		replica, err := os.ReadFile(image[0])
 		if b.must(err); !bytes.Equal(primary, replica) {
@@ -155,7 +155,7 @@ func TestGuestOutrunsLink(t *testing.T) {
 	})
 	b.must(err)
 	t.Log(v.Protection.Strain)
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	b.waitForProgress(before)
 	if output, _ := b.A.RunVmctl(t.Context(), "status"); !strings.Contains(output, "the link") {
 		t.Errorf("status does not name the link:\n%s", output)
@@ -176,7 +176,7 @@ func TestGuestOutrunsLink(t *testing.T) {
 func TestMissedPage(t *testing.T) {
 	b := trackingTestbed(t, "auto")
 	b.expectTracking(b.A, "uffd")
-	ram, err := os.OpenFile(filepath.Join(b.A.RAMDir(), b.vm.UUID+".ram"), os.O_WRONLY, 0)
+	ram, err := os.OpenFile(filepath.Join(b.A.GuestRAMDir(), b.vm.UUID+".ram"), os.O_WRONLY, 0)
 	b.must(err)
 	_, err = ram.WriteAt([]byte("unseen"), 0xa8000) // the VGA window hides this RAM from the guest
 	b.must(errors.Join(err, ram.Close()))

@@ -44,7 +44,7 @@ func TestDirtyTracking(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.expectTracking(b.A, "uffd")
 	image := func() string {
-		paths, _ := filepath.Glob(b.B.RAMDir() + "/*.ram")
+		paths, _ := filepath.Glob(b.B.GuestRAMDir() + "/*.ram")
 		return strings.Join(paths, " ")
 	}
 	before := image()

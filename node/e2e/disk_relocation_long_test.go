@@ -48,7 +48,7 @@ func TestDiskRelocationFailures(t *testing.T) {
 	for _, stage := range []string{"at once", "the file is there", "it has data", "one is gone", "a moment later"} {
 		for _, interrupted := range []string{"user", "agent"} {
 			to := map[string]string{"default": dir, dir: "default"}[at]
-			before, _, _ := b.recorder.LastStatus()
+			before, _, _ := b.recorder.LastGuestStatus()
 			filesBefore := listFiles()
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error, 1)

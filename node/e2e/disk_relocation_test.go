@@ -60,7 +60,7 @@ func (b *testbed) diskFiles(h *lab.Host, dirs ...string) (list []string) {
 func (b *testbed) waitForDiskFiles(on *lab.Host, dirs ...string) (disks []api.DiskFile) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
-		v, err := on.ShowGuest(b.t.Context())
+		v, err := on.GetTestGuest(b.t.Context())
 		if err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ func (b *testbed) verifyReplica(on *lab.Host) {
 func TestDiskRelocation(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume", "--disk", "32M,format=qcow2")
 	pid, dir := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), b.externalDir(b.A)
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	began := time.Now()
 	b.webhook.Reset()
 	m := b.relocateDisk(b.A, "disk0", dir)

@@ -21,7 +21,7 @@ func TestOwnerDiskFull(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.must(b.A.FillStateDir())
 	b.waitForAlarm(b.A, "disk-error", true)
-	v, err := b.A.ShowGuest(t.Context())
+	v, err := b.A.GetTestGuest(t.Context())
 	b.must(err)
 	if v.State != "io-error" {
 		t.Errorf("the guest is %s", v.State)
@@ -40,7 +40,7 @@ func TestOwnerDiskFull(t *testing.T) {
 	if after := listLabFiles(t, b.Lab); !slices.Equal(before, after) {
 		t.Errorf("files were left behind: before %v, after %v", before, after)
 	}
-	stopped, _, _ := b.recorder.LastStatus()
+	stopped, _, _ := b.recorder.LastGuestStatus()
 	b.must(b.A.RemoveFillerFiles())
 	b.waitForProgress(stopped)
 	b.waitForAlarm(b.A, "disk-error", false)
@@ -66,7 +66,7 @@ func TestStandbyDiskFull(t *testing.T) {
 	if strings.Contains(v.Replica.Reason, "\n") {
 		t.Errorf("the reason has several lines: %q", v.Replica.Reason)
 	}
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	b.waitForProgress(before)
 	if _, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--timeout", "2m"); err == nil || !strings.Contains(err.Error(), "no space") {
 		t.Errorf("migrating to a full disk: %v", err)
@@ -94,7 +94,7 @@ func TestLinkPulledInResync(t *testing.T) {
 	}
 	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, resync)
 	b.must(err)
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	b.must(b.B.UnplugNetwork(t.Context()))
 	b.waitForAlarm(b.A, "unprotected", true)
 	b.waitForProgress(before)

@@ -224,7 +224,7 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 		if !strings.Contains(out, lab.GuestName+"  continues on the peer") || !strings.Contains(out, "db    is stopped and belongs to the peer") {
 			t.Error(out)
 		}
-		if _, err := b.recorder.WaitForRunPeriod(t.Context(), to.Name, began, 10*time.Second); err != nil {
+		if _, err := b.recorder.WaitForGuestRunningOn(t.Context(), to.Name, began, 10*time.Second); err != nil {
 			t.Error(err)
 		}
 		if status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
@@ -234,7 +234,7 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 			t.Errorf("the stopped guest is owned by %s", owner.Name)
 		}
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-			v, err := to.ShowGuest(t.Context())
+			v, err := to.GetTestGuest(t.Context())
 			if err == nil && (v.Owner != to.Name || v.Home != b.A.Name || v.Protection.Level != "none") {
 				err = fmt.Errorf("owner %s, home %s, protection %s", v.Owner, v.Home, v.Protection.Level)
 			}
@@ -262,7 +262,7 @@ func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
 		t.Error(out)
 	}
 	b.waitForAgentExit(b.A)
-	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 10*time.Second)
+	_, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, began, 10*time.Second)
 	b.must(err)
 	if status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
 		t.Errorf("first %+v, then %+v, %v", b.initial, status, err)
@@ -290,7 +290,7 @@ func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
 	b.must(b.B.RemoveBandwidthLimit(t.Context()))
 	began = time.Now()
 	b.must(b.B.StartAgent(t.Context()))
-	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, time.Minute)
+	_, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, began, time.Minute)
 	b.must(err)
 }
 
@@ -309,7 +309,7 @@ func TestCrossingMigrations(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 10*time.Second)
+	_, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, began, 10*time.Second)
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(b.A, b.B, "none") }))
 	if v, err := b.A.API().VM(t.Context(), "other"); err != nil || v.Owner != b.A.Name || v.State != "running" {
@@ -328,8 +328,8 @@ func TestMaintenanceWithoutFreeSpace(t *testing.T) {
 		t.Errorf("%s: %v", out, err)
 	}
 	b.must(b.B.RemoveFillerFiles())
-	if owner := b.waitForSoleOwner(s); owner != b.A || len(b.recorder.RunPeriods()) != 1 {
-		t.Errorf("the stopped guest is owned by %s; %+v", owner.Name, b.recorder.RunPeriods())
+	if owner := b.waitForSoleOwner(s); owner != b.A || len(b.recorder.GuestRunPeriods()) != 1 {
+		t.Errorf("the stopped guest is owned by %s; %+v", owner.Name, b.recorder.GuestRunPeriods())
 	}
 	_, err = b.A.RunVmctl(t.Context(), "node", "maintenance", "on") // retry
 	b.must(err)

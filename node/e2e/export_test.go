@@ -38,7 +38,7 @@ func TestExport(t *testing.T) {
 	b.must(err)
 	var work api.ExportWork
 	b.must(json.Unmarshal([]byte(out), &work))
-	at := b.recorder.StepCounterAt(work.Guest.Time.Time)
+	at := b.recorder.WorkloadStepCountAt(work.Guest.Time.Time)
 	page := filepath.Join(t.TempDir(), "disk.raw") // an error page saved in place of a download
 	b.must(os.WriteFile(page, []byte("<html>404 not found</html>\n"), 0o600))
 	for _, args := range [][]string{{"export", lab.GuestName, file}, {"import", file}, {"import", file + ".part"}, {"import", page}} {
@@ -66,7 +66,7 @@ func TestExport(t *testing.T) {
 	out, err = b.B.RunVmctl(t.Context(), "import", file)
 	b.must(err)
 	t.Logf("imported within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
 		t.Errorf("the guest resumed with %+v; the file has counter %d", runPeriod, at)

@@ -13,7 +13,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var interruptedFailoverRandom = seedtest.New()
+var interruptedFailoverRandom = seedtest.NewRand()
 
 // TestAgentKilledDuringFailover kills the new owner's agent within milliseconds after that agent
 // has assigned its standby QEMU to the new epoch. The kill lands before the disks are rolled back,

@@ -14,7 +14,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var failoverRandom = seedtest.New()
+var failoverRandom = seedtest.NewRand()
 
 // TestPowerCutAtRandomMoments cuts the power of each owner in turn, and checks that the peer
 // resumes the same guest every time. Once the guest is stopped, another power cut must not start
@@ -28,7 +28,7 @@ func TestPowerCutAtRandomMoments(t *testing.T) {
 		time.Sleep(wait)
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
-		before, _, _ := b.recorder.LastStatus()
+		before, _, _ := b.recorder.LastGuestStatus()
 		runPeriod := b.expectResumed(other, cut)
 		lost := float64(int64(before.Counter)-int64(runPeriod.From)+1) / lab.StepsPerSecond
 		t.Logf("round %d: cut %v after sync, resumed after %.2f s, %.2f s of work lost, checkpoint %d", round, wait.Round(time.Millisecond),
@@ -120,7 +120,7 @@ func TestIsolationStop(t *testing.T) {
 	}))
 	back := time.Now()
 	b.must(b.A.PlugNetwork(t.Context()))
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, back, time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest was not rebooted")

@@ -26,7 +26,7 @@ func TestAgentKilled(t *testing.T) {
 	if v.Checkpoint.Sequence <= before.Checkpoint.Sequence {
 		t.Errorf("checkpoint %d before the kill, %d after", before.Checkpoint.Sequence, v.Checkpoint.Sequence)
 	}
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
@@ -40,7 +40,7 @@ func TestQEMUKilled(t *testing.T) {
 	b.waitUntilStable()
 	killed := time.Now()
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, killed, time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, killed, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest was not rebooted")
@@ -69,7 +69,7 @@ func TestWitnessLost(t *testing.T) {
 	b.waitSynced(b.A)
 	b.must(b.W.PowerOn(t.Context()))
 	b.waitForAlarm(b.A, "witness-lost", false)
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 }
@@ -81,7 +81,7 @@ func TestCableCut(t *testing.T) {
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForAlarm(b.A, "peer-lost", true)
 	time.Sleep(4 * time.Second) // longer than the peer would wait before a failover
-	v, err := b.A.ShowGuest(t.Context())
+	v, err := b.A.GetTestGuest(t.Context())
 	b.must(err)
 	if v.State != "running" || v.Epoch != b.vm.Epoch {
 		t.Errorf("on a: %s, epoch %d", v.State, v.Epoch)
@@ -95,7 +95,7 @@ func TestCableCut(t *testing.T) {
 	b.waitSynced(b.A)
 	b.waitForNotification(b.A, "peer-lost", "off")
 	b.waitForNotification(b.A, "unprotected", "off")
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 }

@@ -94,7 +94,7 @@ func TestPromotedAfterSwitchover(t *testing.T) {
 	b.forceFullResync(b.B)
 	_, err = b.B.RunVmctl(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
-	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, switchedOver, time.Minute)
+	_, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, switchedOver, time.Minute)
 	b.must(err)
 	v, err := b.B.WaitForGuestState(t.Context(), 30*time.Second, func(v api.VM) error {
 		r := v.Replica
@@ -114,7 +114,7 @@ func TestPromotedAfterSwitchover(t *testing.T) {
 	b.swap()
 	_, err = b.A.RunVmctl(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, cut, time.Minute)
+	_, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, cut, time.Minute)
 	b.must(err)
 	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)

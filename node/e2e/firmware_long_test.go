@@ -119,7 +119,7 @@ func TestUEFI(t *testing.T) {
 	s.sh(`for cd in FIRST SECOND; do mkfs.vfat -C -n $cd $cd 1440; xorriso -as mkisofs -e $cd -no-emul-boot -o $cd.iso $cd; done`)
 	s.vmctl("vm", "create", lab.GuestName, "--memory", "128M", "--firmware", "uefi", "--tpm", "--tablet", "--display", "none",
 		"--cdrom", filepath.Join(s.dir, "FIRST.iso"))
-	v, err := a.ShowGuest(t.Context())
+	v, err := a.GetTestGuest(t.Context())
 	s.must(err)
 	s.uuid = v.UUID
 	s.expectSerial(uefiPrompt, func() { s.vmctl("vm", "start", lab.GuestName) })

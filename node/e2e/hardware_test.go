@@ -4,9 +4,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-func (s cliLab) newShellGuest(h *lab.Host, name, address string, flags ...string) *lab.ShellGuest {
+func (s cliLab) newShellGuest(h *lab.Host, name, address string, flags ...string) *lab.SerialShellGuest {
 	s.t.Helper()
-	g, err := lab.StartShellGuest(s.t.Context(), h, name, address, files, flags...)
+	g, err := lab.StartSerialShellGuest(s.t.Context(), h, name, address, files, flags...)
 	s.must(err)
 	return g
 }

@@ -14,7 +14,7 @@ import (
 func listLabFiles(t *testing.T, l *lab.Lab) (list []string) {
 	t.Helper()
 	traceDir := func(h *lab.Host) string { return filepath.Dir(filepath.Dir(h.DefaultQEMUPath())) }
-	for _, root := range []string{l.Dir, l.A.RAMDir(), l.B.RAMDir()} {
+	for _, root := range []string{l.Dir, l.A.GuestRAMDir(), l.B.GuestRAMDir()} {
 		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil

@@ -67,12 +67,12 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	out, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant")
 	b.must(err)
 	t.Logf("%v after the command: %s", time.Since(began).Round(time.Millisecond), out)
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
 	t.Logf("first guest output %v after the command", runPeriod.First.Sub(began).Round(time.Millisecond))
 
 	b.must(os.Rename(target, target+"-away"))
-	v, err := b.A.ShowGuest(t.Context())
+	v, err := b.A.GetTestGuest(t.Context())
 	b.must(err)
 	if v.UUID != b.vm.UUID {
 		t.Errorf("the UUID changed from %s to %s", b.vm.UUID, v.UUID)
@@ -97,7 +97,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	b.must(cut(b.A))
 	b.must(os.Rename(target+"-away", target))
 	if boots {
-		runPeriod, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, interrupted, time.Minute)
+		runPeriod, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, interrupted, time.Minute)
 		b.must(err)
 	}
 	v, err = b.A.WaitForGuestState(t.Context(), 3*time.Minute, func(v api.VM) error {
@@ -113,7 +113,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 			t.Errorf("disk %s has the backing file %q: %v", d.Name, info.Backing, err)
 		}
 	}
-	if last, _, _ := b.recorder.LastStatus(); last.Token != runPeriod.Token || last.Broken {
+	if last, _, _ := b.recorder.LastGuestStatus(); last.Token != runPeriod.Token || last.Broken {
 		t.Errorf("the run period was %+v at first and is now %+v", runPeriod, last)
 	}
 	found, err := b.A.VerifyRunningGuestDisks(t.Context(), v.UUID)

@@ -35,15 +35,15 @@ func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 		}
 		return err
 	}))
-	at, _, _ := b.recorder.LastStatus()
+	at, _, _ := b.recorder.LastGuestStatus()
 	b.must(b.A.PlugNetwork(t.Context()))
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.LastStatus(); now.Counter <= at.Counter || now.Token != at.Token {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter <= at.Counter || now.Token != at.Token {
 			return fmt.Errorf("the guest stands still at counter %d", now.Counter)
 		}
 		return nil
 	}))
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	if now := b.processList(b.A); now != before {

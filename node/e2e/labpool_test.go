@@ -44,7 +44,7 @@ func prepareFaults(l *lab.Lab) error {
 			return err
 		}
 	}
-	return errors.Join(l.A.MountHugePageTmpfs(1<<30), l.B.MountHugePageTmpfs(1<<30), l.A.InstallIncompatibleQEMUToggle(), l.B.InstallIncompatibleQEMUToggle())
+	return errors.Join(l.A.MountHugePageTmpfs(1<<30), l.B.MountHugePageTmpfs(1<<30), l.A.InstallIncompatibleQEMUWrapper(), l.B.InstallIncompatibleQEMUWrapper())
 }
 
 // labPool hands out labs to tests, at most -parallel at a time.

@@ -43,8 +43,8 @@ func TestAgentTerminated(t *testing.T) {
 	b.waitForAgentExit(b.A)
 	b.must(b.A.StartAgent(t.Context()))
 	v := b.waitSynced(b.A)
-	if v.PID != before.PID || v.Epoch != before.Epoch || len(b.recorder.RunPeriods()) != 1 {
-		t.Errorf("the guest was disturbed: PID %d, now %d, epoch %d, %+v", before.PID, v.PID, v.Epoch, b.recorder.RunPeriods())
+	if v.PID != before.PID || v.Epoch != before.Epoch || len(b.recorder.GuestRunPeriods()) != 1 {
+		t.Errorf("the guest was disturbed: PID %d, now %d, epoch %d, %+v", before.PID, v.PID, v.Epoch, b.recorder.GuestRunPeriods())
 	}
 }
 
@@ -54,7 +54,7 @@ func TestNodeShutdown(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	v := b.waitSynced(b.A)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if len(b.recorder.RunPeriods()) == 0 {
+		if len(b.recorder.GuestRunPeriods()) == 0 {
 			return errors.New("the guest has not said a word yet")
 		}
 		return nil
@@ -70,7 +70,7 @@ func TestNodeShutdown(t *testing.T) {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
 	runPeriod := b.expectResumed(b.B, began)
-	runPeriods := b.recorder.RunPeriods()
+	runPeriods := b.recorder.GuestRunPeriods()
 	if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
 		t.Errorf("work was lost or repeated: counter %d on a, %d on b", before.To, runPeriod.From)
 	}
@@ -98,7 +98,7 @@ func TestNodeShutdownUnprotected(t *testing.T) {
 	b.must(err)
 	b.onReset("vm", "set", lab.GuestName, "--protection", "restart")
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if v, err := b.A.ShowGuest(t.Context()); err != nil || v.Protection.Level != "none" || v.Replica != nil {
+		if v, err := b.A.GetTestGuest(t.Context()); err != nil || v.Protection.Level != "none" || v.Replica != nil {
 			return fmt.Errorf("it is still protected: %+v, replica %+v, %w", v.Protection, v.Replica, err)
 		}
 		return nil
@@ -118,7 +118,7 @@ func TestNodeShutdownUnprotected(t *testing.T) {
 	t.Log("disk:", report)
 	began := time.Now()
 	b.must(b.A.StartAgent(t.Context()))
-	_, err = b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, began, time.Minute)
+	_, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
 	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
@@ -175,11 +175,11 @@ func (b *testbed) waitUntilAheadOfCheckpoint() {
 	b.t.Helper()
 	var sequence, counterAtCheckpoint uint64
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
-		v, err := b.A.ShowGuest(b.t.Context())
+		v, err := b.A.GetTestGuest(b.t.Context())
 		if err != nil {
 			return err
 		}
-		now, _, _ := b.recorder.LastStatus()
+		now, _, _ := b.recorder.LastGuestStatus()
 		if v.Replica == nil || v.Replica.State != "synced" || v.Checkpoint == nil {
 			return errors.New("not in sync")
 		}
@@ -205,7 +205,7 @@ func TestRejoin(t *testing.T) {
 	b.waitUntilAheadOfCheckpoint()
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	runPeriod := b.expectResumed(b.B, cut)
 	if runPeriod.From > before.Counter {
 		t.Fatalf("nothing diverged: counter %d on a, from %d on b; the test shows nothing", before.Counter, runPeriod.From)
@@ -217,7 +217,7 @@ func TestRejoin(t *testing.T) {
 	}
 	b.expectEvent(b.A, "disks-kept")
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() (err error) {
-		if v, err = b.B.ShowGuest(t.Context()); err == nil && len(v.Kept) != 1 {
+		if v, err = b.B.GetTestGuest(t.Context()); err == nil && len(v.Kept) != 1 {
 			err = errors.New("b does not show what a keeps")
 		}
 		return err
@@ -247,7 +247,7 @@ func TestRejoin(t *testing.T) {
 		t.Errorf("%s: %v", out, err)
 	}
 	b.expectEvent(b.A, "kept-removed")
-	if v, err = b.B.ShowGuest(t.Context()); err != nil || len(v.Kept) != 0 {
+	if v, err = b.B.GetTestGuest(t.Context()); err != nil || len(v.Kept) != 0 {
 		t.Errorf("%+v, %v", v.Kept, err)
 	}
 }

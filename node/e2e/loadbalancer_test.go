@@ -25,9 +25,9 @@ const serviceAddr = "10.77.0.80"
 // address. The server's health check fails while the returned flag is set.
 func (b *testbed) startBackend(addr string) (unhealthy *atomic.Bool) {
 	b.t.Helper()
-	b.must(exec.Command("ip", "-n", b.SwitchNamespace(), "addr", "add", addr+"/24", "dev", "sw0").Run())
+	b.must(exec.Command("ip", "-n", b.SwitchNetNamespace(), "addr", "add", addr+"/24", "dev", "sw0").Run())
 	var listener net.Listener
-	b.must(lab.RunInNetNamespace(b.SwitchNamespace(), func() (err error) { listener, err = net.Listen("tcp", addr+":80"); return err }))
+	b.must(lab.RunInNetNamespace(b.SwitchNetNamespace(), func() (err error) { listener, err = net.Listen("tcp", addr+":80"); return err }))
 	unhealthy = new(atomic.Bool)
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/health" && unhealthy.Load() {
@@ -45,7 +45,7 @@ func (b *testbed) startBackend(addr string) (unhealthy *atomic.Bool) {
 func (b *testbed) waitForEvenSpread(want ...string) {
 	b.t.Helper()
 	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-		nsErr := lab.RunInNetNamespace(b.SwitchNamespace(), func() error {
+		nsErr := lab.RunInNetNamespace(b.SwitchNetNamespace(), func() error {
 			conn, err = (&net.Dialer{Timeout: 300 * time.Millisecond}).DialContext(ctx, network, addr)
 			return err
 		})

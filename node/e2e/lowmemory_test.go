@@ -13,7 +13,7 @@ import (
 func TestTooLittleMemory(t *testing.T) {
 	b := disposableTestbed(t, resumeLab)
 	b.must(b.A.AppendAgentConfig(fmt.Sprintf("memory-reserve: %dM\n", totalMemoryMiB(t))))
-	b.must(b.B.FillRAMDirExcept(16 << 20))
+	b.must(b.B.FillGuestRAMDirExcept(16 << 20))
 	b.restartAgent(b.A)
 	b.waitForAlarm(b.A, "unprotected", false)
 	b.must(b.B.RemoveFillerFiles())
@@ -27,7 +27,7 @@ func TestFullMemoryDoesNotCostTheCheckpoint(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.waitSynced(b.A)
 	killed := b.killAgent(b.A)
-	b.must(b.B.FillRAMDir())
+	b.must(b.B.FillGuestRAMDir())
 	b.waitForEvent(b.B, "recovery-starts")
 	time.Sleep(3 * time.Second) // the agent keeps retrying meanwhile
 	b.must(b.B.RemoveFillerFiles())

@@ -16,7 +16,7 @@ import (
 
 var (
 	binary string
-	files  lab.GuestFiles
+	files  lab.GuestBootFiles
 )
 
 // release selects a released vmctl to test, to show that a regression test fails on the release
@@ -68,7 +68,7 @@ type testbed struct {
 	kind              *labKind
 	disposable        bool   // the lab is destroyed after this test
 	vm                api.VM // the guest at the start of the test
-	recorder          *lab.GuestRecorder
+	recorder          *lab.SplitBrainDetector
 	initial           lab.GuestStatus
 	lastSynced        api.VM // the guest's API state when its replica was last seen in sync
 	webhook           *lab.WebhookReceiver
@@ -149,7 +149,7 @@ func (b *testbed) watch() {
 	b.t.Helper()
 	ctx := b.t.Context()
 	var err error
-	b.recorder, err = b.StartGuestRecorder(context.WithoutCancel(ctx), b.vm.UUID)
+	b.recorder, err = b.StartSplitBrainDetector(context.WithoutCancel(ctx), b.vm.UUID)
 	b.must(err)
 	b.t.Cleanup(func() {
 		for _, violation := range b.recorder.Stop() {
@@ -204,16 +204,16 @@ func (b *testbed) waitSynced(owner *lab.Host) api.VM {
 // expectResumed checks that the guest resumed on a host after the given time. The guest must not
 // have rebooted, its state must be no older than its last checkpoint, its step counter must
 // advance, and its memory and disks must be intact.
-func (b *testbed) expectResumed(on *lab.Host, after time.Time) lab.RunPeriod {
+func (b *testbed) expectResumed(on *lab.Host, after time.Time) lab.GuestRunPeriod {
 	b.t.Helper()
-	runPeriod, err := b.recorder.WaitForRunPeriod(b.t.Context(), on.Name, after, 30*time.Second)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(b.t.Context(), on.Name, after, 30*time.Second)
 	b.must(err)
 	status, err := b.WaitForGuestResponse(b.t.Context(), 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken || status.Counter < runPeriod.From {
 		b.t.Fatalf("the guest was restarted or is corrupt: first %+v, now %+v", b.initial, status)
 	}
-	if minCounter := b.recorder.StepCounterAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.From < minCounter {
+	if minCounter := b.recorder.WorkloadStepCountAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.From < minCounter {
 		b.t.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.From, b.lastSynced.Checkpoint.Sequence, minCounter)
 	}
 	found, err := on.VerifyRunningGuestDisks(b.t.Context(), b.vm.UUID)
@@ -247,6 +247,6 @@ func (b *testbed) dumpDiagnostics() {
 		b.t.Logf("--- told %q", b.webhook.Notifications())
 	}
 	if b.recorder != nil {
-		b.t.Logf("--- stints %+v", b.recorder.RunPeriods())
+		b.t.Logf("--- stints %+v", b.recorder.GuestRunPeriods())
 	}
 }

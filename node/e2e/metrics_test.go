@@ -51,7 +51,7 @@ scrape_configs:
 		os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600),
 	))
 	p := &prometheus{addr: lab.SwitchAddr + ":9090"}
-	server := exec.Command("ip", "netns", "exec", b.SwitchNamespace(), program, "--config.file="+filepath.Join(dir, "prometheus.yml"),
+	server := exec.Command("ip", "netns", "exec", b.SwitchNetNamespace(), program, "--config.file="+filepath.Join(dir, "prometheus.yml"),
 		"--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+p.addr)
 	log, err := os.Create(filepath.Join(dir, "log"))
 	b.must(err)
@@ -67,7 +67,7 @@ scrape_configs:
 		}
 	})
 	p.Client = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-		nsErr := lab.RunInNetNamespace(b.SwitchNamespace(), func() error {
+		nsErr := lab.RunInNetNamespace(b.SwitchNetNamespace(), func() error {
 			conn, err = (&net.Dialer{}).DialContext(ctx, network, addr)
 			return err
 		})

@@ -157,7 +157,7 @@ func TestMigrateAmidFaults(t *testing.T) {
 // soleRunningHost returns which of two hosts runs an unprotected guest. It fails if the other host
 // still has a QEMU or disks of the guest.
 func (b *testbed) soleRunningHost(one, two *lab.Host) (*lab.Host, error) {
-	v, err := one.ShowGuest(b.t.Context())
+	v, err := one.GetTestGuest(b.t.Context())
 	if err != nil {
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func (b *testbed) soleRunningHost(one, two *lab.Host) (*lab.Host, error) {
 	if v.Owner == two.Name {
 		at, other = two, one
 	}
-	if v, err = at.ShowGuest(b.t.Context()); err != nil {
+	if v, err = at.GetTestGuest(b.t.Context()); err != nil {
 		return nil, err
 	}
 	if v.Owner != at.Name || v.State != "running" || v.Protection.Level != "none" {

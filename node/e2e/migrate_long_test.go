@@ -77,7 +77,7 @@ func (b *testbed) checkNoLeftovers(h *lab.Host) error {
 	if err != nil {
 		return err
 	}
-	memory, err := filepath.Glob(filepath.Join(h.RAMDir(), "*"))
+	memory, err := filepath.Glob(filepath.Join(h.GuestRAMDir(), "*"))
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func TestMigrationFailures(t *testing.T) {
 	<-moved
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	if _, err := os.Stat(filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks")); err != nil {
@@ -142,7 +142,7 @@ func TestMigratePaused(t *testing.T) {
 		})
 		b.must(err)
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-			v, err := to.ShowGuest(t.Context())
+			v, err := to.GetTestGuest(t.Context())
 			if err == nil && (v.Owner != to.Name || v.State != want || v.Protection.Level != "none") {
 				err = api.Errorf(api.Failed, "owner %s, %s, protection %s", v.Owner, v.State, v.Protection.Level)
 			}
@@ -156,7 +156,7 @@ func TestMigratePaused(t *testing.T) {
 		t.Errorf("the migration of a paused guest returned %+v", m)
 	}
 	from = to
-	stopped, _, _ := b.recorder.LastStatus()
+	stopped, _, _ := b.recorder.LastGuestStatus()
 	_, err = from.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
 	b.waitForProgress(stopped)
@@ -199,7 +199,7 @@ func TestMigrateToBrokenQEMU(t *testing.T) {
 		}
 	}
 	expectFailure("it stays on node a: its QEMU on node b could not start")
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	b.waitForProgress(before)
 	b.cli(b.A, "vm set "+lab.GuestName+" --standby=false")
 	expectFailure("has booted it from its disks")

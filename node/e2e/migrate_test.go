@@ -24,9 +24,9 @@ func TestMigrate(t *testing.T) {
 		began := time.Now()
 		m, err := other.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{}, func(api.Migration) error { return nil }) // either node accepts the request
 		b.must(err)
-		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), other.Name, began, 10*time.Second)
+		runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
-		runPeriods := b.recorder.RunPeriods()
+		runPeriods := b.recorder.GuestRunPeriods()
 		before := runPeriods[len(runPeriods)-2]
 		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
 			t.Errorf("%s: the guest was restarted or lost work: %+v, then %+v", level, before, runPeriod)
@@ -40,7 +40,7 @@ func TestMigrate(t *testing.T) {
 // checkMigrated fails until the destination owns and runs the guest at the given protection level
 // and, for an unprotected guest, the source has removed its files.
 func (b *testbed) checkMigrated(from, to *lab.Host, level string) error {
-	v, err := to.ShowGuest(b.t.Context())
+	v, err := to.GetTestGuest(b.t.Context())
 	if err != nil {
 		return err
 	}

@@ -62,11 +62,11 @@ func TestOutageAtOnce(t *testing.T) {
 func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 	b.t.Helper()
 	const bootTimeout = 90 * time.Second // an emulated guest boots slowly on a busy machine
-	runPeriod, err := b.recorder.WaitForRunPeriod(b.t.Context(), h.Name, after, bootTimeout)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(b.t.Context(), h.Name, after, bootTimeout)
 	b.must(err)
 	status, err := b.WaitForGuestResponse(b.t.Context(), 10*time.Second)
 	b.must(err)
-	v, err := h.ShowGuest(b.t.Context())
+	v, err := h.GetTestGuest(b.t.Context())
 	b.must(err)
 	if v.Owner != h.Name || v.Epoch != b.vm.Epoch+1 || status.Broken || status.Boots != b.initial.Boots+1 || v.Promote != nil {
 		b.t.Errorf("owner %s, epoch %d, pending promotion %+v, guest status %+v; before %+v", v.Owner, v.Epoch, v.Promote, status, b.initial)

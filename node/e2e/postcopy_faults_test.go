@@ -39,11 +39,11 @@ func TestPostcopyCut(t *testing.T) {
 		{"destination's QEMU", func() { kill(other.QEMUPID(ctx, b.vm.UUID)) }, func() error { return nil }},
 		{"link", func() { b.must(b.Partition(ctx, owner, other)) }, func() error { return b.HealFaults(ctx) }},
 	}
-	random := seedtest.New()
+	random := seedtest.NewRand()
 	preserved := 0
 	for n := range *postcopyCuts {
 		fault, at := faults[n%len(faults)], time.Duration(random.IntN(2000))*time.Millisecond
-		before, _, _ := b.recorder.LastStatus()
+		before, _, _ := b.recorder.LastGuestStatus()
 		moved := make(chan error, 1)
 		go func() {
 			migrateCtx, cancel := context.WithTimeout(ctx, 100*time.Second)
@@ -58,17 +58,17 @@ func TestPostcopyCut(t *testing.T) {
 		b.must(fault.repair())
 		migrateErr := <-moved
 		b.must(lab.Eventually(ctx, 150*time.Second, func() error {
-			_, node, lastSeen := b.recorder.LastStatus()
-			v, err := b.A.ShowGuest(ctx)
+			_, node, lastSeen := b.recorder.LastGuestStatus()
+			v, err := b.A.GetTestGuest(ctx)
 			if err == nil && v.Owner == b.B.Name {
-				v, err = b.B.ShowGuest(ctx)
+				v, err = b.B.GetTestGuest(ctx)
 			}
 			if err == nil && (v.State != "running" || v.Owner != node || !lastSeen.After(broken) || v.Arriving != nil || v.Replica == nil || v.Replica.State != "synced") {
 				err = fmt.Errorf("owner %s, %s, heard from %s %v ago, %+v", v.Owner, v.State, node, time.Since(lastSeen), v.Replica)
 			}
 			return err
 		}))
-		after, node, _ := b.recorder.LastStatus()
+		after, node, _ := b.recorder.LastGuestStatus()
 		if after.Token == before.Token {
 			preserved++
 		}

@@ -25,14 +25,14 @@ func TestPostcopyPaused(t *testing.T) {
 	}
 	_, err = b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy")
 	b.must(err)
-	if v, err := b.B.ShowGuest(t.Context()); err != nil || v.State != "paused" || v.Owner != b.B.Name {
+	if v, err := b.B.GetTestGuest(t.Context()); err != nil || v.State != "paused" || v.Owner != b.B.Name {
 		t.Errorf("%+v, %v", v, err)
 	}
 	b.expectSameScreen(b.B, before)
 	unpaused := time.Now()
 	_, err = b.B.RunVmctl(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, unpaused, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, unpaused, 20*time.Second)
 	b.must(err)
 	if runPeriod.Token != b.initial.Token {
 		t.Errorf("the guest was restarted: %+v", runPeriod)
@@ -50,7 +50,7 @@ func (b *testbed) startSlowPostcopy() (moved chan error) {
 	moved = make(chan error, 1)
 	go func() { _, err := b.A.RunVmctl(ctx, "migrate", lab.GuestName, "--mode", "postcopy"); moved <- err }()
 	b.must(lab.Eventually(ctx, 40*time.Second, func() error {
-		v, err := b.B.ShowGuest(ctx)
+		v, err := b.B.GetTestGuest(ctx)
 		if err == nil && (v.Arriving == nil || v.Owner != b.B.Name) {
 			err = fmt.Errorf("the guest is not on its way: %s, owner %s", v.State, v.Owner)
 		}
@@ -59,7 +59,7 @@ func (b *testbed) startSlowPostcopy() (moved chan error) {
 	if len(postcopySourceFiles(b.A)) != 1 {
 		b.t.Errorf("want one post-copy memory file on a, got %v", postcopySourceFiles(b.A))
 	}
-	_, err := b.recorder.WaitForRunPeriod(ctx, b.B.Name, began, 30*time.Second)
+	_, err := b.recorder.WaitForGuestRunningOn(ctx, b.B.Name, began, 30*time.Second)
 	b.must(err)
 	return moved
 }
@@ -70,7 +70,7 @@ func (b *testbed) finishPostcopy() {
 	b.t.Helper()
 	b.must(b.A.RemoveBandwidthLimit(b.t.Context()))
 	b.must(lab.Eventually(b.t.Context(), 60*time.Second, func() error {
-		v, err := b.B.ShowGuest(b.t.Context())
+		v, err := b.B.GetTestGuest(b.t.Context())
 		if err == nil && (v.Arriving != nil || v.State != "running") {
 			err = fmt.Errorf("%s, its memory: %+v", v.State, v.Arriving)
 		}
@@ -131,8 +131,8 @@ func losePostcopyMemory(t *testing.T, fault func(*testbed)) *testbed {
 		t.Error("the migration succeeded although the guest's memory was lost")
 	}
 	b.must(lab.Eventually(t.Context(), 100*time.Second, func() error {
-		v, err := b.B.ShowGuest(t.Context())
-		if status, _, lastSeen := b.recorder.LastStatus(); err == nil && (status.Token == b.initial.Token || !lastSeen.After(since) || v.Arriving != nil) {
+		v, err := b.B.GetTestGuest(t.Context())
+		if status, _, lastSeen := b.recorder.LastGuestStatus(); err == nil && (status.Token == b.initial.Token || !lastSeen.After(since) || v.Arriving != nil) {
 			err = fmt.Errorf("it has not booted: %+v, %s", status, v.State)
 		}
 		return err
@@ -156,12 +156,12 @@ func TestPostcopyLosesItsQEMU(t *testing.T) {
 // no memory for it.
 func TestPostcopyFailsToStart(t *testing.T) {
 	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "restart"}})
-	b.must(b.B.FillRAMDir())
+	b.must(b.B.FillGuestRAMDir())
 	if out, err := b.A.RunVmctl(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy", "--force"); err == nil {
 		t.Errorf("the migration to a host without free memory succeeded: %s", out)
 	}
 	b.must(b.B.RemoveFillerFiles())
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	if leftovers := append(postcopySourceFiles(b.A), postcopySourceFiles(b.B)...); len(leftovers) > 0 {

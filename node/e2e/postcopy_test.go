@@ -27,9 +27,9 @@ func TestPostcopy(t *testing.T) {
 		if m.SentBytes < 4<<20 || m.SentBytes > 200<<20 {
 			t.Errorf("%s: %d bytes of memory are reported as sent", level, m.SentBytes)
 		}
-		runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), other.Name, began, 10*time.Second)
+		runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
-		runPeriods := b.recorder.RunPeriods()
+		runPeriods := b.recorder.GuestRunPeriods()
 		before := runPeriods[len(runPeriods)-2]
 		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
 			t.Errorf("%s: the guest was restarted or lost work: %+v, then %+v", level, before, runPeriod)
@@ -47,6 +47,6 @@ func TestPostcopy(t *testing.T) {
 // postcopySourceFiles returns the RAM files that a host retains for guests it has migrated by
 // post-copy.
 func postcopySourceFiles(h *lab.Host) []string {
-	leftovers, _ := filepath.Glob(filepath.Join(h.RAMDir(), "*-*.*-*")) // the pattern is valid
+	leftovers, _ := filepath.Glob(filepath.Join(h.GuestRAMDir(), "*-*.*-*")) // the pattern is valid
 	return leftovers
 }

@@ -21,7 +21,7 @@ import (
 func TestPeerSilent(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.must(b.B.SignalAgent(syscall.SIGSTOP))
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.State == "synced" {
 			return errors.New("the replica still counts")
@@ -31,7 +31,7 @@ func TestPeerSilent(t *testing.T) {
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
@@ -58,7 +58,7 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	b.must(b.HealFaults(t.Context()))
 	back := time.Now()
 	b.must(b.A.PowerOn(t.Context()))
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.A.Name, back, time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest still has its memory, want a reboot")
@@ -186,7 +186,7 @@ func TestMaintenanceAtRestartLevel(t *testing.T) {
 	began := time.Now()
 	_, err := b.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, began, time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, began, time.Minute)
 	b.must(err)
 	guestStatus, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)

@@ -16,7 +16,7 @@ func TestRestartLevel(t *testing.T) {
 	time.Sleep(2 * time.Second)
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	_, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, cut, time.Minute)
+	_, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, cut, time.Minute)
 	b.must(err)
 	status, err := b.WaitForGuestResponse(t.Context(), 10*time.Second)
 	b.must(err)
@@ -45,7 +45,7 @@ func TestMaintenance(t *testing.T) {
 			t.Errorf("round %d: %s", round, out)
 		}
 		runPeriod := b.expectResumed(to, began)
-		runPeriods := b.recorder.RunPeriods()
+		runPeriods := b.recorder.GuestRunPeriods()
 		if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
 			t.Errorf("round %d: work was lost or repeated: counter %d on the source, %d on the destination", round, before.To, runPeriod.From)
 		} else {

@@ -131,9 +131,9 @@ func (b *testbed) testFencedPartition() {
 		return nil
 	}))
 	<-b.B.AgentExited()
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+3*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil

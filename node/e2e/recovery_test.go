@@ -53,14 +53,14 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 
 	back := time.Now()
 	b.must(b.A.PowerOn(ctx))
-	home, err := b.recorder.WaitForRunPeriod(ctx, b.A.Name, back, 2*time.Minute)
+	home, err := b.recorder.WaitForGuestRunningOn(ctx, b.A.Name, back, 2*time.Minute)
 	b.must(err)
 	status, err := b.WaitForGuestResponse(ctx, 10*time.Second)
 	b.must(err)
 	if status.Token != b.initial.Token || status.Broken {
 		t.Errorf("the guest was restarted or is corrupt: first %+v, now %+v", b.initial, status)
 	}
-	runPeriods := b.recorder.RunPeriods()
+	runPeriods := b.recorder.GuestRunPeriods()
 	away := runPeriods[len(runPeriods)-2]
 	if away.Node != b.B.Name || home.From <= away.To {
 		t.Errorf("work was lost during failback: before %+v, after %+v", away, home)

@@ -19,7 +19,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var replicaBackupRandom = seedtest.New()
+var replicaBackupRandom = seedtest.NewRand()
 
 // waitForTargets waits until a host knows the given number of backup targets.
 func (b *testbed) waitForTargets(on *lab.Host, targets int) {

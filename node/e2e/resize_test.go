@@ -19,7 +19,7 @@ import (
 func TestDisksGrow(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume", "--disk", "32M,format=qcow2")
 	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	rate := func(bytes string) {
 		_, err := b.A.RunVmctl(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", bytes)
 		b.must(err)
@@ -29,7 +29,7 @@ func TestDisksGrow(t *testing.T) {
 	_, err := b.A.RunVmctl(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
 	b.must(err)
 	t.Logf("resized within %v", time.Since(began).Round(time.Millisecond))
-	v, err := b.A.ShowGuest(t.Context())
+	v, err := b.A.GetTestGuest(t.Context())
 	b.must(err)
 	if v.Replica == nil || v.Replica.State == "synced" || !strings.Contains(v.Replica.Reason, "disk0 is made larger") {
 		t.Errorf("the replica right after the resize: %+v", v.Replica)
@@ -40,7 +40,7 @@ func TestDisksGrow(t *testing.T) {
 	rate("1G")
 	b.waitForDiskSizes(96<<20, 48<<20)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil

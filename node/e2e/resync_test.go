@@ -55,7 +55,7 @@ func TestPartialResync(t *testing.T) {
 //   - four segments of the disk undo log, totalling three times the disk size.
 func (b *testbed) expectBoundedReplica(h *lab.Host) {
 	b.t.Helper()
-	ram, err := filepath.Glob(filepath.Join(h.RAMDir(), b.vm.UUID+"-*"))
+	ram, err := filepath.Glob(filepath.Join(h.GuestRAMDir(), b.vm.UUID+"-*"))
 	b.must(err)
 	segments, err := filepath.Glob(filepath.Join(h.StateDir(), "guests", b.vm.UUID, "disks", "*.undo", "*.seg"))
 	b.must(err)
@@ -89,10 +89,10 @@ func (b *testbed) waitForUnreplicatedWrites(minDirty int64) (dirty int64) {
 		return nil
 	})
 	b.must(err)
-	before, _, _ := b.recorder.LastStatus()
+	before, _, _ := b.recorder.LastGuestStatus()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.LastStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < before.Counter+2*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil

@@ -16,7 +16,7 @@ import (
 // screen captures the guest's screen on a host over VNC.
 func (b *testbed) screen(on *lab.Host) lab.Screenshot {
 	b.t.Helper()
-	v, err := on.ShowGuest(b.t.Context())
+	v, err := on.GetTestGuest(b.t.Context())
 	b.must(err)
 	s, err := lab.CaptureScreen(b.t.Context(), v.VNCSocket)
 	b.must(err)
@@ -121,7 +121,7 @@ func (b *testbed) restartWithDisplay() {
 		_, err := b.A.RunVmctl(ctx, append([]string{"vm", args[0], lab.GuestName}, args[1:]...)...)
 		b.must(err)
 	}
-	_, err := b.recorder.WaitForRunPeriod(ctx, b.A.Name, stopped.Add(time.Second), time.Minute)
+	_, err := b.recorder.WaitForGuestRunningOn(ctx, b.A.Name, stopped.Add(time.Second), time.Minute)
 	b.must(err)
 	b.initial, err = b.WaitForGuestResponse(ctx, 10*time.Second)
 	b.must(err)

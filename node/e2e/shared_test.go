@@ -40,7 +40,7 @@ func acquireTestbed(t *testing.T, k *labKind, disposable bool) *testbed {
 		b.webhook.Reset()
 		b.begin()
 		var err error
-		b.vm, err = b.A.ShowGuest(t.Context())
+		b.vm, err = b.A.GetTestGuest(t.Context())
 		b.must(err)
 		b.watch()
 	}
@@ -111,7 +111,7 @@ func (b *testbed) reset(ctx context.Context) error {
 		return err
 	}
 	b.reusable = true
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) > 1 {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) > 1 {
 		b.recovered = runPeriods[len(runPeriods)-1].First
 	}
 	return nil
@@ -122,8 +122,8 @@ func (b *testbed) reset(ctx context.Context) error {
 func (b *testbed) waitForAgreement(ctx context.Context) (v api.VM, err error) {
 	err = lab.Eventually(ctx, 30*time.Second, func() error {
 		var errA error
-		v, errA = b.A.ShowGuest(ctx)
-		other, errB := b.B.ShowGuest(ctx)
+		v, errA = b.A.GetTestGuest(ctx)
+		other, errB := b.B.GetTestGuest(ctx)
 		if failed := errors.Join(errA, errB); failed != nil {
 			return failed
 		}
@@ -147,7 +147,7 @@ func (b *testbed) removeDivergedDisks(ctx context.Context, diverged []api.Kept) 
 // checkClean reports the first difference between the lab and its initial state. It also removes
 // any diverged disks that it finds.
 func (b *testbed) checkClean(ctx context.Context) error {
-	v, err := b.A.ShowGuest(ctx)
+	v, err := b.A.GetTestGuest(ctx)
 	if err = errors.Join(err, lab.ReplicaSynced(v)); err != nil {
 		return err
 	}

@@ -109,7 +109,7 @@ func (m *snapshotModel) hashDisks(guest string) string {
 
 func (m *snapshotModel) hashGuest() hashes {
 	m.t.Helper()
-	return hashes{m.hash(filepath.Join(m.A.RAMDir(), m.vm.UUID+".ram")), m.hashDisks(lab.GuestName)}
+	return hashes{m.hash(filepath.Join(m.A.GuestRAMDir(), m.vm.UUID+".ram")), m.hashDisks(lab.GuestName)}
 }
 
 // advanceGuest lets the guest run briefly, and returns a new snapshot name and the guest's hashes.

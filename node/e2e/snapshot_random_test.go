@@ -13,7 +13,7 @@ func (b *testbed) waitForRecordAfter(at time.Time) (status lab.GuestStatus) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		var lastSeen time.Time
-		if status, _, lastSeen = b.recorder.LastStatus(); !lastSeen.After(at) {
+		if status, _, lastSeen = b.recorder.LastGuestStatus(); !lastSeen.After(at) {
 			return api.Errorf(api.Failed, "the guest says nothing since %v", at)
 		}
 		return nil

@@ -18,15 +18,15 @@ func (b *testbed) takeSnapshot(on *lab.Host, args ...string) (s api.Snapshot, co
 	b.must(err)
 	b.must(json.Unmarshal([]byte(out), &s))
 	b.t.Logf("%s: paused for %.1f ms, %d KiB, %d KiB of them new", s.Name, s.PauseMS, s.Bytes>>10, s.StoredBytes>>10)
-	return s, b.recorder.StepCounterAt(s.Time.Time)
+	return s, b.recorder.WorkloadStepCountAt(s.Time.Time)
 }
 
 // waitForSteps waits until the guest's workload has done the given number of further steps.
 func (b *testbed) waitForSteps(steps uint64) {
 	b.t.Helper()
-	from, _, _ := b.recorder.LastStatus()
+	from, _, _ := b.recorder.LastGuestStatus()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {
-		if now, _, _ := b.recorder.LastStatus(); now.Counter < from.Counter+steps {
+		if now, _, _ := b.recorder.LastGuestStatus(); now.Counter < from.Counter+steps {
 			return api.Errorf(api.Failed, "the guest is at %d, it was at %d", now.Counter, from.Counter)
 		}
 		return nil
@@ -70,7 +70,7 @@ func TestSnapshots(t *testing.T) {
 	if later.Parent != "first" || later.StoredBytes > first.StoredBytes/2 {
 		t.Errorf("the snapshot taken before the restore is %+v", later)
 	}
-	b.restoreAndCheck(b.A, later, b.recorder.StepCounterAt(later.Time.Time), "--discard-current")
+	b.restoreAndCheck(b.A, later, b.recorder.WorkloadStepCountAt(later.Time.Time), "--discard-current")
 	out, err := b.A.RunVmctl(t.Context(), "snapshot", "ls", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, later.Name+" *") || !strings.Contains(out, "as it was") {

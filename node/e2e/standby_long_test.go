@@ -65,7 +65,7 @@ func TestStandbyDies(t *testing.T) {
 	if text := b.lastEventMessage(b.B, "process-ended"); text != "" {
 		t.Errorf("a standby was mistaken for a guest: %s", text)
 	}
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != 1 {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != 1 {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
@@ -164,7 +164,7 @@ func TestStateRefused(t *testing.T) {
 	b.makeStandbyIncompatible()
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	runPeriod, err := b.recorder.WaitForRunPeriod(t.Context(), b.B.Name, cut, time.Minute)
+	runPeriod, err := b.recorder.WaitForGuestRunningOn(t.Context(), b.B.Name, cut, time.Minute)
 	b.must(err)
 	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest still has its memory, want a reboot")

@@ -45,7 +45,7 @@ func TestTiming(t *testing.T) {
 
 	b.setLeaseTime(b.B, "30s", 35)
 	epoch := b.waitSynced(b.B).Epoch
-	before := len(b.recorder.RunPeriods())
+	before := len(b.recorder.GuestRunPeriods())
 	b.must(errors.Join(b.Partition(t.Context(), b.A, b.B), b.Partition(t.Context(), b.B, b.W)))
 	time.Sleep(8 * time.Second)
 	b.must(b.HealFaults(t.Context()))
@@ -53,7 +53,7 @@ func TestTiming(t *testing.T) {
 	if v.Epoch != epoch {
 		t.Errorf("epoch %d became %d", epoch, v.Epoch)
 	}
-	if runPeriods := b.recorder.RunPeriods(); len(runPeriods) != before {
+	if runPeriods := b.recorder.GuestRunPeriods(); len(runPeriods) != before {
 		t.Errorf("the guest did not run continuously: %+v", runPeriods)
 	}
 

@@ -67,10 +67,10 @@ const inheritedAlarmTimeout = 30 * time.Second
 // previous agent left active is resolved.
 const inheritedPollInterval = 250 * time.Millisecond
 
-// ExpireFromPreviousAgent clears the alarms that a previous agent left active and that this agent
+// ClearStaleAfterAgentRestart clears the alarms that a previous agent left active and that this agent
 // does not raise again, since their cause has disappeared. An alarm is cleared as soon as the lease
 // state shows that it is resolved, and otherwise after inheritedAlarmTimeout.
-func (a *Alarms) ExpireFromPreviousAgent(ctx context.Context, leaseStatus func(context.Context) (ha.CoreStatus, error), guestName func(ha.GuestID) string) {
+func (a *Alarms) ClearStaleAfterAgentRestart(ctx context.Context, leaseStatus func(context.Context) (ha.LeaseCoreStatus, error), guestName func(ha.GuestID) string) {
 	ticker := time.NewTicker(inheritedPollInterval)
 	defer ticker.Stop()
 	for end := time.Now().Add(inheritedAlarmTimeout); time.Now().Before(end) && a.hasInherited(); {
@@ -99,7 +99,7 @@ func (a *Alarms) hasInherited() bool {
 // clearResolved clears the alarms of a previous agent that the lease state shows to be resolved.
 // The lease state machine does not do that, because it clears only the alarms that it has raised
 // itself.
-func (a *Alarms) clearResolved(status ha.CoreStatus, name func(ha.GuestID) string) {
+func (a *Alarms) clearResolved(status ha.LeaseCoreStatus, name func(ha.GuestID) string) {
 	var resolved [][2]string
 	add := func(kind ha.AlarmKind, guest string, isResolved bool) {
 		if isResolved {
@@ -124,10 +124,10 @@ func (a *Alarms) clearResolved(status ha.CoreStatus, name func(ha.GuestID) strin
 	}
 }
 
-// Set raises or clears an alarm. guest is a guest name, or empty for a node alarm. Raising an
+// RaiseOrClear raises or clears an alarm. guest is a guest name, or empty for a node alarm. Raising an
 // active alarm updates its text. advice appears only in the event that raises the alarm, because it
 // would be misleading in the event that clears it.
-func (a *Alarms) Set(kind, guest string, raise bool, text string, advice ...string) {
+func (a *Alarms) RaiseOrClear(kind, guest string, raise bool, text string, advice ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if raise { // skip this costly cleanup when clearing, which pollers do for every guest each second

@@ -20,22 +20,22 @@ func TestAlarms(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	db := eventstest.OpenDB(t, path)
 	d := eventstest.NewFixture(t, db)
-	d.Alarms.Set("late", "web", false, "")
-	d.Alarms.Set("late", "web", true, "old")
-	d.Alarms.Set("late", "web", true, "older")
-	d.Alarms.Set("late", "db", true, "old")
-	d.Alarms.Set("clock", "", true, "went back")
+	d.Alarms.RaiseOrClear("late", "web", false, "")
+	d.Alarms.RaiseOrClear("late", "web", true, "old")
+	d.Alarms.RaiseOrClear("late", "web", true, "older")
+	d.Alarms.RaiseOrClear("late", "db", true, "old")
+	d.Alarms.RaiseOrClear("clock", "", true, "went back")
 	d.WantAlarmsAndNotifications(t, "begin", []string{"clock", "db/late", "web/late"}, []string{"web/lateon", "db/lateon", "clockon"})
 	if text := d.Alarms.List()[2].Text; text != "older" {
 		t.Errorf("the alarm's text is %q", text)
 	}
-	d.Alarms.Set("clock", "", false, "")
+	d.Alarms.RaiseOrClear("clock", "", false, "")
 	d.WantAlarmsAndNotifications(t, "end", []string{"db/late", "web/late"}, []string{"clockoff"})
-	d.Alarms.Set("odd", "db", true, "x")
+	d.Alarms.RaiseOrClear("odd", "db", true, "x")
 	d.Alarms.ClearGuestAlarms("db")
 	slices.Sort(d.Notified)
 	d.WantAlarmsAndNotifications(t, "a removed guest", []string{"web/late"}, []string{"db/lateoff", "db/oddoff", "db/oddon"})
-	d.Alarms.Set("ended", "", true, "x")
+	d.Alarms.RaiseOrClear("ended", "", true, "x")
 	since := d.Alarms.List()[1].Since.UTC()
 	d.Journal.Flush()
 	if err := db.Close(); err != nil {
@@ -49,11 +49,11 @@ func TestAlarms(t *testing.T) {
 	if got := next.Alarms.List()[1].Since.UTC(); !got.Equal(since) {
 		t.Errorf("the alarm's start time is %v, want %v", got, since)
 	}
-	next.Alarms.Set("late", "web", true, "still")
+	next.Alarms.RaiseOrClear("late", "web", true, "still")
 	next.WantAlarmsAndNotifications(t, "it lasts", []string{"ended", "web/late"}, nil)
 	synctest.Test(t, func(t *testing.T) {
-		emptyStatus := func(context.Context) (ha.CoreStatus, error) { return ha.CoreStatus{}, nil }
-		go next.Alarms.ExpireFromPreviousAgent(t.Context(), emptyStatus, func(id ha.GuestID) string { return string(id) })
+		emptyStatus := func(context.Context) (ha.LeaseCoreStatus, error) { return ha.LeaseCoreStatus{}, nil }
+		go next.Alarms.ClearStaleAfterAgentRestart(t.Context(), emptyStatus, func(id ha.GuestID) string { return string(id) })
 		time.Sleep(29 * time.Second)
 		synctest.Wait()
 		next.WantAlarmsAndNotifications(t, "too soon", []string{"ended", "web/late"}, nil)
@@ -73,22 +73,22 @@ func TestResolvedAlarmsClearImmediately(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	before := eventstest.NewFixture(t, db)
-	before.Alarms.Set("witness-lost", "", true, "silent")
+	before.Alarms.RaiseOrClear("witness-lost", "", true, "silent")
 	for _, kind := range []string{"not-taken-over", "unprotected", "lease-expired"} {
-		before.Alarms.Set(kind, "web", true, "x")
-		before.Alarms.Set(kind, "db", true, "x")
+		before.Alarms.RaiseOrClear(kind, "web", true, "x")
+		before.Alarms.RaiseOrClear(kind, "db", true, "x")
 	}
 	before.Journal.Flush()
 	next := eventstest.NewFixture(t, db)
 	synctest.Test(t, func(t *testing.T) {
-		var core atomic.Pointer[ha.CoreStatus]
-		core.Store(&ha.CoreStatus{Self: "a", Now: 5})
-		go next.Alarms.ExpireFromPreviousAgent(t.Context(), func(context.Context) (ha.CoreStatus, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
+		var core atomic.Pointer[ha.LeaseCoreStatus]
+		core.Store(&ha.LeaseCoreStatus{Self: "a", Now: 5})
+		go next.Alarms.ClearStaleAfterAgentRestart(t.Context(), func(context.Context) (ha.LeaseCoreStatus, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
 		synctest.Wait()
 		if n := len(next.Alarms.List()); n != 7 {
 			t.Errorf("only %d of 7 alarms are active before any state is known", n)
 		}
-		core.Store(&ha.CoreStatus{Self: "a", Now: 5, WitnessLastSeen: 4, Guests: []ha.GuestStatus{
+		core.Store(&ha.LeaseCoreStatus{Self: "a", Now: 5, WitnessLastSeen: 4, Guests: []ha.GuestStatus{
 			{GuestRecord: ha.GuestRecord{Guest: "web", Owner: "a"}, Deadline: 9},
 			{GuestRecord: ha.GuestRecord{Guest: "db", Owner: "a", Outdated: true}, Deadline: 3},
 		}})

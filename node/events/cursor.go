@@ -20,7 +20,7 @@ var cursorTable = store.NewTable[cursorRecord]("heard")
 
 // cursorRecord is the stored form of the notification targets' cursors.
 type cursorRecord struct {
-	Targets []DeliveryCursor `msgpack:"targets"`
+	Targets []NotificationCursor `msgpack:"targets"`
 }
 
 // notification converts a stored event to the Event that the notifier delivers.
@@ -62,7 +62,7 @@ func (j *Journal) ResumeNotifications(notifier *Notifier, alarms *Alarms) error 
 		j.storedCursors[i].Ended = -1 // no real delivery count equals -1, so changedCursors sees a change and the cursors get stored
 	}
 	removed := notifier.ReplayUndelivered(stored.Targets, last, alarms.notifications(), j.eventsSince)
-	j.cursors = notifier.DeliveryCursors
+	j.cursors = notifier.NotificationCursors
 	for _, g := range removed {
 		j.Record(Warning, "notifications-dropped", "", fmt.Sprintf(
 			"%s was removed from the notification targets; %d events were perhaps never sent to it", g.Name, g.Count))
@@ -110,7 +110,7 @@ func (j *Journal) eventsSince(position uint64) (list []Event) {
 // changedCursors returns each notification target's current delivery position if the positions need
 // to be stored, and nil otherwise. If a target has received nothing, its stored position may lag by
 // up to maxCursorLag events.
-func (j *Journal) changedCursors() []DeliveryCursor {
+func (j *Journal) changedCursors() []NotificationCursor {
 	if j.cursors == nil {
 		return nil
 	}
@@ -118,7 +118,7 @@ func (j *Journal) changedCursors() []DeliveryCursor {
 	if len(cursors) == 0 && len(j.storedCursors) == 0 {
 		return nil
 	}
-	same := slices.EqualFunc(cursors, j.storedCursors, func(a, b DeliveryCursor) bool {
+	same := slices.EqualFunc(cursors, j.storedCursors, func(a, b NotificationCursor) bool {
 		return a.Key == b.Key && a.New == b.New && a.Ended == b.Ended && a.Position < b.Position+maxCursorLag
 	})
 	if same {

@@ -53,13 +53,13 @@ func newSilentRun(t *testing.T, db *store.DB) *agentRun {
 // that was raised and cleared while the webhook was down.
 func TestNotificationsOutliveTheAgent(t *testing.T) {
 	var mu sync.Mutex
-	var got []DeliveryPayload
+	var got []NotificationPayload
 	seen, again := map[string]bool{}, []string{} // again lists the kinds of duplicate deliveries
 	down, arrived := true, make(chan struct{}, 100)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
-		var d DeliveryPayload
+		var d NotificationPayload
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil || down {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
@@ -104,9 +104,9 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.journal.Record(Info, "started", "", "x")
-	n.alarms.Set("late", "web", true, "no checkpoint")
-	n.alarms.Set("late", "web", false, "")
-	n.alarms.Set("clock", "", true, "went back")
+	n.alarms.RaiseOrClear("late", "web", true, "no checkpoint")
+	n.alarms.RaiseOrClear("late", "web", false, "")
+	n.alarms.RaiseOrClear("clock", "", true, "went back")
 	n.journal.Flush()
 	kill()
 	n, kill = startAgent()
@@ -117,8 +117,8 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	down = false
 	mu.Unlock()
 	n, kill = startAgent()
-	n.alarms.Set("clock", "", true, "still")
-	n.alarms.Set("clock", "", false, "")
+	n.alarms.RaiseOrClear("clock", "", true, "still")
+	n.alarms.RaiseOrClear("clock", "", false, "")
 	n.journal.Record(Info, "new", "", "x")
 	var kinds []string
 	for range 7 {
@@ -153,12 +153,12 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	if err != nil || position != len(kinds) {
 		t.Errorf("%d events, %v", position, err)
 	}
-	for end := time.Now().Add(30 * time.Second); n.notifier.DeliveryCursors()[0].Position < uint64(position); runtime.Gosched() {
+	for end := time.Now().Add(30 * time.Second); n.notifier.NotificationCursors()[0].Position < uint64(position); runtime.Gosched() {
 		if time.Now().After(end) {
 			t.Fatal("the cursor did not advance past the last delivery")
 		}
 	}
-	n.journal.FlushWithDeliveryCursors()
+	n.journal.FlushWithNotificationCursors()
 	kill()
 	_, kill = startAgent() // this run has nothing left to deliver
 	kill()
@@ -181,8 +181,8 @@ func TestRemovedTargetIsReported(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := newSilentRun(t, db)
-	d.journal.cursors = func() []DeliveryCursor {
-		return []DeliveryCursor{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}}
+	d.journal.cursors = func() []NotificationCursor {
+		return []NotificationCursor{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}}
 	}
 	d.journal.Record(Info, "one", "", "x")
 	d.journal.Record(Info, "two", "", "x")
@@ -236,10 +236,10 @@ func TestCursorWritesAreRateLimited(t *testing.T) {
 		j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})
 		var mu sync.Mutex
 		ended := 0
-		j.cursors = func() []DeliveryCursor {
+		j.cursors = func() []NotificationCursor {
 			mu.Lock()
 			defer mu.Unlock()
-			return []DeliveryCursor{{Key: "k", Ended: ended, Position: uint64(ended)}}
+			return []NotificationCursor{{Key: "k", Ended: ended, Position: uint64(ended)}}
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -277,7 +277,7 @@ func TestOlderAgentReadsTheEvents(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := newSilentRun(t, db)
-	d.alarms.Set("late", "web", true, "no checkpoint")
+	d.alarms.RaiseOrClear("late", "web", true, "no checkpoint")
 	d.journal.Flush()
 	if err := db.View(func(tx *store.Tx) error {
 		e, err := store.NewLog[older]("events").Last(tx)

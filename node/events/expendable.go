@@ -12,17 +12,17 @@ import (
 const maxExpendableEvents = 2000
 
 // expendableLog holds the sequence numbers of the events in eventLog that were recorded with
-// RecordExpendable.
+// RecordLowPriorityEvent.
 var expendableLog = store.NewLog[uint64]("expendable-events")
 
-// RecordExpendable is like Record, for an event that a client or guest can trigger at will. Such
+// RecordLowPriorityEvent is like Record, for an event that a client or guest can trigger at will. Such
 // events have their own quota in the log, so a flood of them cannot push out other events.
-func (j *Journal) RecordExpendable(severity, kind, guest, message string, detail ...string) {
+func (j *Journal) RecordLowPriorityEvent(severity, kind, guest, message string, detail ...string) {
 	j.add(entry{Event: newRecord(severity, kind, guest, message, detail), expendable: true})
 }
 
 func newRecord(severity, kind, guest, message string, detail []string) eventRecord {
-	event := eventRecord{Time: time.Now(), Kind: kind, Guest: guest, Severity: severity, Message: replaceUUIDs(guest, OneLine(message))}
+	event := eventRecord{Time: time.Now(), Kind: kind, Guest: guest, Severity: severity, Message: replaceUUIDs(guest, JoinLines(message))}
 	for i := 0; i+1 < len(detail); i += 2 {
 		if event.Detail == nil {
 			event.Detail = map[string]string{}
@@ -49,7 +49,7 @@ func markExpendable(tx *store.Tx, seq uint64) error {
 	return err
 }
 
-// trimLog removes the oldest events beyond maxEvents. Events from RecordExpendable have their own
+// trimLog removes the oldest events beyond maxEvents. Events from RecordLowPriorityEvent have their own
 // quota and are not counted.
 func trimLog(tx *store.Tx) error {
 	newest, _ := expendableLog.Last(tx) // Seq is 0 if there is none

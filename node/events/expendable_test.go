@@ -10,7 +10,7 @@ import (
 	"vmctl/store"
 )
 
-// TestFloodDisplacesNoEvent checks that a flood of events from RecordExpendable pushes no regular
+// TestFloodDisplacesNoEvent checks that a flood of events from RecordLowPriorityEvent pushes no regular
 // event out of a full log.
 func TestFloodDisplacesNoEvent(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{})
@@ -24,7 +24,7 @@ func TestFloodDisplacesNoEvent(t *testing.T) {
 		if i < maxEvents {
 			j.Record(Info, "real", "", "")
 		} else {
-			j.RecordExpendable(Info, "refused", "", strconv.Itoa(i))
+			j.RecordLowPriorityEvent(Info, "refused", "", strconv.Itoa(i))
 		}
 		if i%500 == 0 {
 			j.Flush()

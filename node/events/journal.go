@@ -64,11 +64,11 @@ type Journal struct {
 	node    string
 	log     *slog.Logger
 	notify  func(Event)
-	runID   string                  // makes event IDs unique across agent runs
-	cursors func() []DeliveryCursor // returns each notification target's delivery position; nil if there are no targets
+	runID   string                      // makes event IDs unique across agent runs
+	cursors func() []NotificationCursor // returns each notification target's delivery position; nil if there are no targets
 
-	flushing      sync.Mutex       // held while a batch is stored, to keep batches in order
-	storedCursors []DeliveryCursor // cursors as last stored
+	flushing      sync.Mutex           // held while a batch is stored, to keep batches in order
+	storedCursors []NotificationCursor // cursors as last stored
 
 	scanning chan struct{} // semaphore that lets one reader at a time traverse the whole log; see scan
 
@@ -123,8 +123,8 @@ func replaceUUIDs(guest, text string) string {
 	return guestUUIDPattern.ReplaceAllString(text, "${1}"+strings.ReplaceAll(guest, "$", "$$")+"${2}")
 }
 
-// OneLine joins the lines of a multi-line error message with semicolons.
-func OneLine(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
+// JoinLines joins the lines of a multi-line error message with semicolons.
+func JoinLines(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
 
 // throttleInterval is the minimum time between two events of the same kind and guest in
 // RecordThrottled. It keeps events that remote clients can trigger from pushing the real history
@@ -160,7 +160,7 @@ func (j *Journal) RecordThrottled(severity, kind, guest, message string) {
 	if state.skipped > 0 {
 		message = fmt.Sprintf("%s (%d more times since %s)", message, state.skipped, state.at.Format(time.TimeOnly))
 	}
-	j.RecordExpendable(severity, kind, guest, message)
+	j.RecordLowPriorityEvent(severity, kind, guest, message)
 }
 
 // Run stores recorded events until ctx is done, and then flushes the remaining ones.
@@ -171,7 +171,7 @@ func (j *Journal) Run(ctx context.Context) {
 		select {
 		case <-j.wake:
 		case <-ticker.C:
-			j.FlushWithDeliveryCursors()
+			j.FlushWithNotificationCursors()
 		case <-ctx.Done():
 			done = true
 		}
@@ -183,9 +183,9 @@ func (j *Journal) Run(ctx context.Context) {
 // position. It writes nothing if no event is pending.
 func (j *Journal) Flush() { j.storePending(false) }
 
-// FlushWithDeliveryCursors is like Flush, but stores the notification targets' changed delivery
+// FlushWithNotificationCursors is like Flush, but stores the notification targets' changed delivery
 // positions even if no event is pending.
-func (j *Journal) FlushWithDeliveryCursors() { j.storePending(true) }
+func (j *Journal) FlushWithNotificationCursors() { j.storePending(true) }
 
 func (j *Journal) storePending(cursorsAlone bool) {
 	j.flushing.Lock()

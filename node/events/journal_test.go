@@ -73,12 +73,12 @@ func TestFailedWriteIsRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	alarms := NewAlarms(j)
-	alarms.Set("active", "web", true, "x")
-	alarms.Set("over", "web", true, "x")
-	alarms.Set("over", "web", false, "")
+	alarms.RaiseOrClear("active", "web", true, "x")
+	alarms.RaiseOrClear("over", "web", true, "x")
+	alarms.RaiseOrClear("over", "web", false, "")
 	for i := range 2 * maxRetriedEvents {
 		j.Record(Info, "noise", "", strconv.Itoa(i))
-		j.RecordExpendable(Info, "request-refused", "", "low priority")
+		j.RecordLowPriorityEvent(Info, "request-refused", "", "low priority")
 	}
 	j.Flush()
 	if len(j.Pending) != maxRetriedEvents+2 {

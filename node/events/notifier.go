@@ -20,7 +20,7 @@ var errPartialDelivery = errors.New("not taken for all")
 
 // sender makes single delivery attempts to one target.
 type sender interface {
-	send(ctx context.Context, d DeliveryPayload) error
+	send(ctx context.Context, d NotificationPayload) error
 	name() string // for logs; contains no secrets
 }
 
@@ -122,7 +122,7 @@ func (n *Notifier) enqueue(e Event, repeated int) {
 }
 
 // delivery builds the payload for e, and generates an ID if e has none. The caller must hold n.mu.
-func (n *Notifier) delivery(e Event, repeated int) DeliveryPayload {
+func (n *Notifier) delivery(e Event, repeated int) NotificationPayload {
 	if e.ID == "" {
 		n.idCounter++
 		e.ID = fmt.Sprintf("%s-%d", n.runID, n.idCounter)

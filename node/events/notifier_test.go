@@ -17,18 +17,18 @@ var discardLog = slog.New(slog.DiscardHandler)
 
 // fakeSender is a sender with scripted results that records the deliveries it accepts.
 type fakeSender struct {
-	answer func(attempt int, d DeliveryPayload) error // nil accepts every delivery
+	answer func(attempt int, d NotificationPayload) error // nil accepts every delivery
 	hang   bool
 
 	mu       sync.Mutex
 	attempts int
 	times    []time.Time
-	got      []DeliveryPayload
+	got      []NotificationPayload
 }
 
 func (f *fakeSender) name() string { return "fake" }
 
-func (f *fakeSender) send(ctx context.Context, d DeliveryPayload) error {
+func (f *fakeSender) send(ctx context.Context, d NotificationPayload) error {
 	if f.hang {
 		<-ctx.Done()
 		return ctx.Err()
@@ -146,7 +146,7 @@ func TestRepeats(t *testing.T) {
 
 func TestBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakeSender{answer: func(attempt int, _ DeliveryPayload) error {
+		f := &fakeSender{answer: func(attempt int, _ NotificationPayload) error {
 			switch {
 			case attempt == 10:
 				return retryAfterError{errors.New("busy"), 200 * time.Second}
@@ -186,7 +186,7 @@ func TestBackOff(t *testing.T) {
 
 func TestRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakeSender{answer: func(_ int, d DeliveryPayload) error {
+		f := &fakeSender{answer: func(_ int, d NotificationPayload) error {
 			if d.Kind == "bad" {
 				return fmt.Errorf("%w: 400", errRefused)
 			}
@@ -209,7 +209,7 @@ func TestRefused(t *testing.T) {
 func TestOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := true
-		f := &fakeSender{answer: func(int, DeliveryPayload) error {
+		f := &fakeSender{answer: func(int, NotificationPayload) error {
 			if down {
 				return errors.New("away")
 			}
@@ -268,7 +268,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 			if truth[kind] = map[AlarmState]AlarmState{Plain: AlarmOn, AlarmOn: AlarmOff, AlarmOff: AlarmOn}[truth[kind]]; random.IntN(10) == 0 {
 				take()
 			}
-			q.add(DeliveryPayload{Kind: kind, State: truth[kind]})
+			q.add(NotificationPayload{Kind: kind, State: truth[kind]})
 			sent++
 			if len(q.items) > 2*700 {
 				t.Fatalf("seed %d: %d are queued", seed, len(q.items))
@@ -293,7 +293,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 func TestNeverBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		n := newNotifierWithSenders([]sender{&fakeSender{hang: true}, &fakeSender{answer: func(int, DeliveryPayload) error { return errors.New("away") }}}, discardLog)
+		n := newNotifierWithSenders([]sender{&fakeSender{hang: true}, &fakeSender{answer: func(int, NotificationPayload) error { return errors.New("away") }}}, discardLog)
 		began := time.Now()
 		for i := range 10000 {
 			n.Notify(Event{Kind: fmt.Sprint(i)})

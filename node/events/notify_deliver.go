@@ -52,7 +52,7 @@ func (n *Notifier) deliver(ctx context.Context, t *target) {
 
 // sendWithRetry retries a delivery until the target accepts or rejects it, or ctx is done. It logs
 // one warning when the target starts failing, and one message when the target recovers.
-func (n *Notifier) sendWithRetry(ctx context.Context, t *target, d DeliveryPayload) error {
+func (n *Notifier) sendWithRetry(ctx context.Context, t *target, d NotificationPayload) error {
 	var failingSince time.Time
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		err := t.send(ctx, d)

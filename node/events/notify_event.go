@@ -52,9 +52,9 @@ type Event struct {
 	Position uint64
 }
 
-// DeliveryPayload is the JSON payload that a notification target receives: an event, with counts of
+// NotificationPayload is the JSON payload that a notification target receives: an event, with counts of
 // the events that were suppressed or dropped before it.
-type DeliveryPayload struct {
+type NotificationPayload struct {
 	Version  int        `json:"version"` // always 1; fields may be added, never renamed
 	ID       string     `json:"id"`
 	Kind     string     `json:"kind"`
@@ -77,8 +77,8 @@ const (
 	maxDeliveryMessage = 4096 // bytes; small enough for one syslog datagram
 )
 
-func newDelivery(id string, e Event, repeated int) DeliveryPayload {
-	return DeliveryPayload{
+func newDelivery(id string, e Event, repeated int) NotificationPayload {
+	return NotificationPayload{
 		Version: 1, ID: id, Kind: e.Kind, Severity: e.Severity, VM: e.VM, Node: e.Node, Message: e.Message,
 		Time: e.Time.UTC().Format(timeLayout), State: e.State, Repeated: repeated, position: e.Position,
 	}

@@ -42,7 +42,7 @@ func (h *hook) name() string { return "exec " + h.path }
 
 // send runs the program, and fails only if the program could not be started. A program that ran
 // must not be retried, because it has received the event and may have acted on it.
-func (h *hook) send(ctx context.Context, d DeliveryPayload) error {
+func (h *hook) send(ctx context.Context, d NotificationPayload) error {
 	err := h.test(ctx, d)
 	if errors.Is(err, errProgram) {
 		return nil
@@ -54,7 +54,7 @@ func (h *hook) send(ctx context.Context, d DeliveryPayload) error {
 var errProgram = errors.New("the program failed")
 
 // test runs the program. Unlike send, test also returns an error if the program fails.
-func (h *hook) test(ctx context.Context, d DeliveryPayload) error {
+func (h *hook) test(ctx context.Context, d NotificationPayload) error {
 	body, err := json.Marshal(d)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errRefused, err)
@@ -90,7 +90,7 @@ func (h *hook) test(ctx context.Context, d DeliveryPayload) error {
 }
 
 // hookEnv returns the program's complete environment. Nothing is inherited from the agent.
-func hookEnv(d DeliveryPayload) []string {
+func hookEnv(d NotificationPayload) []string {
 	return []string{
 		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8", "HOME=/",
 		"VMCTL_ID=" + d.ID, "VMCTL_KIND=" + d.Kind, "VMCTL_SEVERITY=" + d.Severity, "VMCTL_VM=" + d.VM, "VMCTL_NODE=" + d.Node,

@@ -41,7 +41,7 @@ func (l lazySender) name() string {
 	return "webhook " + host
 }
 
-func (l lazySender) send(ctx context.Context, d DeliveryPayload) error {
+func (l lazySender) send(ctx context.Context, d NotificationPayload) error {
 	s, err := l.target.newSender(l.log)
 	if err != nil {
 		return err
@@ -49,7 +49,7 @@ func (l lazySender) send(ctx context.Context, d DeliveryPayload) error {
 	return s.send(ctx, d)
 }
 
-func (l lazySender) test(ctx context.Context, d DeliveryPayload) error {
+func (l lazySender) test(ctx context.Context, d NotificationPayload) error {
 	s, err := l.target.newSender(l.log)
 	if err != nil {
 		return err

@@ -66,7 +66,7 @@ func newMailer(t NotifyTarget) (*mailer, error) {
 
 func (m *mailer) name() string { return "mail " + m.Mail }
 
-func (m *mailer) send(ctx context.Context, d DeliveryPayload) error {
+func (m *mailer) send(ctx context.Context, d NotificationPayload) error {
 	ctx, cancel := context.WithTimeout(ctx, m.timeout())
 	defer cancel()
 	port := cmp.Or(m.server.Port(), map[string]string{"smtp": "25", "smtps": "465"}[m.server.Scheme])
@@ -145,7 +145,7 @@ func (l *passwordAuth) Next(_ []byte, more bool) (response []byte, err error) {
 
 // submit sends the message to all recipients that the server accepts. The message is not retried
 // for rejected recipients, because one full mailbox would then block all alarms.
-func (m *mailer) submit(c *smtp.Client, d DeliveryPayload) error {
+func (m *mailer) submit(c *smtp.Client, d NotificationPayload) error {
 	if err := c.Mail(m.from.Address); err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func isPermanentSMTPError(err error) bool {
 	return ok && reply.Code >= 500
 }
 
-func (m *mailer) compose(d DeliveryPayload) []byte {
+func (m *mailer) compose(d NotificationPayload) []byte {
 	label := cmp.Or(map[AlarmState]string{AlarmOn: "ALARM", AlarmOff: "over"}[d.State], d.Severity)
 	subject := strings.Join(strings.Fields(fmt.Sprintf("[%s] %s: %s %s", d.Node, label, d.Kind, d.VM)), " ")
 	var to []string

@@ -81,7 +81,7 @@ func (o *fakeSMTP) serve(conn net.Conn, settings *tls.Config) {
 
 // sendMail sends a delivery to a fakeSMTP. A non-empty target.CAFile is replaced by a file with the
 // server's certificate.
-func sendMail(t *testing.T, o *fakeSMTP, target NotifyTarget, d DeliveryPayload) error {
+func sendMail(t *testing.T, o *fakeSMTP, target NotifyTarget, d NotificationPayload) error {
 	t.Helper()
 	certified := httptest.NewTLSServer(nil)
 	defer certified.Close()

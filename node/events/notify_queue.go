@@ -8,7 +8,7 @@ const maxQueued = 512
 // queue holds the pending deliveries of one target, oldest first. It is not safe for concurrent
 // use.
 type queue struct {
-	items   []DeliveryPayload
+	items   []NotificationPayload
 	busy    bool // items[0] is being delivered
 	dropped int  // lost deliveries that the target has not been told about yet
 	lost    int  // all deliveries that were rejected or dropped
@@ -17,7 +17,7 @@ type queue struct {
 	firstLostSinceTake uint64 // journal position of the oldest loss since the last call of take; 0 if none
 }
 
-func (q *queue) add(d DeliveryPayload) {
+func (q *queue) add(d NotificationPayload) {
 	q.items = append(q.items, d)
 	for len(q.items) > maxQueued && q.dropOne() {
 	}
@@ -36,9 +36,9 @@ func (q *queue) dropOne() bool {
 			return true
 		}
 	}
-	next := map[DeliveryPayload]int{} // index of the next delivery for the same alarm
+	next := map[NotificationPayload]int{} // index of the next delivery for the same alarm
 	for i := len(q.items) - 1; i >= first; i-- {
-		key := DeliveryPayload{Kind: q.items[i].Kind, VM: q.items[i].VM, Node: q.items[i].Node}
+		key := NotificationPayload{Kind: q.items[i].Kind, VM: q.items[i].VM, Node: q.items[i].Node}
 		later, ok := next[key]
 		next[key] = i
 		if !ok {
@@ -95,9 +95,9 @@ func (q *queue) completedPosition(last uint64) uint64 {
 }
 
 // take returns the oldest delivery, which stays in the queue until done is called.
-func (q *queue) take() (DeliveryPayload, bool) {
+func (q *queue) take() (NotificationPayload, bool) {
 	if len(q.items) == 0 {
-		return DeliveryPayload{}, false
+		return NotificationPayload{}, false
 	}
 	q.busy, q.firstLostSinceTake = true, 0
 	d := q.items[0]
@@ -106,7 +106,7 @@ func (q *queue) take() (DeliveryPayload, bool) {
 }
 
 // done removes the delivery that take returned. A rejected delivery counts as lost.
-func (q *queue) done(d DeliveryPayload, refused bool) {
+func (q *queue) done(d NotificationPayload, refused bool) {
 	q.items, q.busy = q.items[1:], false
 	if refused {
 		q.recordLoss(1, d.position)

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// DeliveryCursor records how far a notification target has received the event log, so that the next
+// NotificationCursor records how far a notification target has received the event log, so that the next
 // agent can continue from there.
-type DeliveryCursor struct {
+type NotificationCursor struct {
 	// Key, Kind and Name identify the target. None of them contains a secret.
 	Key  string `msgpack:"key"`
 	Kind string `msgpack:"kind"`
@@ -56,15 +56,15 @@ func (c NotifyConfig) identity(i int) (kind, key string) {
 	return kind, fmt.Sprintf("%s-%s-%d", kind, hex.EncodeToString(sum[:12]), duplicates)
 }
 
-// DeliveryCursors returns how far each target has received the event log, in configuration order.
+// NotificationCursors returns how far each target has received the event log, in configuration order.
 // Every event up to a returned Position was passed to Notify before this call.
-func (n *Notifier) DeliveryCursors() []DeliveryCursor {
+func (n *Notifier) NotificationCursors() []NotificationCursor {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	oldestSuppressed := n.repeats.oldestSuppressed()
-	list := make([]DeliveryCursor, 0, len(n.targets))
+	list := make([]NotificationCursor, 0, len(n.targets))
 	for _, t := range n.targets {
-		h := DeliveryCursor{Key: t.key, Kind: t.kind, Name: t.name(), Position: t.queue.completedPosition(n.lastPosition), Ended: t.completed}
+		h := NotificationCursor{Key: t.key, Kind: t.kind, Name: t.name(), Position: t.queue.completedPosition(n.lastPosition), Ended: t.completed}
 		if oldestSuppressed > t.startPosition {
 			h.Position = min(h.Position, oldestSuppressed-1)
 		}
@@ -82,7 +82,7 @@ func (n *Notifier) DeliveryCursors() []DeliveryCursor {
 // cursors holds the delivery positions that the previous agent stored, and newestPosition is the
 // position of the journal's newest event. eventsAfter returns the events after a position, oldest
 // first.
-func (n *Notifier) ReplayUndelivered(cursors []DeliveryCursor, newestPosition uint64, activeAlarms []Event, eventsAfter func(position uint64) []Event) []RemovedNotifyTarget {
+func (n *Notifier) ReplayUndelivered(cursors []NotificationCursor, newestPosition uint64, activeAlarms []Event, eventsAfter func(position uint64) []Event) []RemovedNotifyTarget {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.lastPosition = newestPosition
@@ -125,12 +125,12 @@ func (n *Notifier) ReplayUndelivered(cursors []DeliveryCursor, newestPosition ui
 // cursor of its own takes that of a removed target that it replaces. assignCursors returns the
 // targets that must still be sent the active alarms, and the cursors that are left over. The caller
 // must hold n.mu.
-func (n *Notifier) assignCursors(cursors []DeliveryCursor) (needsAlarms map[*target]bool, unclaimed []DeliveryCursor) {
-	byKey, needsAlarms := map[string]DeliveryCursor{}, map[*target]bool{}
+func (n *Notifier) assignCursors(cursors []NotificationCursor) (needsAlarms map[*target]bool, unclaimed []NotificationCursor) {
+	byKey, needsAlarms := map[string]NotificationCursor{}, map[*target]bool{}
 	for _, h := range cursors {
 		byKey[h.Key] = h
 	}
-	take := func(t *target, h DeliveryCursor) {
+	take := func(t *target, h NotificationCursor) {
 		delete(byKey, h.Key)
 		t.startPosition, needsAlarms[t] = min(h.Position, n.lastPosition), h.New
 	}

@@ -16,7 +16,7 @@ import (
 // fakeJournal is an in-memory event log that outlives several runs of a notifier.
 type fakeJournal struct {
 	events    []Event
-	cursors   []DeliveryCursor
+	cursors   []NotificationCursor
 	trimmedTo uint64 // events up to this position have been trimmed
 	alarms    []Event
 	current   *Notifier
@@ -77,7 +77,7 @@ func (f *fakeSender) ids() (list []string) {
 // switchableSender returns a sender, and a function that makes the sender reachable or unreachable.
 func switchableSender() (f *fakeSender, setReachable func(bool)) {
 	var down bool
-	f = &fakeSender{answer: func(int, DeliveryPayload) error {
+	f = &fakeSender{answer: func(int, NotificationPayload) error {
 		if down {
 			return errors.New("away")
 		}
@@ -104,7 +104,7 @@ func TestResume(t *testing.T) {
 		open(false)
 		b.write("lost", AlarmOn)
 		b.write("plain", Plain)
-		b.cursors = b.current.DeliveryCursors()
+		b.cursors = b.current.NotificationCursors()
 		b.write("lost", AlarmOff) // after the cursors were last stored
 		b.stop()
 		open(true)
@@ -117,7 +117,7 @@ func TestResume(t *testing.T) {
 		if got := prompt.summary(); got != "lostoff new" { // delivered after the stored cursor, so sent again
 			t.Errorf("the target that was up to date received %s", got)
 		}
-		b.cursors = b.current.DeliveryCursors()
+		b.cursors = b.current.NotificationCursors()
 		b.stop()
 		late.reset()
 		b.open(t, targets)
@@ -135,7 +135,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 			random, answers := rand.New(rand.NewPCG(seed, 7)), rand.New(rand.NewPCG(seed, 8)) // answers is used only by the sender
 			refused, newest := map[string]bool{}, map[string]uint64{}
 			f := &fakeSender{}
-			f.answer = func(_ int, d DeliveryPayload) error {
+			f.answer = func(_ int, d NotificationPayload) error {
 				switch {
 				case answers.IntN(3) == 0:
 					return errors.New("away")
@@ -164,7 +164,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 						}
 					}
 					if time.Sleep(time.Duration(random.IntN(12)) * time.Second); random.IntN(3) == 0 {
-						b.cursors = b.current.DeliveryCursors()
+						b.cursors = b.current.NotificationCursors()
 					}
 				}
 				b.stop()
@@ -210,7 +210,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		b.write("late", AlarmOff)
 		b.write("long", AlarmOn)
 		b.alarms = []Event{b.events[2]}
-		b.cursors = b.current.DeliveryCursors()
+		b.cursors = b.current.NotificationCursors()
 		if b.cursors[0].Position != 0 {
 			t.Fatalf("%+v", b.cursors)
 		}
@@ -231,7 +231,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		if got := fresh.summary(); got != "longon longoff" {
 			t.Errorf("the new target received %s", got)
 		}
-		b.cursors = b.current.DeliveryCursors()
+		b.cursors = b.current.NotificationCursors()
 		b.stop()
 
 		// A new target that stays unreachable across two agent starts still receives the active
@@ -239,7 +239,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		b.open(t, map[string]sender{"webhook-right": corrected, "syslog-new": fresh})
 		b.write("other", AlarmOn)
 		b.alarms = []Event{b.events[4]}
-		b.cursors = b.current.DeliveryCursors()
+		b.cursors = b.current.NotificationCursors()
 		b.stop()
 		targets := map[string]sender{"webhook-right": corrected, "syslog-new": fresh, "exec-away": unreachable}
 		for i := range 2 {
@@ -248,7 +248,7 @@ func TestResumeOtherTargets(t *testing.T) {
 				b.write("later", AlarmOn)
 				b.alarms = append(b.alarms, b.events[5])
 			}
-			b.cursors = b.current.DeliveryCursors()
+			b.cursors = b.current.NotificationCursors()
 			b.stop()
 		}
 		b.open(t, targets)
@@ -260,7 +260,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		if got := unreachable.summary(); got != "otheron lateron otheroff last" {
 			t.Errorf("the target that was unreachable from the start received %s", got)
 		}
-		if h := b.current.DeliveryCursors()[0]; h.New || h.Position != 8 || h.Key != "exec-away" {
+		if h := b.current.NotificationCursors()[0]; h.New || h.Position != 8 || h.Key != "exec-away" {
 			t.Errorf("then: %+v", h)
 		}
 	})
@@ -278,7 +278,7 @@ func TestResumeOfAShorterLog(t *testing.T) {
 		for i := range 5 {
 			b.write(fmt.Sprint(i), Plain)
 		}
-		b.cursors, b.alarms, b.trimmedTo = b.current.DeliveryCursors(), b.events[1:2], 4
+		b.cursors, b.alarms, b.trimmedTo = b.current.NotificationCursors(), b.events[1:2], 4
 		b.stop()
 		flaky.reset()
 		open(true)
@@ -298,7 +298,7 @@ func TestLossesAreReportedAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b fakeJournal
 		bad := true
-		f := &fakeSender{answer: func(_ int, d DeliveryPayload) error {
+		f := &fakeSender{answer: func(_ int, d NotificationPayload) error {
 			if bad && d.Kind == "bad" {
 				return errRefused
 			}
@@ -307,14 +307,14 @@ func TestLossesAreReportedAfterRestart(t *testing.T) {
 		b.open(t, map[string]sender{"exec-a": f})
 		b.write("a", Plain)
 		b.write("bad", Plain)
-		b.cursors = b.current.DeliveryCursors()
+		b.cursors = b.current.NotificationCursors()
 		b.stop()
 		b.open(t, map[string]sender{"exec-a": f})
 		b.write("b", Plain)
 		if got := f.summary(); got != "a b-1" {
 			t.Error(got)
 		}
-		if h := b.current.DeliveryCursors()[0]; h.Position != 3 {
+		if h := b.current.NotificationCursors()[0]; h.Position != 3 {
 			t.Errorf("%+v", h)
 		}
 	})
@@ -324,7 +324,7 @@ func TestLossesAreReportedAfterRestart(t *testing.T) {
 // new events.
 func TestResumeWithAWrongClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := fakeJournal{cursors: []DeliveryCursor{{Key: "exec-a", Kind: "exec"}}}
+		b := fakeJournal{cursors: []NotificationCursor{{Key: "exec-a", Kind: "exec"}}}
 		b.events = []Event{{Kind: "again", Time: time.Now().Add(24 * time.Hour), ID: "id-1", Position: 1}}
 		f := &fakeSender{}
 		b.open(t, map[string]sender{"exec-a": f})

@@ -36,8 +36,8 @@ func (n *Notifier) markFailing(t *target, since time.Time, reason error) {
 	t.failingSince, t.lastErr = since, reason
 }
 
-// TestResult is the outcome of a test notification to one target.
-type TestResult struct {
+// TestNotificationResult is the outcome of a test notification to one target.
+type TestNotificationResult struct {
 	Target string
 	Took   time.Duration
 	Err    error
@@ -45,14 +45,14 @@ type TestResult struct {
 
 // Test sends e to all targets concurrently, bypassing the queues and without retries. It waits for
 // each target up to that target's timeout.
-func (n *Notifier) Test(ctx context.Context, e Event) []TestResult {
+func (n *Notifier) Test(ctx context.Context, e Event) []TestNotificationResult {
 	if e.Time.IsZero() {
 		e.Time = time.Now()
 	}
 	n.mu.Lock()
 	d := n.delivery(e.sanitized(), 0)
 	n.mu.Unlock()
-	results := make([]TestResult, len(n.targets))
+	results := make([]TestNotificationResult, len(n.targets))
 	var tests sync.WaitGroup
 	for i, t := range n.targets {
 		tests.Go(func() {
@@ -62,7 +62,7 @@ func (n *Notifier) Test(ctx context.Context, e Event) []TestResult {
 				deliver = tester.test
 			}
 			err := deliver(ctx, d)
-			results[i] = TestResult{Target: t.name(), Took: time.Since(began), Err: err}
+			results[i] = TestNotificationResult{Target: t.name(), Took: time.Since(began), Err: err}
 		})
 	}
 	tests.Wait()
@@ -72,7 +72,7 @@ func (n *Notifier) Test(ctx context.Context, e Event) []TestResult {
 // tester is implemented by a sender whose send method hides some failures to prevent a retry. Its
 // test method reports those failures too.
 type tester interface {
-	test(ctx context.Context, d DeliveryPayload) error
+	test(ctx context.Context, d NotificationPayload) error
 }
 
 // Drain queues the repeats that are being suppressed, and waits until every target's queue is empty

@@ -14,7 +14,7 @@ import (
 func TestStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := true
-		f := &fakeSender{answer: func(_ int, d DeliveryPayload) error {
+		f := &fakeSender{answer: func(_ int, d NotificationPayload) error {
 			switch {
 			case down:
 				return errors.New("away")
@@ -64,7 +64,7 @@ func TestMinimumSeverity(t *testing.T) {
 // its context.
 func TestDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, dead := &fakeSender{}, &fakeSender{answer: func(int, DeliveryPayload) error { return errors.New("away") }}
+		f, dead := &fakeSender{}, &fakeSender{answer: func(int, NotificationPayload) error { return errors.New("away") }}
 		n := startNotifier(t, f, dead)
 		for range 3 {
 			n.Notify(Event{Kind: "a"})

@@ -27,7 +27,7 @@ func newSyslog(t NotifyTarget) *syslog {
 func (s *syslog) name() string { return "syslog" }
 
 // send opens a new connection for each delivery, because the log daemon may have restarted.
-func (s *syslog) send(ctx context.Context, d DeliveryPayload) error {
+func (s *syslog) send(ctx context.Context, d NotificationPayload) error {
 	err := s.write(ctx, "unixgram", s.journal, journalEntry(d))
 	// Without journald, the socket is either missing or has no listener.
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
@@ -56,7 +56,7 @@ func (s *syslog) write(ctx context.Context, network, path string, message []byte
 }
 
 // syslogSeverity returns the syslog(3) severity level of a delivery.
-func syslogSeverity(d DeliveryPayload) int {
+func syslogSeverity(d NotificationPayload) int {
 	switch {
 	case d.State == AlarmOff:
 		return 5 // notice
@@ -71,7 +71,7 @@ func syslogSeverity(d DeliveryPayload) int {
 const syslogFacility = 3 // daemon
 
 // syslogMessage returns the human-readable text of a delivery.
-func syslogMessage(d DeliveryPayload) string {
+func syslogMessage(d NotificationPayload) string {
 	var b strings.Builder
 	if d.VM != "" {
 		b.WriteString(d.VM + ": ")
@@ -87,7 +87,7 @@ func syslogMessage(d DeliveryPayload) string {
 }
 
 // syslogFields returns the fields of a delivery as name-value pairs.
-func syslogFields(d DeliveryPayload) [][2]string {
+func syslogFields(d NotificationPayload) [][2]string {
 	return [][2]string{{"id", d.ID}, {"kind", d.Kind}, {"severity", d.Severity}, {"vm", d.VM}, {"node", d.Node}, {"time", d.Time},
 		{"state", string(d.State)}, {"repeated", strconv.Itoa(d.Repeated)}, {"dropped", strconv.Itoa(d.Dropped)}}
 }
@@ -96,7 +96,7 @@ var paramEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `]`, `\]`)
 
 // rfc5424 formats a delivery as an RFC 5424 message. The structured data ID uses enterprise number
 // 32473, which RFC 5612 reserves for documentation, because vmctl has no number of its own.
-func rfc5424(d DeliveryPayload, pid int) []byte {
+func rfc5424(d NotificationPayload, pid int) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "<%d>1 %s %s vmctl %d %s [vmctl@32473", syslogFacility*8+syslogSeverity(d), d.Time, headerField(d.Node, 255), pid, headerField(d.Kind, 32))
 	for _, pair := range syslogFields(d) {
@@ -124,7 +124,7 @@ func headerField(value string, limit int) string {
 }
 
 // journalEntry encodes a delivery in journald's native protocol.
-func journalEntry(d DeliveryPayload) []byte {
+func journalEntry(d NotificationPayload) []byte {
 	var b bytes.Buffer
 	field := func(name, value string) {
 		b.WriteString(name)

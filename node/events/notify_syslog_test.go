@@ -144,7 +144,7 @@ func TestSeverity(t *testing.T) {
 		state    AlarmState
 		want     int
 	}{{NotifyAlarm, AlarmOn, 1}, {NotifyAlarm, Plain, 1}, {NotifyInfo, AlarmOff, 5}, {NotifyAlarm, AlarmOff, 5}, {NotifyWarning, Plain, 4}, {NotifyInfo, Plain, 6}, {"", Plain, 6}} {
-		if got := syslogSeverity(DeliveryPayload{Severity: test.severity, State: test.state}); got != test.want {
+		if got := syslogSeverity(NotificationPayload{Severity: test.severity, State: test.state}); got != test.want {
 			t.Errorf("%s %s: %d, want %d", test.severity, test.state, got, test.want)
 		}
 	}

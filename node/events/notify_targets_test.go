@@ -45,7 +45,7 @@ var sampleDelivery = newDelivery("run-1", Event{Kind: "peer-lost", Severity: Not
 // connection still receives all events, in order and signed.
 func TestFlakyServer(t *testing.T) {
 	var attempts atomic.Int64
-	got := make(chan DeliveryPayload, 10)
+	got := make(chan NotificationPayload, 10)
 	problems := make(chan string, 10)
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch attempts.Add(1) {
@@ -58,7 +58,7 @@ func TestFlakyServer(t *testing.T) {
 		body, _ := io.ReadAll(r.Body)
 		mac := hmac.New(sha256.New, []byte("s3cret"))
 		fmt.Fprintf(mac, "%s.%s", r.Header.Get("Vmctl-Timestamp"), body)
-		var d DeliveryPayload
+		var d NotificationPayload
 		at, _ := strconv.ParseInt(r.Header.Get("Vmctl-Timestamp"), 10, 64)
 		if err := json.Unmarshal(body, &d); err != nil || r.Method != http.MethodPost || r.Header.Get("Content-Type") != "application/json" ||
 			r.Header.Get("Vmctl-Signature") != "sha256="+hex.EncodeToString(mac.Sum(nil)) || r.Header.Get("Vmctl-Delivery") != d.ID ||
@@ -199,7 +199,7 @@ func TestHook(t *testing.T) {
 		}
 		return string(data)
 	}
-	var d DeliveryPayload
+	var d NotificationPayload
 	if err := json.Unmarshal([]byte(read("input")), &d); err != nil || d != sampleDelivery {
 		t.Errorf("input %+v, %v", d, err)
 	}

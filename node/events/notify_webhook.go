@@ -51,7 +51,7 @@ func newWebhook(t NotifyTarget) (*webhook, error) {
 
 func (w *webhook) name() string { return "webhook " + w.host }
 
-func (w *webhook) send(ctx context.Context, d DeliveryPayload) error {
+func (w *webhook) send(ctx context.Context, d NotificationPayload) error {
 	body, err := json.Marshal(d)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errRefused, err)

@@ -81,7 +81,7 @@ func (g *Guest) adoptInterruptedResume(ctx context.Context, client *guard.Client
 		m.Close()
 		return nil, fmt.Errorf("finish the interrupted failover of the guest: %w", err)
 	}
-	g.Secondary.CloseResumedReplica()
+	g.Secondary.CloseReplicaAfterResume()
 	m.ResumedConnections = []byte{} // the list of open TCP connections was lost with the previous agent
 	return m, nil
 }
@@ -106,14 +106,14 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	}
 	m := &state.Machine{
 		Machine: vm.NewMachine(g.host.Runner.Platform, g.Spec(), g.Layout, client),
-		Epoch:   status.Epoch, Adopted: true, StopLease: g.host.Runner.ForwardLease(g.Guest, client, status.Epoch),
+		Epoch:   status.Epoch, Adopted: true, StopLease: g.host.Runner.ForwardLeaseToGuard(g.Guest, client, status.Epoch),
 	}
 	memoryComplete, err := g.resumePostCopy(ctx, m)
 	if err == nil {
-		err = g.Primary.ServeAdoptedMirrors(m)
+		err = g.Primary.ServeAdoptedQEMUDiskMirrors(m)
 	}
 	if err == nil {
-		err = m.Adopt(ctx)
+		err = m.ReconnectToRunningQEMU(ctx)
 	}
 	if err == nil && memoryComplete {
 		err = verifyMemoryComplete(ctx, m)
@@ -132,7 +132,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	if err := g.abortInterruptedSwitchover(ctx, m); err != nil {
 		g.Log.Warn("cannot determine whether the guest is still paused for an interrupted switchover", "error", err)
 	}
-	if err := m.CloseStaleStateFDs(ctx); err != nil {
+	if err := m.CloseStaleDeviceStateFDs(ctx); err != nil {
 		g.Log.Warn("QEMU still uses files of an earlier agent", "error", err)
 	}
 	g.host.Journal.Record(events.Info, "guest-adopted", g.Name(), fmt.Sprintf("%s kept running; this agent manages it now", g.Name()))
@@ -160,7 +160,7 @@ func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) er
 	for {
 		st, changed := g.Watch()
 		if st.HasLease() {
-			if err := client.Renew(ctx, epoch, st.LeaseDeadline()); err == nil {
+			if err := client.RenewLease(ctx, epoch, st.LeaseDeadline()); err == nil {
 				return nil
 			} else if errors.Is(err, guard.ErrGone) {
 				return err
@@ -199,7 +199,7 @@ func (g *Guest) attachGuard(ctx context.Context) (*guard.Client, error) {
 // killUnadoptable kills a process that a previous agent left and that must not keep running.
 func (g *Guest) killUnadoptable(client *guard.Client, reason error) error {
 	g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of the guest that an earlier agent left: %v", reason))
-	if err := client.KillNow(); err != nil {
+	if err := client.KillQEMUDirectly(); err != nil {
 		return err
 	}
 	<-client.Done()

@@ -43,12 +43,12 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		if _, err := g.adoptInterruptedResume(t.Context(), client, status, string(vm.StateRunning)); err == nil {
 			t.Fatal("adopting the interrupted resume succeeded, want an error")
 		}
-		again, err := guard.Attach(t.Context(), client.Launch().ConfigPath) // adoption closed the test's client
+		again, err := guard.Attach(t.Context(), client.LaunchConfig().ConfigPath) // adoption closed the test's client
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer again.Close()
-		defer func() { _ = again.KillNow() }()
+		defer func() { _ = again.KillQEMUDirectly() }()
 		if g.State().Protector() != nil {
 			t.Error("the protector outlived its machine")
 		}

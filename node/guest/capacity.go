@@ -12,9 +12,9 @@ import (
 // ReplicaMemoryImages returns the sizes of the memory images that this host holds for the peer's
 // guests. To free an image, this host refuses the guest's next checkpoint, so that the guest's
 // owner always knows of the loss.
-func (a *Manager) ReplicaMemoryImages() (images []host.RAMCopy) {
+func (a *Manager) ReplicaMemoryImages() (images []host.CheckpointRAMCopy) {
 	for _, g := range a.List() {
-		images = append(images, host.RAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})
+		images = append(images, host.CheckpointRAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})
 	}
 	return images
 }
@@ -27,16 +27,16 @@ func replicaImageSize(st state.State) int64 {
 	return 0
 }
 
-// SpareMemoryForCopy returns how many bytes this host can spare for a copy of the guest's memory.
-func SpareMemoryForCopy(budget *host.RAMCopyBudget, g *state.Guest) int64 {
-	return budget.BytesAllowed(g.ID, replicaImageSize(g.State()) > 0, time.Now())
+// SpareBytesForRAMCopy returns how many bytes this host can spare for a copy of the guest's memory.
+func SpareBytesForRAMCopy(budget *host.CheckpointRAMBudget, g *state.Guest) int64 {
+	return budget.AllowedGrowthBytes(g.ID, replicaImageSize(g.State()) > 0, time.Now())
 }
 
-// SpareMemoryForReplica returns how many bytes this host can spare for a replica's memory image,
+// SpareBytesForReplicaRAM returns how many bytes this host can spare for a replica's memory image,
 // which is a file in the RAM directory. Space for pages that other guests have not touched yet
 // stays reserved for those guests, because a guest dies if one of its pages cannot be allocated.
-func (a *Manager) SpareMemoryForReplica(budget *host.RAMCopyBudget, g *state.Guest) int64 {
-	spare := SpareMemoryForCopy(budget, g)
+func (a *Manager) SpareBytesForReplicaRAM(budget *host.CheckpointRAMBudget, g *state.Guest) int64 {
+	spare := SpareBytesForRAMCopy(budget, g)
 	if free, err := disk.FreeSpace(a.host.RAMDir); err == nil {
 		spare = min(spare, max(0, free-a.reservedMemory(g.ID)))
 	}

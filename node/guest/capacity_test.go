@@ -73,7 +73,7 @@ func TestImageLeavesSpaceForGuests(t *testing.T) {
 	hostInfo := &NodeDeps{RAMDir: dir, Planner: &fakePlanner{}, State: state.NodeDeps{
 		Name: "a", Layout: func(id string) vm.Layout { return vm.NewLayout("/s", "/r", dir, id) }, Log: slog.New(slog.DiscardHandler),
 	}}
-	all, budget := NewManager(hostInfo), host.NewRAMCopyBudget(0)
+	all, budget := NewManager(hostInfo), host.NewCheckpointRAMBudget(0)
 	add := func(id string, size vm.Size, level string, change func(*statetest.StateFields)) *Guest {
 		g := New(hostInfo, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.LocalState{})
 		g.Guest.SetOwner("b", 1)
@@ -96,8 +96,8 @@ func TestImageLeavesSpaceForGuests(t *testing.T) {
 	if got, want := all.reservedMemory(asked.ID), int64((40+5)*vm.MiB); got != want {
 		t.Errorf("%d bytes are reserved, want %d", got, want)
 	}
-	budget.UpdateAndPickVictim(time.Now(), 7, nil)
-	if got := all.SpareMemoryForReplica(budget, asked.Guest); got != 7 {
+	budget.UpdateAndPickCopyToEvict(time.Now(), 7, nil)
+	if got := all.SpareBytesForReplicaRAM(budget, asked.Guest); got != 7 {
 		t.Errorf("the spare memory is %d, want the host's 7", got)
 	}
 }

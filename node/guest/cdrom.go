@@ -29,7 +29,7 @@ func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
 			}
 		}
 		if m != nil {
-			if err := (vm.Peripherals{Machine: m.Machine}).ChangeCD(ctx, i, d); err != nil {
+			if err := (vm.FirmwareTPMAndCDROMs{Machine: m.Machine}).ChangeCD(ctx, i, d); err != nil {
 				return err
 			}
 		}

@@ -20,13 +20,13 @@ const queryTimeout = time.Second
 
 // newClockSyncer returns the clock syncer for a running guest, or nil if the guest has no guest
 // agent port.
-func (g *Guest) newClockSyncer(m *state.Machine) *clock.Syncer {
+func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 	if on := g.Spec().GuestAgent; on != nil && !*on {
 		return nil
 	}
 	name, record := g.Name(), g.host.Journal.Record
 	resumed := m.Restored || !m.Adopted && g.attempt != nil && g.attempt.How == scheduler.Resume
-	syncer := clock.NewSyncer(clock.Config{
+	syncer := clock.NewGuestClockSyncer(clock.Config{
 		Dial: func(ctx context.Context) (clock.GuestAgent, error) {
 			client, err := qga.Dial(ctx, g.Layout.GuestAgentSocket())
 			if err != nil {
@@ -71,10 +71,10 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.Syncer {
 		Now:     time.Now,
 	})
 	if !m.CapturedAt.IsZero() {
-		syncer.AddLostTime(time.Since(m.CapturedAt))
+		syncer.RecordGuestPause(time.Since(m.CapturedAt))
 	}
 	if m.Adopted { // time lost under the previous agent is unknown
-		syncer.AddLostTime(clock.MaxLag)
+		syncer.RecordGuestPause(clock.MaxLag)
 	}
 	return syncer
 }
@@ -86,5 +86,5 @@ func (g *Guest) syncClock(ctx context.Context, m *state.Machine) {
 		return
 	}
 	defer task.Start(ctx, m.Clock.Run)()
-	m.WatchPauses(ctx, m.Clock.AddLostTime)
+	m.WatchPauses(ctx, m.Clock.RecordGuestPause)
 }

@@ -51,7 +51,7 @@ func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) 
 	if time.Since(f.lastRetry) > 2*maxRetryDelay {
 		f.backoff = 0
 	}
-	f.host.Alarms.Set("disk-error", name, runState == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not write to its disk. %s", name, advice))
+	f.host.Alarms.RaiseOrClear("disk-error", name, runState == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not write to its disk. %s", name, advice))
 }
 
 // retryWrite continues the guest once there is free space, unless the user has paused it or it is
@@ -70,9 +70,9 @@ func (f *diskFullHandler) retryWrite(ctx context.Context) {
 	}
 }
 
-// FullDiskDirsText returns the directories of the guest's disks, joined for display, if the guest is
+// OutOfSpaceDirsText returns the directories of the guest's disks, joined for display, if the guest is
 // blocked by a lack of free space. Otherwise it returns "".
-func FullDiskDirsText(ctx context.Context, g *Guest, m *state.Machine) string {
+func OutOfSpaceDirsText(ctx context.Context, g *Guest, m *state.Machine) string {
 	dirs := diskDirs(g)
 	if noSpace, err := vm.IsPausedByENOSPC(ctx, m.Machine); err != nil || !noSpace || haveFreeSpace(dirs) {
 		return ""

@@ -65,7 +65,7 @@ func (g crashHandler) handlePanic(ctx context.Context, m *state.Machine) {
 	if g.Spec().Restart.Policy == vm.RestartNever {
 		return // leave the guest for inspection
 	}
-	if err := m.KillAsFailed(ctx, vm.ExitPanicked); err != nil {
+	if err := m.KillWithExitReason(ctx, vm.ExitPanicked); err != nil {
 		g.Log.Warn("cannot stop a guest after a kernel panic", "error", err)
 	}
 }

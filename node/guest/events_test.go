@@ -59,7 +59,7 @@ func TestResumesWhenSpaceIsFreed(t *testing.T) {
 			monitor.SetReply("query-status", map[string]any{"status": c.run, "running": false})
 			monitor.SetReply("query-block", []any{map[string]any{"io-status": "ok"}, map[string]any{"io-status": c.disk}})
 			m := mustAdopt(t, g, client)
-			if where, full := FullDiskDirsText(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
+			if where, full := OutOfSpaceDirsText(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
 				t.Errorf("the directories reported as full are %q", where)
 			}
 			if err := os.MkdirAll(diskDirs(g.Guest)[0], 0o700); err != nil {

@@ -24,7 +24,7 @@ func (g *Guest) deleteFiles() error {
 	left, err := g.preserveUserDisks()
 	g.removal = model.Removal{Left: left}
 	if err != nil {
-		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.OneLine(err.Error())))
+		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.JoinLines(err.Error())))
 		return err
 	}
 	toDelete := g.managedFiles()
@@ -64,7 +64,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	if err := g.UpdateLocal(func(p *records.LocalState) { p.Unused = nil }); err != nil {
 		return nil, err
 	}
-	if err := g.RestoreUserDiskFileNames(); err != nil {
+	if err := g.UndoUserDiskFileRenames(); err != nil {
 		return nil, err
 	}
 	local := st.LocalState()
@@ -74,7 +74,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 			continue
 		}
 		file := g.DiskFile(d)
-		if _, here := local.UserDiskFile(d.Name); here || current && file.Path == d.Path {
+		if _, here := local.UserSuppliedDiskFile(d.Name); here || current && file.Path == d.Path {
 			what := "your file of disk " + d.Name
 			if !current || file.Path != d.Path {
 				what += ", which may be outdated"
@@ -87,7 +87,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 		if !current || file.Path == d.Path || disk.IsMissing(file.Path) {
 			continue
 		}
-		path, err := g.PreserveDiskFile(d.Name, file)
+		path, err := g.MoveDiskFileOutOfGuestDir(d.Name, file)
 		if err != nil {
 			return left, err
 		}

@@ -28,7 +28,7 @@ type NodeDeps struct {
 	RAMDir    string
 	DB        *store.DB
 	Core      *lease.Driver
-	Planner   Planner
+	Planner   StartPlannerEventSink
 	Journal   *events.Journal
 	Alarms    *events.Alarms
 	Runner    *run.Runner
@@ -50,8 +50,8 @@ type NodeDeps struct {
 	CheckPeerAccepts func() error
 }
 
-// Planner receives guest events and decides when guests are started.
-type Planner interface{ Submit(scheduler.Event) }
+// StartPlannerEventSink receives guest events and decides when guests are started.
+type StartPlannerEventSink interface{ Submit(scheduler.Event) }
 
 // Guest is one guest as seen from this node. Its goroutine (reconcile) owns the guest's processes
 // and files. Other goroutines make requests by updating the state.
@@ -62,15 +62,15 @@ type Guest struct {
 	OpLock    sync.Mutex             // serializes operator commands
 
 	host             *NodeDeps
-	removal          model.Removal           // the files that the guest's removal deleted and left; set by clean
-	cleaned          chan struct{}           // closed when the cleanup of a removed guest has finished
-	probed           chan struct{}           // closed after the check for a QEMU process that a previous agent left
-	leaseRecordStale chan struct{}           // capacity 1; see MarkLeaseRecordStale
-	markProbed       func()                  // closes probed; reconcile goroutine only
-	attempt          *scheduler.AttemptStart // the current or last start attempt; reconcile goroutine only
-	lastLabel        labelInputs             // inputs of the last label written; guarded by WithStoreLock
-	retainedAt       time.Time               // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
-	retainedTaps     vm.Spec                 // spec of the tap devices kept for that restore; reconcile goroutine only
+	removal          model.Removal                // the files that the guest's removal deleted and left; set by clean
+	cleaned          chan struct{}                // closed when the cleanup of a removed guest has finished
+	probed           chan struct{}                // closed after the check for a QEMU process that a previous agent left
+	leaseRecordStale chan struct{}                // capacity 1; see MarkLeaseRecordStale
+	markProbed       func()                       // closes probed; reconcile goroutine only
+	attempt          *scheduler.AttemptGuestStart // the current or last start attempt; reconcile goroutine only
+	lastLabel        labelInputs                  // inputs of the last label written; guarded by WithRecordWritesBlocked
+	retainedAt       time.Time                    // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
+	retainedTaps     vm.Spec                      // spec of the tap devices kept for that restore; reconcile goroutine only
 }
 
 // New returns a Guest for the given stored state. Its goroutine starts when it is added to a
@@ -93,7 +93,7 @@ func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 	defer g.Secondary.StopStandbyQEMU("the agent stops")
 	g.markProbed = sync.OnceFunc(func() {
 		close(g.probed)
-		g.FinishLeftoverCheck()
+		g.FinishLeftoverQEMUCheck()
 	})
 	defer g.markProbed()
 	for ctx.Err() == nil {
@@ -152,5 +152,5 @@ func (g *Guest) InspectDisk(ctx context.Context, d vm.Disk) (disk.Info, error) {
 
 // RequestFromLeaseCore sends a request about this guest to the lease core and waits for the reply.
 func (g *Guest) RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error {
-	return g.host.Core.Request(ctx, func(requestID uint64) ha.Event { return newEvent(requestID, ha.GuestID(g.ID)) })
+	return g.host.Core.SubmitAndWait(ctx, func(requestID uint64) ha.Event { return newEvent(requestID, ha.GuestID(g.ID)) })
 }

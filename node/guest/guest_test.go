@@ -26,7 +26,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-func TestMain(m *testing.M) { runtest.MainOrGuard(m) }
+func TestMain(m *testing.M) { runtest.RunTestsOrActAsGuard(m) }
 
 // fakePlanner records the events submitted to it.
 type fakePlanner struct {
@@ -62,7 +62,7 @@ func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAccepts: func() error { return nil },
 		Secondary: &replication.SecondaryService{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}},
 		Primary: &replication.PrimaryDeps{
-			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewPauseScheduler(),
+			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewBandwidthArbiter(), Turns: checkpoint.NewGuestPauseSerializer(),
 			SpareMemory: func(*state.Guest) int64 { return 1 << 40 }, IsShuttingDown: func() bool { return false },
 		},
 	}
@@ -107,7 +107,7 @@ func mustAdopt(t *testing.T, g *testGuest, client *guard.Client) *state.Machine 
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = client.KillNow(); m.Close(); g.Primary.CloseProtector() })
+	t.Cleanup(func() { _ = client.KillQEMUDirectly(); m.Close(); g.Primary.CloseProtector() })
 	return m
 }
 
@@ -137,7 +137,7 @@ func TestServesMirrorsBeforeQMP(t *testing.T) {
 			if len(monitor.Calls("cont")) != 0 {
 				t.Error("the guest was resumed before the state of the mirrors was known")
 			}
-			if err := m.EndPreviousAgentPause(t.Context()); err != nil {
+			if err := m.ResumeIfLeftPausedByAgent(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			if continued := len(monitor.Calls("cont")) == 1; continued != pausedByAgent {

@@ -80,7 +80,7 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 		name := g.Name()
 		g.host.Journal.Record(events.Alarm, "guest-silent", name, fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, silentFor.Seconds()))
 		m.LastAlive = detector.lastAlive
-		if err := m.KillAsFailed(ctx, vm.ExitSilent); err != nil {
+		if err := m.KillWithExitReason(ctx, vm.ExitSilent); err != nil {
 			g.Log.Warn("cannot stop a guest that has hung", "error", err)
 		}
 	})

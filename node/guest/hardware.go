@@ -25,22 +25,22 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
 	name := g.Name()
-	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && guard.JailUIDOfProcess(m.Guard().PID()) == 0 {
+	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
 		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULogPath()))
 	}
-	defer g.host.Alarms.Set(alarmLimits, name, false, "")
+	defer g.host.Alarms.RaiseOrClear(alarmLimits, name, false, "")
 	for ctx.Err() == nil {
 		spec := g.Spec()
 		unlimited := vm.Spec{NICs: spec.NICs}
 		plugged := replug(ctx, g, m)
-		err := vm.ApplyLimits(ctx, m.Machine, unlimited, spec)
-		if ctx.Err() != nil || m.IsCausedByExit(ctx, err) {
+		err := vm.ApplyResourceLimits(ctx, m.Machine, unlimited, spec)
+		if ctx.Err() != nil || m.IsCausedByQEMUExit(ctx, err) {
 			return
 		}
 		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // the spec changed in the meantime
-			err = vm.ApplyLimits(ctx, m.Machine, spec, g.Spec())
+			err = vm.ApplyResourceLimits(ctx, m.Machine, spec, g.Spec())
 		}
-		g.host.Alarms.Set(alarmLimits, name, err != nil, fmt.Sprintf("%s runs without its limits: %s", name, events.OneLine(fmt.Sprint(err))))
+		g.host.Alarms.RaiseOrClear(alarmLimits, name, err != nil, fmt.Sprintf("%s runs without its limits: %s", name, events.JoinLines(fmt.Sprint(err))))
 		if err != nil || !plugged {
 			task.Sleep(ctx, 5*time.Second)
 			continue
@@ -86,8 +86,8 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec vm.Spec) (err err
 	case m != nil && records.HardwareDiffers(oldSpec, newSpec):
 		err = g.Primary.Hotplug(ctx, m, newSpec)
 	case m != nil && oldSpec.Limits != newSpec.Limits:
-		if err = vm.ApplyLimits(ctx, m.Machine, oldSpec, newSpec); err != nil {
-			_ = vm.ApplyLimits(ctx, m.Machine, newSpec, oldSpec) // best-effort undo: a failure would have the same cause as err
+		if err = vm.ApplyResourceLimits(ctx, m.Machine, oldSpec, newSpec); err != nil {
+			_ = vm.ApplyResourceLimits(ctx, m.Machine, newSpec, oldSpec) // best-effort undo: a failure would have the same cause as err
 		}
 	case len(oldSpec.Disks) != len(newSpec.Disks):
 		err = g.DetachReplica(ctx, g.host.Core)

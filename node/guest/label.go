@@ -10,7 +10,7 @@ import (
 	"vmctl/node/state"
 )
 
-// ClusterMembership names this node's cluster and peer, for the label files (records.GuestLabel) in
+// ClusterMembership names this node's cluster and peer, for the label files (records.GuestMetadataFile) in
 // guest directories.
 type ClusterMembership struct{ Cluster, Peer string }
 
@@ -23,20 +23,20 @@ type labelInputs struct {
 	moved          string
 }
 
-// WriteLabelFiles updates the label file (records.GuestLabel) in the directory of every guest on
+// WriteGuestMetadataFiles updates the label file (records.GuestMetadataFile) in the directory of every guest on
 // this node.
-func (a *Manager) WriteLabelFiles(membership ClusterMembership) {
+func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 	for _, g := range a.List() {
-		if err := g.WriteLabelFile(membership); err != nil {
+		if err := g.WriteMetadataFile(membership); err != nil {
 			g.Log.Warn("cannot write the label in the guest's directory", "error", err)
 		}
 	}
 }
 
-// WriteLabelFile writes the label file, which describes the guest whose files are in the directory,
+// WriteMetadataFile writes the label file, which describes the guest whose files are in the directory,
 // if its content has changed. A guest without a directory has no label.
-func (g *Guest) WriteLabelFile(membership ClusterMembership) error {
-	return g.WithStoreLock(func(s state.State) error {
+func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
+	return g.WithRecordWritesBlocked(func(s state.State) error {
 		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Moved, s.LocalState().UserFiles)}
 		if s.Removed() || inputs == g.lastLabel {
 			return nil
@@ -55,8 +55,8 @@ func (g *Guest) WriteLabelFile(membership ClusterMembership) error {
 	})
 }
 
-func (g *Guest) labelOf(s state.State, membership ClusterMembership) records.GuestLabel {
-	return records.GuestLabel{
+func (g *Guest) labelOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
+	return records.GuestMetadataFile{
 		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
 		Moved: s.LocalState().Moved, UserFiles: s.LocalState().UserFiles, Filling: s.Record().Filling,
 	}

@@ -14,8 +14,8 @@ func (a *Manager) SetOwner(record ha.GuestRecord) {
 	}
 }
 
-// Renew forwards a lease renewal to the guest.
-func (a *Manager) Renew(lease ha.Renew) {
+// RenewLease forwards a lease renewal to the guest.
+func (a *Manager) RenewLease(lease ha.Renew) {
 	if g := a.Get(string(lease.Guest)); g != nil {
 		g.RenewLease(lease)
 		return
@@ -39,17 +39,17 @@ func (a *Manager) Yield(yield ha.Yield) {
 	}
 }
 
-// ConfirmReplicaState records the lease core's confirmation that a guest's replica is attached
+// ConfirmReplicaAttachment records the lease core's confirmation that a guest's replica is attached
 // (eligible for failover) or outdated.
-func (a *Manager) ConfirmReplicaState(id ha.GuestID, epoch uint64, attached bool) {
+func (a *Manager) ConfirmReplicaAttachment(id ha.GuestID, epoch uint64, attached bool) {
 	if g := a.Get(string(id)); g != nil {
 		g.ConfirmReplicaState(epoch, attached)
 	}
 }
 
-// Settled records that the peer or the witness has acknowledged the latest change of a guest's
+// CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of a guest's
 // lease record.
-func (a *Manager) Settled(settled ha.Settled) {
+func (a *Manager) CountAckedLeaseChange(settled ha.Settled) {
 	if g := a.Get(string(settled.Guest)); g != nil {
 		g.CountAckedLeaseChange()
 	}

@@ -44,7 +44,7 @@ func (g *Guest) tryKillLeftover(ctx context.Context, reason string) error {
 	statusCtx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
 	status, statusErr := client.Status(statusCtx)
-	if err := client.KillNow(); err != nil {
+	if err := client.KillQEMUDirectly(); err != nil {
 		return err
 	}
 	select {

@@ -110,9 +110,9 @@ func (a *Manager) IsAgentStopping() bool {
 	return a.ctx != nil && a.ctx.Err() != nil
 }
 
-// WaitForAdoption waits until every guest has checked for a process left by a previous agent. The
+// WaitForQEMUAdoption waits until every guest has checked for a process left by a previous agent. The
 // timeout is needed because a frozen guest is adopted only once it has a new lease.
-func (a *Manager) WaitForAdoption(ctx context.Context, timeout time.Duration) {
+func (a *Manager) WaitForQEMUAdoption(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for _, g := range a.List() {
@@ -224,7 +224,7 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		a.tasks.Go(func() { a.addAfterCleanup(uuid) })
 	case g == nil && !record.Removed:
 		g = New(a.host, uuid, record, a.loadLocalState(uuid))
-		g.Secondary.RefreshMissingPrerequisites() // now, so that the reply to the guest's creator lists what this host lacks
+		g.Secondary.RecheckHostPrerequisites() // now, so that the reply to the guest's creator lists what this host lacks
 		a.Add(g)
 		a.loadOwner(g)
 	case g != nil:
@@ -263,7 +263,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 		return err
 	})
 	if errors.Is(err, store.ErrNotFound) {
-		label, _ := records.ReadLabel(a.host.State.Layout(id).State)
+		label, _ := records.ReadGuestMetadataFile(a.host.State.Layout(id).State)
 		switch {
 		case label.UUID != id:
 			return records.LocalState{}

@@ -37,7 +37,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 		return
 	}
 	g.Secondary.OnBecameOwner()
-	if err := g.RecordUserDiskFiles(); err != nil {
+	if err := g.RecordUserSuppliedDiskFiles(); err != nil {
 		g.Log.Error("cannot record the path= files; the disks will not return to them after a migration", "error", err)
 	}
 	defer g.clearStartAlarm() // starting the guest is now up to the next owner
@@ -60,7 +60,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 // alarm.
 func (g *Guest) clearStartAlarm() {
 	if !g.host.Primary.IsShuttingDown() {
-		g.host.Alarms.Set(alarmStart, g.Name(), false, "")
+		g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
 	}
 }
 
@@ -96,7 +96,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 }
 
 // resumeMode returns how the current start attempt continues the guest after a failover.
-func (g *Guest) resumeMode() replication.StartMode {
+func (g *Guest) resumeMode() replication.PromotionStartMode {
 	switch {
 	case g.attempt == nil:
 		return replication.StayStopped
@@ -116,9 +116,9 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 		if failover = st.PendingFailover(); failover != nil && failover.Epoch != st.Epoch() {
 			failover = nil
 		}
-		if st.PendingArmRequest() != 0 { // confirm at once: there is no QEMU process whose guard must enforce the lease
-			g.ClearArmRequest(st.PendingArmRequest())
-			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.PendingArmRequest()})
+		if st.PendingGuardArmRequestID() != 0 { // confirm at once: there is no QEMU process whose guard must enforce the lease
+			g.ClearGuardArmRequest(st.PendingGuardArmRequestID())
+			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.PendingGuardArmRequestID()})
 		}
 		if failover != nil {
 			if err := g.storeDesiredState(*failover); err != nil {
@@ -130,7 +130,7 @@ func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOv
 		case !g.hasLease() || wait > 0 || g.host.IsShuttingDown() || st.MigratingOffline():
 		case failover != nil && !st.ShouldRun():
 			return failover, nil
-		case st.ShouldRun() && st.PermittedStart() != nil && g.beginStart(st.PermittedStart()):
+		case st.ShouldRun() && st.PermittedStartAttempt() != nil && g.beginStart(st.PermittedStartAttempt()):
 			return failover, nil
 		}
 		if wait <= 0 {
@@ -160,7 +160,7 @@ func (g *Guest) hasLease() bool {
 }
 
 // beginStart makes plan the current attempt and reports whether it did.
-func (g *Guest) beginStart(plan *scheduler.AttemptStart) (begun bool) {
+func (g *Guest) beginStart(plan *scheduler.AttemptGuestStart) (begun bool) {
 	if begun = g.BeginStart(plan); begun {
 		g.attempt = plan
 	}
@@ -221,7 +221,7 @@ func (g *Guest) handleStartError(err error) {
 	case attempt != nil && (errors.Is(err, vm.ErrMissingPrerequisite) || attempt.How == scheduler.Resume && errors.Is(err, syscall.ENOSPC)):
 		// A missing host resource is not the fault of the guest or its checkpoint. Wait for the
 		// resource, and do not count the attempt.
-		g.host.Alarms.Set(alarmStart, name, true, err.Error())
+		g.host.Alarms.RaiseOrClear(alarmStart, name, true, err.Error())
 		g.FailAndDelayStart(err.Error(), time.Second)
 		g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 		return
@@ -230,7 +230,7 @@ func (g *Guest) handleStartError(err error) {
 		return
 	}
 	g.host.Journal.Record(events.Warning, "start-failed", name, err.Error())
-	g.host.Alarms.Set(alarmStart, name, true, err.Error())
+	g.host.Alarms.RaiseOrClear(alarmStart, name, true, err.Error())
 	if attempt == nil {
 		g.FailAndDelayStart(err.Error(), 5*time.Second)
 		return

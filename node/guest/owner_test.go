@@ -23,7 +23,7 @@ func TestFullDiskRetriesResume(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		err    error
-		next   scheduler.StartMethod
+		next   scheduler.FailoverStartMethod
 		waits  bool
 		alarms []string
 		told   []string
@@ -33,9 +33,9 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		{"bad state", errors.New("load the device state: QEMU says no"), scheduler.Restart, false, nil, nil},
 	} {
 		g := newTestGuest(t, "a")
-		planner := scheduler.NewPlanner("a", scheduler.DefaultTiming())
+		planner := scheduler.NewRecoveryPlanner("a", scheduler.DefaultRecoveryTiming())
 		now := ha.Time(time.Minute)
-		facts := scheduler.GuestReport{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
+		facts := scheduler.GuestStateReport{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
 			Policy: scheduler.RecoveryPolicy{Attempts: 3}}
 		first := nextStart(t, planner, now, facts)
 		if first == nil || first.How != scheduler.Resume {
@@ -52,9 +52,9 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		if c.waits && held.FailureReason() != c.err.Error() {
 			t.Errorf("%s: the failure reason is %q", c.name, held.FailureReason())
 		}
-		var second *scheduler.AttemptStart
+		var second *scheduler.AttemptGuestStart
 		for _, event := range g.planned.events {
-			if _, fact := event.(scheduler.GuestReport); fact {
+			if _, fact := event.(scheduler.GuestStateReport); fact {
 				continue // skip state updates: they would tell the planner that the guest has no lease
 			}
 			second = nextStart(t, planner, now, event)
@@ -67,11 +67,11 @@ func TestFullDiskRetriesResume(t *testing.T) {
 }
 
 // nextStart feeds the planner an event and a later tick, and returns the resulting start, if any.
-func nextStart(t *testing.T, p *scheduler.Planner, now ha.Time, event scheduler.Event) (start *scheduler.AttemptStart) {
+func nextStart(t *testing.T, p *scheduler.RecoveryPlanner, now ha.Time, event scheduler.Event) (start *scheduler.AttemptGuestStart) {
 	t.Helper()
 	for _, step := range []scheduler.Event{event, scheduler.Tick{}} {
 		for _, action := range p.Step(now, step) {
-			if s, ok := action.(scheduler.AttemptStart); ok {
+			if s, ok := action.(scheduler.AttemptGuestStart); ok {
 				start = &s
 			}
 		}

@@ -29,7 +29,7 @@ func (g *Guest) reconcileRunState(ctx context.Context, m *state.Machine) error {
 			return err
 		}
 		if g.Primary.Output.BlocksWhenUnprotected() {
-			if err := run.BlockOutputIfRequired(ctx, g.Guest, m); err != nil {
+			if err := run.BlockNetworkOutputIfRequired(ctx, g.Guest, m); err != nil {
 				return err
 			}
 		}

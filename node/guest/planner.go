@@ -23,11 +23,11 @@ type StartPlanner struct {
 	Guests   *Manager
 	Core     *lease.Driver
 	Members  *cluster.Members
-	Exchange *cluster.RecordExchange
+	Exchange *cluster.PeerRecordSyncer
 	Journal  *events.Journal
 	Alarms   *events.Alarms
 
-	scheduler *scheduler.Planner
+	scheduler *scheduler.RecoveryPlanner
 
 	mu     sync.Mutex
 	queue  []scheduler.Event
@@ -35,9 +35,9 @@ type StartPlanner struct {
 	wake   chan struct{} // capacity 1
 
 	// These fields belong to the Run goroutine.
-	peer         scheduler.PeerReport
+	peer         scheduler.PeerNodeStateReport
 	staleInfoSeq uint64 // info from the peer up to this sequence number was received before the peer went down
-	health       scheduler.NodeAlarmReport
+	health       scheduler.LocalNodeAlarmReport
 	running      map[string]bool
 	failbacks    sync.WaitGroup
 }
@@ -52,7 +52,7 @@ const plannerTickInterval = 100 * time.Millisecond
 // NewStartPlanner returns the start planner of the named node.
 func NewStartPlanner(nodeName string) *StartPlanner {
 	return &StartPlanner{
-		scheduler: scheduler.NewPlanner(nodeName, scheduler.DefaultTiming()),
+		scheduler: scheduler.NewRecoveryPlanner(nodeName, scheduler.DefaultRecoveryTiming()),
 		states:    map[ha.GuestID]scheduler.RecoveryStatus{}, wake: make(chan struct{}, 1), running: map[string]bool{},
 	}
 }
@@ -67,8 +67,8 @@ func (p *StartPlanner) Submit(event scheduler.Event) {
 	}
 }
 
-// GuestState returns the planner's state for a guest.
-func (p *StartPlanner) GuestState(uuid string) scheduler.RecoveryStatus {
+// GuestRecoveryStatus returns the planner's state for a guest.
+func (p *StartPlanner) GuestRecoveryStatus(uuid string) scheduler.RecoveryStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if s, ok := p.states[ha.GuestID(uuid)]; ok {
@@ -102,7 +102,7 @@ func (p *StartPlanner) Run(ctx context.Context) {
 }
 
 func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
-	if g, ok := event.(scheduler.GuestReport); ok && p.running[string(g.ID)] != g.Running {
+	if g, ok := event.(scheduler.GuestStateReport); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
 		p.Exchange.TriggerSync() // guests on the peer may depend on this guest
 	}
@@ -124,11 +124,11 @@ func (p *StartPlanner) publish() {
 
 func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	switch a := action.(type) {
-	case scheduler.AttemptStart:
+	case scheduler.AttemptGuestStart:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
 			g.PermitStart(a)
 		}
-	case scheduler.PersistGiveUpReason:
+	case scheduler.PersistStartAbandonedReason:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
 			if err := g.UpdateLocal(func(p *records.LocalState) { p.GaveUp = a.GaveUp }); err != nil {
 				g.Log.Error("cannot store whether vmctl gave up on starting the guest", "error", err)
@@ -137,13 +137,13 @@ func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	case scheduler.StartFailback:
 		p.failbacks.Go(func() { p.failBack(ctx, a) })
 	case scheduler.Alarm:
-		p.Alarms.Set(string(a.Kind), p.Guests.NameOf(a.ID), a.On, a.Text)
-	case scheduler.DecisionNote:
+		p.Alarms.RaiseOrClear(string(a.Kind), p.Guests.NameOf(a.ID), a.On, a.Text)
+	case scheduler.RecoveryExplanation:
 		p.Journal.Record(severityOf(a.Word), string(a.Word), p.Guests.NameOf(a.ID), a.Text)
 	}
 }
 
-func severityOf(kind scheduler.NoticeKind) string {
+func severityOf(kind scheduler.AlarmOrExplanationKind) string {
 	switch kind {
 	case scheduler.KindResumeFailed:
 		return events.Alarm
@@ -165,7 +165,7 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 
 // observe queues events for changes of the peer and of the alarms.
 func (p *StartPlanner) observe(ctx context.Context) {
-	var core ha.CoreStatus
+	var core ha.LeaseCoreStatus
 	if p.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest("") }) != nil {
 		return
 	}
@@ -175,7 +175,7 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		p.staleInfoSeq = seq
 	}
 	other, _ := p.Members.Peer()
-	peer := scheduler.PeerReport{Name: other.Name, Up: up, Maintenance: info.Maintenance, Alarm: info.Alarm}
+	peer := scheduler.PeerNodeStateReport{Name: other.Name, Up: up, Maintenance: info.Maintenance, Alarm: info.Alarm}
 	if seq > p.staleInfoSeq {
 		peer.Running = p.runningOnPeer(info)
 	}
@@ -185,7 +185,7 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		changes = append(changes, peer)
 	}
 	nodeAlarm, guestAlarms := p.Alarms.MigrationBlockers()
-	if health := (scheduler.NodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
+	if health := (scheduler.LocalNodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
 		p.health = health
 		changes = append(changes, health)
 		p.Exchange.TriggerSync()

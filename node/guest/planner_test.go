@@ -48,7 +48,7 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 
 		f.Members = cluster.NewMembers(db, "a", "a:7440")
 		f.must(f.Members.CreateCluster("pair"))
-		record, _ := f.Members.RecordAndIdentity()
+		record, _ := f.Members.MembershipAndTLSIdentity()
 		record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
 		f.must(db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err }))
 		f.must(f.Members.Load())
@@ -57,7 +57,7 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 		f.host = &NodeDeps{Name: "a", DB: db, Planner: f.StartPlanner, Journal: f.desk.Journal, Alarms: f.desk.Alarms, State: state.NodeDeps{
 			Name: "a", DB: db, Log: log, OnRecordWritten: func() {}, Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 		}}
-		f.Guests, f.Exchange, f.Journal, f.Alarms = NewManager(f.host), cluster.NewRecordExchange(db, f.Members, log), f.desk.Journal, f.desk.Alarms
+		f.Guests, f.Exchange, f.Journal, f.Alarms = NewManager(f.host), cluster.NewPeerRecordSyncer(db, f.Members, log), f.desk.Journal, f.desk.Alarms
 		f.Core = leasetest.StartDriver(t, db, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
 		f.advanceLeaseClock(24 * time.Hour)
 		t.Cleanup(task.Start(t.Context(), f.Run))
@@ -95,7 +95,7 @@ func (f *plannerFixture) hearFromPeer() {
 }
 
 func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
-	f.must(f.Exchange.MergeFromPeer(cluster.RecordSyncMessage{Node: info}))
+	f.must(f.Exchange.MergeFromPeer(cluster.PeerSyncMessage{Node: info}))
 	f.settle()
 }
 
@@ -125,15 +125,15 @@ func (f *plannerFixture) reportRunning(g *Guest, running bool) {
 
 // wantStart checks the method, such as boot or resume, with which the planner permits a guest to
 // start. An empty want means that no start is permitted.
-func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMethod) {
+func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.FailoverStartMethod) {
 	f.t.Helper()
 	f.settle()
-	var got scheduler.StartMethod
-	if plan := g.State().PermittedStart(); plan != nil {
+	var got scheduler.FailoverStartMethod
+	if plan := g.State().PermittedStartAttempt(); plan != nil {
 		got = plan.How
 	}
 	if got != want {
-		f.t.Errorf("%s: the start of %s is %q, want %q; the planner's state is %+v", step, g.Name(), got, want, f.GuestState(g.ID))
+		f.t.Errorf("%s: the start of %s is %q, want %q; the planner's state is %+v", step, g.Name(), got, want, f.GuestRecoveryStatus(g.ID))
 	}
 }
 
@@ -141,7 +141,7 @@ func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMe
 func (f *plannerFixture) wantReason(g *Guest, says string) {
 	f.t.Helper()
 	f.settle()
-	if got := f.GuestState(g.ID).Text; !strings.Contains(got, says) {
+	if got := f.GuestRecoveryStatus(g.ID).Text; !strings.Contains(got, says) {
 		f.t.Errorf("the planner reports %q for %s, want %q", got, g.Name(), says)
 	}
 }
@@ -194,7 +194,7 @@ func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
 		name, action string
 		silence      time.Duration
 		level        ha.ProtectionLevel
-		want         scheduler.StartMethod
+		want         scheduler.FailoverStartMethod
 		alarms       []string
 	}{
 		{"failover", "resume", peerDownTimeout, ha.LevelResume, scheduler.Resume, nil},
@@ -222,10 +222,10 @@ func TestPlannerDropsOvertakenStart(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
 		web := f.add("web", "a", vm.Recovery{})
 		web.YieldOwnership(ha.Yield{Owner: "b", Epoch: 2})
-		f.execute(t.Context(), scheduler.AttemptStart{ID: "web", Epoch: 2, How: scheduler.Restart})
+		f.execute(t.Context(), scheduler.AttemptGuestStart{ID: "web", Epoch: 2, How: scheduler.Restart})
 		f.wantStart("the peer owns it", web, "")
 		web.SetOwner("a", 3)
-		f.execute(t.Context(), scheduler.AttemptStart{ID: "web", Epoch: 1, How: scheduler.Restart})
+		f.execute(t.Context(), scheduler.AttemptGuestStart{ID: "web", Epoch: 1, How: scheduler.Restart})
 		f.wantStart("it came back in a later epoch", web, "")
 	})
 }
@@ -242,8 +242,8 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 		}
 		f.Submit(scheduler.UserRequestedStart{ID: "web"})
 		f.wantReason(web, "")
-		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestState("web").Phase != scheduler.PhaseStarting {
-			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.GuestState("web"))
+		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.ActiveAlarmKinds(); stored != "" || alarms != nil || f.GuestRecoveryStatus("web").Phase != scheduler.PhaseStarting {
+			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.GuestRecoveryStatus("web"))
 		}
 	})
 }
@@ -253,8 +253,8 @@ func TestPlannerStoresGivingUp(t *testing.T) {
 func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 	withPlanner(t, func(t *testing.T, f *plannerFixture) {
 		f.host.CheckPeerAccepts = func() error { return errors.New("the peer refuses") } // makes every failback fail
-		f.Alarms.Set(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
-		f.Alarms.Set(alarmLimits, "web", true, "alarm of the guest")
+		f.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
+		f.Alarms.RaiseOrClear(alarmLimits, "web", true, "alarm of the guest")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})
 		// The scheduler runs on the real clock, so this settle time must round to zero.
 		web := f.add("web", "a", vm.Recovery{Home: "b", Failback: string(scheduler.FailbackWhenSynced), SettleSeconds: 1e-12})
@@ -265,9 +265,9 @@ func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
 		f.wantReason(web, "alarm of the peer")
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1})
 		f.wantReason(web, "alarm of the guest")
-		f.Alarms.Set(alarmLimits, "web", false, "")
+		f.Alarms.RaiseOrClear(alarmLimits, "web", false, "")
 		f.wantReason(web, "alarm of the node")
-		f.Alarms.Set(string(ha.AlarmWitnessLost), "", false, "")
+		f.Alarms.RaiseOrClear(string(ha.AlarmWitnessLost), "", false, "")
 		f.wantReason(web, "retried later")
 
 		f.Journal.Flush()

@@ -12,8 +12,8 @@ import (
 // plannerObserver returns a callback that reports changes of a guest's state to the start planner.
 // The callback ignores a removed guest: Guest.clean reports the removal once, and any later update
 // would add the guest to the planner again.
-func plannerObserver(planner Planner, id string) func(*state.State) {
-	var lastSent scheduler.GuestReport
+func plannerObserver(planner StartPlannerEventSink, id string) func(*state.State) {
+	var lastSent scheduler.GuestStateReport
 	return func(s *state.State) {
 		if s.Removed() {
 			return
@@ -26,9 +26,9 @@ func plannerObserver(planner Planner, id string) func(*state.State) {
 }
 
 // plannerView converts a guest's state to the planner's view of it.
-func plannerView(id string, s *state.State) scheduler.GuestReport {
+func plannerView(id string, s *state.State) scheduler.GuestStateReport {
 	spec, failingOver := s.Record().Spec, s.PendingFailover() != nil && s.PendingFailover().Epoch == s.Epoch() && s.IsOwner()
-	return scheduler.GuestReport{
+	return scheduler.GuestStateReport{
 		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.ShouldRun(),
 		Mine: s.IsOwner(), Epoch: s.Epoch(), Covered: spec.Protection.Level != vm.ProtectNone,
 		Taking: failingOver, Resumable: failingOver && s.PendingFailover().Level != ha.LevelRestart && !s.ReplicaMemoryLost(),
@@ -41,7 +41,7 @@ func plannerView(id string, s *state.State) scheduler.GuestReport {
 func policyOf(spec vm.Spec) scheduler.RecoveryPolicy {
 	r := spec.Recovery.WithDefaults()
 	return scheduler.RecoveryPolicy{
-		Action: scheduler.StartMethod(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.StartBackoff(),
+		Action: scheduler.FailoverStartMethod(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.StartBackoff(),
 		Failback: scheduler.FailbackPolicy(r.Failback), Settle: r.FailbackDelay(),
 	}
 }

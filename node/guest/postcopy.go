@@ -96,7 +96,7 @@ func (g *Guest) survivesGracePeriod(ctx context.Context, m *state.Machine) bool 
 }
 
 func (g *Guest) recordMemoryArrived(ctx context.Context) {
-	if err := g.Secondary.PostCopyEndpoint().FinishIncoming(ctx); err != nil {
+	if err := g.Secondary.PostCopyEndpoint().FinishIncomingMigration(ctx); err != nil {
 		g.Log.Warn("cannot record that post-copy has finished", "error", err)
 	}
 }
@@ -105,7 +105,7 @@ func (g *Guest) recordMemoryArrived(ctx context.Context) {
 // first QMP command, because QEMU may be blocked on a missing page. If complete is true there is
 // nothing left to transfer, which the caller must confirm with verifyMemoryComplete.
 func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete bool, err error) {
-	m.PostCopy, err = g.Secondary.PostCopyEndpoint().ResumeMemoryPull(ctx, m.Guard().PID())
+	m.PostCopy, err = g.Secondary.PostCopyEndpoint().ResumeMemoryPull(ctx, m.Guard().QEMUPID())
 	if errors.Is(err, postcopy.ErrStreamEnded) { // the previous agent may not have recorded completion
 		return true, nil
 	}

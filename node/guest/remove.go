@@ -51,8 +51,8 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 		return
 	}
 	// Remove the label file first, so that leftover files do not look like a guest. The store lock
-	// keeps WriteLabelFile from recreating the file meanwhile.
-	err := g.WithStoreLock(func(state.State) error { return records.RemoveLabel(g.Layout.State) })
+	// keeps WriteMetadataFile from recreating the file meanwhile.
+	err := g.WithRecordWritesBlocked(func(state.State) error { return records.RemoveGuestMetadataFile(g.Layout.State) })
 	err = errors.Join(err, g.deleteFiles())
 	if err != nil {
 		g.host.Journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
@@ -68,7 +68,7 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 // reportOrphanedFiles labels and logs the files of a guest that this node dropped when it left the
 // cluster.
 func (g *Guest) reportOrphanedFiles() {
-	err := g.WithStoreLock(func(s state.State) error {
+	err := g.WithRecordWritesBlocked(func(s state.State) error {
 		label := g.labelOf(s, g.lastLabel.membership)
 		label.Left = g.OwnerName()
 		return label.Write(g.Layout.State)

@@ -46,7 +46,7 @@ func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, err
 	}
 	name := g.Name()
 	if err != nil {
-		g.host.Journal.Record(events.Warning, "snapshot-booted", name, fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s", name, restore.Name, events.OneLine(err.Error())))
+		g.host.Journal.Record(events.Warning, "snapshot-booted", name, fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s", name, restore.Name, events.JoinLines(err.Error())))
 		return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, "" })
 	}
 	g.host.Journal.Record(events.Info, "guest-restored", name, fmt.Sprintf("%s resumed from snapshot %s in %d ms", name, restore.Name, time.Since(began).Milliseconds()))
@@ -68,7 +68,7 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Paused, r.Snapshots = restore.Spec, nil, restore.From })
 	if err == nil {
 		err = g.UpdateLocal(func(p *records.LocalState) {
-			restore.ApplyDisks(p)
+			restore.SwitchToRestoredDisks(p)
 			p.Epoch, p.From, p.Left, p.Arriving = epoch, nil, nil, nil
 		})
 	}
@@ -110,8 +110,8 @@ func (g SnapshotRestorer) readMemory(ctx context.Context, from records.PendingRe
 
 // memoryBaseline describes the guest's previous memory as a snapshot plus the pages changed since.
 // It returns nil if that is unknown.
-func (g SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.MemoryBaseline {
-	last := g.Primary.Capturer.LastMemoryBaseline()
+func (g SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.IncrementalMemoryRestoreBase {
+	last := g.Primary.Capturer.LastSnapshotPageHashes()
 	if live == nil || last == nil {
 		return nil
 	}
@@ -119,7 +119,7 @@ func (g SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image
 	if err != nil {
 		return nil
 	}
-	return &snapshot.MemoryBaseline{ID: last.ID, Changed: snapshot.PageExtents(changed.Runs())}
+	return &snapshot.IncrementalMemoryRestoreBase{ID: last.ID, Changed: snapshot.PageExtents(changed.Runs())}
 }
 
 // openMemoryFile opens the file that will back the guest's memory. If the file of the guest's

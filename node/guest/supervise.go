@@ -25,7 +25,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	m.Connections.Store(g.newConnectionWatch(m, m.ResumedConnections != nil))
 	g.FinishStart(m)
 	g.markProbed()
-	g.host.Alarms.Set(alarmStart, g.Name(), false, "")
+	g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
 	tasksCtx, cancel := context.WithCancel(ctx)
 	var tasks sync.WaitGroup
 	tasks.Go(func() {
@@ -34,7 +34,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 		}
 	})
 	tasks.Go(func() { g.Primary.WatchRPO(tasksCtx) })
-	tasks.Go(func() { g.Primary.WatchResumeCompat(tasksCtx) })
+	tasks.Go(func() { g.Primary.WatchPeerQEMUCompat(tasksCtx) })
 	tasks.Go(func() { g.watchEvents(tasksCtx, m) })
 	tasks.Go(func() { g.syncClock(tasksCtx, m) })
 	tasks.Go(func() { reconcileHardware(tasksCtx, g, m) })
@@ -59,13 +59,13 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	if exited {
 		g.Primary.RecordQEMUExit(exit)
 	}
-	g.ReleaseMachine(exited)
+	g.EndQEMUSupervision(exited)
 	if exited {
 		sweep(g)
 		if !g.handleLostMemory(m) {
 			g.handleExit(ctx, m, exit, time.Since(began))
 		}
-		g.FinishExit()
+		g.FinishQEMUExitHandling()
 	}
 }
 
@@ -107,7 +107,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		g.MarkFailed(reason)
 		return
 	}
-	if a := g.attempt; a != nil && isFailure(exit) && a.IsFailedStart(uptime, scheduler.DefaultTiming()) {
+	if a := g.attempt; a != nil && isFailure(exit) && a.IsFailedStart(uptime, scheduler.DefaultRecoveryTiming()) {
 		reason := fmt.Sprintf("it stopped %.1f s after its start: %s", uptime.Seconds(), exit)
 		record(events.Alarm, "guest-failed", name, name+": "+reason)
 		plannerEvent = scheduler.StartFailed{ID: a.ID, How: a.How, Reason: reason}
@@ -121,7 +121,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 			return
 		}
 		if err != nil {
-			reason += fmt.Sprintf("; it boots instead of resuming from its last %s: %s", from, events.OneLine(err.Error()))
+			reason += fmt.Sprintf("; it boots instead of resuming from its last %s: %s", from, events.JoinLines(err.Error()))
 		}
 	}
 	if restart {
@@ -173,7 +173,7 @@ func (g *Guest) SetShouldRun(ctx context.Context, shouldRun bool) error {
 	// remains in effect even if neither answers.
 	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
 	defer cancel()
-	if g.Await(confirmCtx, func(s *state.State) bool { return s.AckedLeaseChanges() != before.AckedLeaseChanges() }) != nil {
+	if g.Await(confirmCtx, func(s *state.State) bool { return s.AckedLeaseChangeCount() != before.AckedLeaseChangeCount() }) != nil {
 		g.Log.Warn("neither the peer nor the witness has confirmed that the guest must stay stopped")
 	}
 	return nil

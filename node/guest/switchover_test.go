@@ -60,7 +60,7 @@ func TestTransferStopped(t *testing.T) {
 		"running": {func(s *statetest.StateFields) { s.Machine = &state.Machine{} }, true},
 	} {
 		g := newTestGuest(t, "a")
-		g.FinishLeftoverCheck()
+		g.FinishLeftoverQEMUCheck()
 		statetest.SetState(g, c.started)
 		err := g.TransferStoppedGuest(t.Context())
 		if refused := err != nil && err.Error() == "it is being started"; refused != c.refused {

@@ -25,7 +25,7 @@ func persistTPM(ctx context.Context, g *Guest, m *state.Machine) {
 		return
 	}
 	read := func() ([]byte, error) {
-		if err := g.host.Runner.CheckDiskReferences(g.Guest, disks[i]); err != nil {
+		if err := g.host.Runner.CheckDiskBackingFilesAllowed(g.Guest, disks[i]); err != nil {
 			return nil, err
 		}
 		file := g.DiskFile(disks[i])
@@ -33,10 +33,10 @@ func persistTPM(ctx context.Context, g *Guest, m *state.Machine) {
 	}
 	failed := false
 	task.Every(ctx, tpmSaveInterval, func() {
-		err := vm.Peripherals{Machine: m.Machine}.SaveTPMState(ctx, read)
-		if err != nil && !failed && !m.IsCausedByExit(ctx, err) && ctx.Err() == nil {
+		err := vm.FirmwareTPMAndCDROMs{Machine: m.Machine}.SaveTPMState(ctx, read)
+		if err != nil && !failed && !m.IsCausedByQEMUExit(ctx, err) && ctx.Err() == nil {
 			g.host.Journal.Record(events.Warning, "tpm-not-stored", g.Name(),
-				fmt.Sprintf("%s would boot on another host with an older state of its TPM; this is tried again: %s", g.Name(), events.OneLine(err.Error())))
+				fmt.Sprintf("%s would boot on another host with an older state of its TPM; this is tried again: %s", g.Name(), events.JoinLines(err.Error())))
 		}
 		failed = err != nil
 	})

@@ -20,7 +20,7 @@ func TestStopDuringStart(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				host := &NodeDeps{Planner: &fakePlanner{}, State: state.NodeDeps{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
 				g := New(host, "u", records.Guest{Run: true}, records.LocalState{})
-				plan := &scheduler.AttemptStart{}
+				plan := &scheduler.AttemptGuestStart{}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Plan = plan })
 				if !g.beginStart(plan) {
 					t.Fatal("a permitted start did not begin")

@@ -45,11 +45,11 @@ type Driver struct {
 // Its methods must not block.
 type GuestActionHandler interface {
 	SetOwner(ha.GuestRecord)
-	Renew(ha.Renew)
+	RenewLease(ha.Renew)
 	TakeOver(ha.TakeOver)
 	Yield(ha.Yield)
-	ConfirmReplicaState(id ha.GuestID, epoch uint64, attached bool)
-	Settled(ha.Settled)
+	ConfirmReplicaAttachment(id ha.GuestID, epoch uint64, attached bool)
+	CountAckedLeaseChange(ha.Settled)
 }
 
 // NewDriver returns a Driver that has no state machine yet. Call Load to create it.
@@ -67,7 +67,7 @@ func NewDriver(db *store.DB, log *slog.Logger) *Driver {
 // Load creates the lease state machine from the stored state and returns the stored lease records.
 // Once Run has started, Load may only be called on the state machine's goroutine.
 func (d *Driver) Load(selfName string, agentStartCount uint64) ([]ha.GuestRecord, error) {
-	setup := ha.CoreSetup{Self: ha.NodeID(selfName), Boot: agentStartCount, Timing: ha.DefaultTiming(), Start: ha.Time(guard.BoottimeNS())}
+	setup := ha.LeaseCoreSetup{Self: ha.NodeID(selfName), Boot: agentStartCount, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS())}
 	err := d.db.View(func(tx *store.Tx) error {
 		shared, err := records.ClusterConfig.Get(tx, store.SingletonKey)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -95,7 +95,7 @@ func (d *Driver) LeaseDuration() time.Duration { return time.Duration(d.leaseTim
 
 func (d *Driver) updateLeaseTime(c ha.ClusterConfig) {
 	if c.Lease == 0 {
-		c.Lease = ha.DefaultTiming().Lease
+		c.Lease = ha.DefaultLeaseTiming().Lease
 	}
 	d.leaseTime.Store(int64(c.Lease))
 }
@@ -157,9 +157,9 @@ func (d *Driver) WithCore(ctx context.Context, query func(*ha.LeaseCore)) error 
 	}
 }
 
-// Request sends a request to the lease state machine and waits for the reply. The callback builds
+// SubmitAndWait sends a request to the lease state machine and waits for the reply. The callback builds
 // the request event, given the ID that the reply will carry.
-func (d *Driver) Request(ctx context.Context, newRequestEvent func(id uint64) ha.Event) error {
+func (d *Driver) SubmitAndWait(ctx context.Context, newRequestEvent func(id uint64) ha.Event) error {
 	reply := d.newReplyChan()
 	err := d.WithCore(ctx, func(*ha.LeaseCore) {
 		d.nextID++
@@ -298,7 +298,7 @@ func storeEpochEnd(tx *store.Tx, next ha.GuestRecord) error {
 	if err != nil {
 		return err
 	}
-	_, err = records.EpochEnds.Put(tx, string(next.Guest), records.EpochEnd{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
+	_, err = records.EpochEnds.Put(tx, string(next.Guest), records.FailoverWriteLossRecord{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
 	return err
 }
 
@@ -307,17 +307,17 @@ func (d *Driver) execute(action ha.Action) {
 	case ha.Send:
 		d.Send(a.To, a.Message)
 	case ha.Renew:
-		d.Guests.Renew(a)
+		d.Guests.RenewLease(a)
 	case ha.TakeOver:
 		d.Guests.TakeOver(a)
 	case ha.Yield:
 		d.Guests.Yield(a)
 	case ha.ReplicaDetached:
-		d.Guests.ConfirmReplicaState(a.Guest, a.Epoch, false)
+		d.Guests.ConfirmReplicaAttachment(a.Guest, a.Epoch, false)
 	case ha.ReplicaAttached:
-		d.Guests.ConfirmReplicaState(a.Guest, a.Epoch, true)
+		d.Guests.ConfirmReplicaAttachment(a.Guest, a.Epoch, true)
 	case ha.Settled:
-		d.Guests.Settled(a)
+		d.Guests.CountAckedLeaseChange(a)
 	case ha.Fence:
 		d.Fence(a)
 	case ha.Reply:

@@ -164,7 +164,7 @@ func (l *VoterLinks) maintainLink(to ha.NodeID, out *sendQueue) {
 
 func (l *VoterLinks) leaseTime() time.Duration {
 	if l.LeaseDuration == nil {
-		return ha.DefaultTiming().Lease
+		return ha.DefaultLeaseTiming().Lease
 	}
 	return l.LeaseDuration()
 }
@@ -172,7 +172,7 @@ func (l *VoterLinks) leaseTime() time.Duration {
 // scaleTimeouts shortens a connection's timeouts for short leases, so that a dead connection is
 // detected before the lease expires.
 func (l *VoterLinks) scaleTimeouts(conn *wire.Conn) {
-	if defaultLease := ha.DefaultTiming().Lease; l.leaseTime() < defaultLease {
+	if defaultLease := ha.DefaultLeaseTiming().Lease; l.leaseTime() < defaultLease {
 		read, _ := conn.Timeouts()
 		timeout := max(read*l.leaseTime()/defaultLease, minLinkTimeout)
 		conn.SetTimeouts(timeout, timeout)

@@ -350,7 +350,7 @@ func encoded(f *testing.F, m ha.Message) []byte {
 // TestWitnessTimeout checks that the witness link survives an idle node's heartbeat interval plus
 // late ticks, and that a dead link is detected in time to reconnect within the lease.
 func TestWitnessTimeout(t *testing.T) {
-	timing := ha.DefaultTiming()
+	timing := ha.DefaultLeaseTiming()
 	quiet := timing.Lease/3 + 2*timing.Tick
 	again := WitnessConnOptions().ReadTimeout + minRedialDelay*3/2
 	if WitnessConnOptions().ReadTimeout < quiet+timing.Lease/10 || again > timing.Lease*3/4 {

@@ -10,11 +10,11 @@ import (
 // defaultWindow is how long a node must be silent before a failover may begin, at the default lease
 // duration. A peer or witness that has been silent for longer is shown as unreachable, even if a
 // long lease makes the protocol wait longer.
-var defaultWindow = ha.Time(ha.DefaultTiming().LeaseExpiryWait())
+var defaultWindow = ha.Time(ha.DefaultLeaseTiming().LeaseExpiryWait())
 
 // IsVoterReachable reports whether the peer or witness whose last message arrived at lastSeen still
 // counts as reachable.
-func IsVoterReachable(coreStatus ha.CoreStatus, lastSeen ha.Time) bool {
+func IsVoterReachable(coreStatus ha.LeaseCoreStatus, lastSeen ha.Time) bool {
 	return lastSeen != 0 && coreStatus.Now-lastSeen <= min(coreStatus.FailureTimeout, defaultWindow)
 }
 

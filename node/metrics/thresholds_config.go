@@ -128,6 +128,6 @@ func (t Thresholds) MaxCheckpointAge(guest string, checkpointInterval time.Durat
 }
 
 // BalancerThresholds returns the host load above which guests should migrate away.
-func (t Thresholds) BalancerThresholds() scheduler.BalanceThresholds {
-	return scheduler.BalanceThresholds{CPU: firstSetOr(defaultBalanceCPU, t.BalanceCPU) / 100, Memory: firstSetOr(defaultBalanceMemory, t.BalanceMemory) / 100, Window: firstSetOr(defaultBalanceAfter, t.BalanceAfter)}
+func (t Thresholds) BalancerThresholds() scheduler.LoadBalancingThresholds {
+	return scheduler.LoadBalancingThresholds{CPU: firstSetOr(defaultBalanceCPU, t.BalanceCPU) / 100, Memory: firstSetOr(defaultBalanceMemory, t.BalanceMemory) / 100, Window: firstSetOr(defaultBalanceAfter, t.BalanceAfter)}
 }

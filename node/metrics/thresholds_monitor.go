@@ -73,9 +73,9 @@ func (w *ThresholdMonitor) RestoreState(activeAlarms []api.Alarm, loadHistory []
 	}
 }
 
-// EvaluateMinute compares the load of the last minute with the thresholds, and raises or clears
+// UpdateLoadAlarms compares the load of the last minute with the thresholds, and raises or clears
 // alarms.
-func (w *ThresholdMonitor) EvaluateMinute(now time.Time, load api.Load) {
+func (w *ThresholdMonitor) UpdateLoadAlarms(now time.Time, load api.Load) {
 	t, observed := w.Thresholds, map[[2]string]bool{}
 	observe := func(kind, guest string, value, raiseAt, clearAt float64, text string) {
 		observed[[2]string{kind, guest}] = true

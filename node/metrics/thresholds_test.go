@@ -39,7 +39,7 @@ func newTestMonitor(t Thresholds) *testMonitor {
 func (w *testMonitor) advance(minutes int, load func(int) api.Load) {
 	for i := range minutes {
 		w.minute++
-		w.EvaluateMinute(time.Unix(int64(60*w.minute), 0), load(i))
+		w.UpdateLoadAlarms(time.Unix(int64(60*w.minute), 0), load(i))
 	}
 }
 

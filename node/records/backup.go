@@ -16,7 +16,7 @@ type BackupCatalogEntry struct {
 	Plan  *BackupPlan   `msgpack:"plan,omitempty"`
 	Trial *RestoreTest  `msgpack:"trial,omitempty"`
 
-	Damage *BackupDamage `msgpack:"damage,omitempty"`
+	Damage *DamagedBackups `msgpack:"damage,omitempty"`
 }
 
 // NewerThan reports whether b supersedes other. The later change wins. If both have the same time,
@@ -67,26 +67,28 @@ type BackupStatus struct {
 	Tried *RestoreTest `msgpack:"-"`
 }
 
-// BackupDamage lists the damaged backups found by the last check of a target.
-type BackupDamage struct {
+// DamagedBackups lists the damaged backups found by the last check of a target.
+type DamagedBackups struct {
 	Place string   `msgpack:"place"`
 	IDs   []string `msgpack:"ids"`
 }
 
-// BackupDamageKey returns the key of a target's BackupDamage.
-func BackupDamageKey(target string) string { return "damage/" + target }
+// DamagedBackupsKey returns the key of a target's DamagedBackups.
+func DamagedBackupsKey(target string) string { return "damage/" + target }
 
 // BackupMarkPrefix starts the keys of catalog entries that have no content and serve as flags. Such
 // a flag survives an older peer, which would drop a field that it does not know.
 const BackupMarkPrefix = "mark/"
 
-// BackupOriginKey returns the key of a flag in the backup catalog. The flag says that a node of
+// StandaloneBackupOriginKey returns the key of a flag in the backup catalog. The flag says that a node of
 // this cluster wrote backups under originID while the node was standalone.
-func BackupOriginKey(originID string) string { return BackupMarkPrefix + "origin/" + originID }
+func StandaloneBackupOriginKey(originID string) string {
+	return BackupMarkPrefix + "origin/" + originID
+}
 
-// BackupRestoredKey returns the key of the flag in the backup catalog that says that a restore
+// RestoredGuestFlagKey returns the key of the flag in the backup catalog that says that a restore
 // created the guest.
-func BackupRestoredKey(guestUUID string, fromOtherCluster bool) string {
+func RestoredGuestFlagKey(guestUUID string, fromOtherCluster bool) string {
 	if fromOtherCluster {
 		return BackupMarkPrefix + "foreign/" + guestUUID
 	}

@@ -12,9 +12,9 @@ import (
 	"vmctl/vm"
 )
 
-// GuestLabel is a file in a guest's directory that describes the guest. It makes the directory
+// GuestMetadataFile is a file in a guest's directory that describes the guest. It makes the directory
 // self-contained, so that a node that has lost its database can register the guest again.
-type GuestLabel struct {
+type GuestMetadataFile struct {
 	UUID    string  `json:"uuid"`
 	Node    string  `json:"node"`              // the node that owns the directory
 	Cluster string  `json:"cluster,omitempty"` // the ID of that node's cluster
@@ -24,60 +24,60 @@ type GuestLabel struct {
 	Left    string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
 	Spec    vm.Spec `json:"spec"`
 
-	Moved     []RelocatedDisk `json:"moved,omitempty"`      // disks that are not at their default path
-	UserFiles []UserDiskFile  `json:"user_files,omitempty"` // disk files that the user supplied with path=
+	Moved     []RelocatedDisk        `json:"moved,omitempty"`      // disks that are not at their default path
+	UserFiles []UserSuppliedDiskFile `json:"user_files,omitempty"` // disk files that the user supplied with path=
 
 	Filling *InstantRestore `json:"filling,omitempty"` // the instant restore that is streaming the disks, if any
 }
 
-// LabelFileName is the name of the label file in a guest's directory.
-const LabelFileName = "guest.json"
+// GuestMetadataFileName is the name of the label file in a guest's directory.
+const GuestMetadataFileName = "guest.json"
 
 // IsPeerReplica reports whether the files are a replica of another node's guest and have never been
 // run here.
-func (l GuestLabel) IsPeerReplica() bool { return l.Replica && l.Epoch == 0 }
+func (l GuestMetadataFile) IsPeerReplica() bool { return l.Replica && l.Epoch == 0 }
 
 // LocalState returns the local state that the label records.
-func (l GuestLabel) LocalState() LocalState {
+func (l GuestMetadataFile) LocalState() LocalState {
 	return LocalState{Replica: l.Replica, Epoch: l.Epoch, Moved: l.Moved, UserFiles: l.UserFiles}
 }
 
 // Write durably stores the label in dir. It returns fs.ErrNotExist if dir does not exist.
-func (l GuestLabel) Write(dir string) error {
+func (l GuestMetadataFile) Write(dir string) error {
 	data, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return fmt.Errorf("label %s: %w", dir, err)
 	}
 	// An agent labels all its guests at startup, and most labels are already correct.
-	if old, err := os.ReadFile(filepath.Join(dir, LabelFileName)); err == nil && string(old) == string(data)+"\n" {
+	if old, err := os.ReadFile(filepath.Join(dir, GuestMetadataFileName)); err == nil && string(old) == string(data)+"\n" {
 		return nil
 	}
-	file, err := durable.Files{}.WriteAtomic(filepath.Join(dir, LabelFileName), func(f *durable.File) error {
+	file, err := durable.FileSystem{}.WriteAtomic(filepath.Join(dir, GuestMetadataFileName), func(f *durable.File) error {
 		_, err := f.Write(append(data, '\n'))
 		return errors.Join(err, f.Sync())
 	})
 	if err != nil {
 		return fmt.Errorf("label %s: %w", dir, err)
 	}
-	return errors.Join(file.Close(), durable.Files{}.SyncDir(dir))
+	return errors.Join(file.Close(), durable.FileSystem{}.SyncDir(dir))
 }
 
-// ReadLabel reads the label in dir. It returns fs.ErrNotExist if there is none.
-func ReadLabel(dir string) (l GuestLabel, err error) {
-	data, err := os.ReadFile(filepath.Join(dir, LabelFileName))
+// ReadGuestMetadataFile reads the label in dir. It returns fs.ErrNotExist if there is none.
+func ReadGuestMetadataFile(dir string) (l GuestMetadataFile, err error) {
+	data, err := os.ReadFile(filepath.Join(dir, GuestMetadataFileName))
 	if err == nil {
 		err = json.Unmarshal(data, &l)
 	}
 	if err != nil {
-		return GuestLabel{}, fmt.Errorf("read the guest label in %s: %w", dir, err)
+		return GuestMetadataFile{}, fmt.Errorf("read the guest label in %s: %w", dir, err)
 	}
 	return l, nil
 }
 
-// RemoveLabel deletes the label in dir, so that the remains of a guest being removed are not
+// RemoveGuestMetadataFile deletes the label in dir, so that the remains of a guest being removed are not
 // mistaken for a guest.
-func RemoveLabel(dir string) error {
-	if err := os.Remove(filepath.Join(dir, LabelFileName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func RemoveGuestMetadataFile(dir string) error {
+	if err := os.Remove(filepath.Join(dir, GuestMetadataFileName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove a guest's label: %w", err)
 	}
 	return nil

@@ -24,20 +24,20 @@ type OpenReplicaRequest struct {
 	// is nil, the primary's disks may lack writes that the secondary has.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Spec identifies the primary's record of the guest. Older versions do not send it.
-	Spec *GuestRevision `msgpack:"spec,omitempty"`
+	Spec *GuestRecordRevision `msgpack:"spec,omitempty"`
 }
 
-// GuestRevision identifies one version of a guest's record.
-type GuestRevision struct {
+// GuestRecordRevision identifies one version of a guest's record.
+type GuestRecordRevision struct {
 	Epoch   uint64 `msgpack:"epoch"`
 	Version uint64 `msgpack:"version"`
 }
 
 // Revision returns the revision of the record.
-func (g Guest) Revision() *GuestRevision { return &GuestRevision{g.Epoch, g.Version} }
+func (g Guest) Revision() *GuestRecordRevision { return &GuestRecordRevision{g.Epoch, g.Version} }
 
 // IsAtLeastRevision reports whether the record is at the given revision or a later one.
-func (g Guest) IsAtLeastRevision(revision GuestRevision) bool {
+func (g Guest) IsAtLeastRevision(revision GuestRecordRevision) bool {
 	return g.Epoch > revision.Epoch || g.Epoch == revision.Epoch && g.Version >= revision.Version
 }
 
@@ -48,7 +48,7 @@ type OpenReplicaResponse struct {
 	Holes   bool   `msgpack:"holes,omitempty"` // the secondary reports the holes in its images
 	// Ledger describes which generation of the disks the replica holds, so that a resync can skip
 	// unchanged data. Older versions do not send it.
-	Ledger *ledger.ReplicaReport `msgpack:"ledger,omitempty"`
+	Ledger *ledger.ReplicaResyncState `msgpack:"ledger,omitempty"`
 }
 
 // A KindBootPart frame carries up to MaxBootPart bytes of a boot file. An empty frame confirms that
@@ -70,12 +70,12 @@ type MissingBootFiles struct {
 	Names []string `msgpack:"names"`
 }
 
-// CompatCheckRequest starts the check whether the secondary's QEMU can load the guest's state. It
+// QEMUCompatCheckRequest starts the check whether the secondary's QEMU can load the guest's state. It
 // asks for the identity of that QEMU. The primary then sends the guest's state, unless it already
 // knows the result for that QEMU and the guest's hardware.
-type CompatCheckRequest struct {
+type QEMUCompatCheckRequest struct {
 	// Spec identifies the record whose hardware is checked. Older versions do not send it.
-	Spec *GuestRevision `msgpack:"spec,omitempty"`
+	Spec *GuestRecordRevision `msgpack:"spec,omitempty"`
 }
 
 // QEMUIdentity identifies the QEMU that would load the guest's state.
@@ -83,8 +83,8 @@ type QEMUIdentity struct {
 	QEMU string `msgpack:"qemu"`
 }
 
-// CompatCheckResult reports whether the secondary's QEMU can load the guest's state.
-type CompatCheckResult struct {
+// QEMUCompatCheckResult reports whether the secondary's QEMU can load the guest's state.
+type QEMUCompatCheckResult struct {
 	QEMU   string `msgpack:"qemu"`
 	Loads  bool   `msgpack:"loads"`
 	Reason string `msgpack:"reason"`

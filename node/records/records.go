@@ -60,10 +60,10 @@ func (r Guest) NewerThan(other Guest) bool {
 }
 
 // newerSettings counts the record's settings that an older vmctl does not know and would drop.
-// Spec.UsedFieldsSinceLastRelease covers those that change the machine. The others, such as the
+// Spec.FieldsUnknownToLastRelease covers those that change the machine. The others, such as the
 // load balancing settings, are counted here.
 func (r Guest) newerSettings() int {
-	n := len(r.Spec.UsedFieldsSinceLastRelease()) + len(r.Spec.Recovery.ApartFrom)
+	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom)
 	if r.Spec.Recovery.Pinned {
 		n++
 	}
@@ -114,7 +114,7 @@ type LocalState struct {
 	// Moved lists the disks of the guest or replica that are not at their default path.
 	Moved []RelocatedDisk `msgpack:"moved,omitempty"`
 	// UserFiles are the files on this node that the user supplied with path=.
-	UserFiles []UserDiskFile `msgpack:"user_files,omitempty"`
+	UserFiles []UserSuppliedDiskFile `msgpack:"user_files,omitempty"`
 	// Inodes maps the path of each user-supplied (path=) file that the replica has opened to the
 	// file's disk.FileID. It is valid only while Prepared is not 0.
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
@@ -166,13 +166,13 @@ var (
 	LocalStates   = store.NewTable[LocalState]("places")
 	Leases        = store.NewTable[ha.GuestRecord]("leases")
 	ClusterConfig = store.NewTable[ha.ClusterConfig]("shared")
-	EpochEnds     = store.NewTable[EpochEnd]("ends")
+	EpochEnds     = store.NewTable[FailoverWriteLossRecord]("ends")
 	Verifications = store.NewTable[ReplicaVerification]("verified")
 )
 
-// EpochEnd records whether the failover that ended an epoch of a guest lost any acknowledged
+// FailoverWriteLossRecord records whether the failover that ended an epoch of a guest lost any acknowledged
 // writes, as far as this node knows.
-type EpochEnd struct {
+type FailoverWriteLossRecord struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// Whole is set if the replica that took over had every acknowledged write.
 	Whole bool `msgpack:"whole"`

@@ -32,7 +32,7 @@ func (p LocalState) DiskFiles() map[string]vm.DiskFile {
 // forgets any file that the user supplied for the disk (path=), so the disk is never copied back
 // there.
 func (p *LocalState) SetDiskFile(diskName string, file vm.DiskFile) {
-	p.ForgetUserDiskFile(diskName)
+	p.ForgetUserSuppliedDiskFile(diskName)
 	moved := slices.DeleteFunc(slices.Clone(p.Moved), func(d RelocatedDisk) bool { return d.Name == diskName })
 	if file.Path != "" {
 		moved = append(moved, RelocatedDisk{diskName, file.Path, file.Format})

@@ -20,10 +20,10 @@ func (s StandbyStatus) String() string {
 	return s.Reason
 }
 
-// ReplicaFallback is the earlier state from which a guest would start if an operator promoted its
+// ReplicaRecoveryPoint is the earlier state from which a guest would start if an operator promoted its
 // out-of-sync replica. Such a replica is never promoted automatically. The secondary determines the
 // state and reports it to the primary.
-type ReplicaFallback struct {
+type ReplicaRecoveryPoint struct {
 	To    string    `msgpack:"to"` // such as model.FallbackCheckpoint; empty if the replica is in sync
 	Time  time.Time `msgpack:"time"`
 	Bytes int64     `msgpack:"bytes"` // space used to retain this state

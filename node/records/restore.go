@@ -29,14 +29,14 @@ type StagedDisk struct {
 	To   string `msgpack:"to"`
 }
 
-// ApplyDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A restore
+// SwitchToRestoredDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A restore
 // without memory is then complete and is cleared.
-func (r PendingRestore) ApplyDisks(local *LocalState) {
+func (r PendingRestore) SwitchToRestoredDisks(local *LocalState) {
 	local.Moved, local.Sizes = r.Disks, nil
-	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })
+	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserSuppliedDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })
 	for _, d := range r.Spec.Disks {
 		if slices.Contains(r.Disks, RelocatedDisk{d.Name, d.Path, d.Format}) {
-			local.UseUserDiskFile(d)
+			local.UseUserSuppliedDiskFile(d)
 		}
 	}
 	local.Unused = append(local.Unused[:len(local.Unused):len(local.Unused)], r.Old...)

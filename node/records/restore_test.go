@@ -8,7 +8,7 @@ import "testing"
 func TestAppliedRestoreHasNoStagedFiles(t *testing.T) {
 	restore := PendingRestore{Name: "first", Memory: true, Staged: []StagedDisk{{From: "/srv/a.raw.restoring", To: "/srv/a.raw"}}}
 	local := LocalState{Restore: &restore}
-	restore.ApplyDisks(&local)
+	restore.SwitchToRestoredDisks(&local)
 	if local.Restore == nil || local.Restore.Name != "first" || len(local.Restore.Staged) > 0 {
 		t.Errorf("the recorded restore is %+v", local.Restore)
 	}

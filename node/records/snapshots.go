@@ -2,8 +2,8 @@ package records
 
 import "vmctl/store"
 
-// SnapshotCopy tracks the peer's copy of a snapshot.
-type SnapshotCopy struct {
+// PeerSnapshotCopyStatus tracks the peer's copy of a snapshot.
+type PeerSnapshotCopyStatus struct {
 	// Made is set once this node has created the copy. It is not created again if the user removes
 	// it.
 	Made bool `msgpack:"made"`
@@ -12,4 +12,4 @@ type SnapshotCopy struct {
 }
 
 // SnapshotCopies is keyed by snapshot ID.
-var SnapshotCopies = store.NewTable[SnapshotCopy]("snapshots")
+var SnapshotCopies = store.NewTable[PeerSnapshotCopyStatus]("snapshots")

@@ -27,7 +27,7 @@ func (s *Primary) clearAlarms(kinds ...string) {
 		return
 	}
 	for _, kind := range kinds {
-		s.host.Alarms.Set(kind, s.guest.Name(), false, "")
+		s.host.Alarms.RaiseOrClear(kind, s.guest.Name(), false, "")
 	}
 }
 
@@ -57,8 +57,8 @@ func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, 
 		f = failureStreak{since: now}
 	}
 	if f.count++; f.count >= maxResyncFailures && now.Sub(f.since) >= resyncAlarmDelay {
-		s.host.Alarms.Set(alarmResync, s.guest.Name(), true, fmt.Sprintf("the replica of %s is still not complete after %d attempts: %v", s.guest.Name(), f.count, err))
-		s.setFailing(events.OneLine(err.Error()))
+		s.host.Alarms.RaiseOrClear(alarmResync, s.guest.Name(), true, fmt.Sprintf("the replica of %s is still not complete after %d attempts: %v", s.guest.Name(), f.count, err))
+		s.setFailing(events.JoinLines(err.Error()))
 	}
 	return f
 }
@@ -80,7 +80,7 @@ const (
 func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
 	task.Every(ctx, checkpointWatchInterval, func() {
 		age, late := checkpointLateness(s.guest.State().ReplicationPhase() == state.Synced, p.LastCheckpoint().Time, s.interval(), time.Now())
-		s.host.Alarms.Set(alarmCheckpoint, s.guest.Name(), late,
+		s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), late,
 			fmt.Sprintf("the newest checkpoint of %s on the peer was %s old: a failover would lose that much work", s.guest.Name(), age.Round(time.Second)))
 	})
 }
@@ -146,10 +146,10 @@ func (s *Primary) WatchRPO(ctx context.Context) {
 		if protection := now.Record().Spec.Protection; protection.ResumesOnFailover() {
 			rpo, limit := CurrentRPO(now.Protector()), s.host.RPOLimit(name, protection.CheckpointInterval())
 			on := watch.step(time.Now(), rpo, limit)
-			s.host.Alarms.Set(alarmRPO, name, on, watch.text(name, limit))
+			s.host.Alarms.RaiseOrClear(alarmRPO, name, on, watch.text(name, limit))
 		} else {
 			watch = rpoWatch{}
-			s.host.Alarms.Set(alarmRPO, name, false, "")
+			s.host.Alarms.RaiseOrClear(alarmRPO, name, false, "")
 		}
 		task.Sleep(ctx, rpoPollInterval)
 	}

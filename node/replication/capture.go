@@ -32,12 +32,14 @@ type SnapshotCapturer struct {
 	host    *PrimaryDeps
 
 	pauseMu  sync.Mutex // held during a capture, a hotplug and the creation of a protector
-	baseline atomic.Pointer[memory.SnapshotBaseline]
+	baseline atomic.Pointer[memory.SnapshotPageHashes]
 }
 
-// LastMemoryBaseline returns the page hashes of the guest's last snapshot with memory, or nil if
+// LastSnapshotPageHashes returns the page hashes of the guest's last snapshot with memory, or nil if
 // they are unknown. They let the next capture copy only the changed pages.
-func (s *SnapshotCapturer) LastMemoryBaseline() *memory.SnapshotBaseline { return s.baseline.Load() }
+func (s *SnapshotCapturer) LastSnapshotPageHashes() *memory.SnapshotPageHashes {
+	return s.baseline.Load()
+}
 
 // SnapshotCapture is a point-in-time view of a guest that stays readable while the guest keeps
 // running. The caller must close it.
@@ -78,7 +80,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	if err := os.Mkdir(s.viewsDir(), 0o700); err != nil {
 		return capture, fmt.Errorf("create the directory for the point-in-time capture: %w", err)
 	}
-	if err := m.PointInTimeViews().Prepare(ctx, disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}, s.viewsDir()); err != nil {
+	if err := m.PointInTimeViews().CreateScratchNodes(ctx, disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}, s.viewsDir()); err != nil {
 		return capture, err
 	}
 	s.pauseMu.Lock()
@@ -87,14 +89,14 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		s.trackChanges(ctx, m, id)
 	}
 	spec, layout, take := s.guest.Spec(), s.guest.Layout, checkpoint.CaptureOptions{
-		ID: id, Disks: func(ctx context.Context) error { return m.PointInTimeViews().Begin(ctx, id) },
+		ID: id, Disks: func(ctx context.Context) error { return m.PointInTimeViews().ActivateAtomically(ctx, id) },
 	}
 	if opts.Quiesce {
 		take.Around = s.withFrozenFS(m)
 	}
 	if withMemory {
-		take.Spool = memory.SpoolOptions{Dir: layout.State, SpareMemory: s.host.SpareMemory(s.guest)}
-		if last := s.LastMemoryBaseline(); last != nil && opts.IsUsableBase(last.ID) {
+		take.Spool = memory.SnapshotSpoolOptions{Dir: layout.State, SpareMemory: s.host.SpareMemory(s.guest)}
+		if last := s.LastSnapshotPageHashes(); last != nil && opts.IsUsableBase(last.ID) {
 			take.Spool.Baseline = last
 		}
 	}
@@ -107,16 +109,16 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		DiskFiles: s.primary.diskFiles,
 	}
 	if withMemory {
-		config.RAM, config.RAMSize, config.PID = layout.RAMPath(), int64(spec.MemoryFileSize()), m.Guard().PID()
+		config.RAM, config.RAMSize, config.PID = layout.RAMPath(), int64(spec.MemoryFileSize()), m.Guard().QEMUPID()
 		config.Dirty, config.SyncVideoRAM = s.primary.dirtyLog(m), s.primary.screenRefresher(m)
 	}
 	capture.GuestCapture, err = checkpoint.CaptureWithoutProtector(ctx, config)
 	return capture, err
 }
 
-// DropMemoryBaseline discards the page hashes of the last snapshot, so that the next capture copies
+// DropSnapshotPageHashes discards the page hashes of the last snapshot, so that the next capture copies
 // all of the guest's memory.
-func (i *SnapshotCapture) DropMemoryBaseline() { i.capturer.baseline.Swap(nil).Close() }
+func (i *SnapshotCapture) DropSnapshotPageHashes() { i.capturer.baseline.Swap(nil).Close() }
 
 // CaptureOffline captures a stopped guest. It does not prevent the guest from being started;
 // CheckValid fails in that case.
@@ -159,13 +161,13 @@ func (i *SnapshotCapture) WaitUntilInvalid(ctx context.Context) error {
 }
 
 // OpenDisk opens the captured content of the disk with the given index.
-func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.PointInTimeView, err error) {
+func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.PointInTimeDiskReader, err error) {
 	if i.machine == nil {
 		opened, err := i.capturer.primary.openOfflineDisk(ctx, i.capturer.guest.Spec().Disks[diskIndex], filepath.Join(i.dir, strconv.Itoa(diskIndex)), true)
-		return snapshot.PointInTimeView{View: opened.Client}, err
+		return snapshot.PointInTimeDiskReader{View: opened.Client}, err
 	}
 	socket := run.NBDExportSocket(i.capturer.guest.Layout)
-	names, err := i.machine.PointInTimeViews().Export(ctx, diskIndex, socket, "")
+	names, err := i.machine.PointInTimeViews().ExportOverNBD(ctx, diskIndex, socket, "")
 	if err != nil {
 		return view, err
 	}
@@ -174,7 +176,7 @@ func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view sna
 		into **nbd.Client
 	}{{names.View, &view.View}, {names.Live, &view.Live}, {names.Old, &view.Old}} {
 		if *export.into, err = nbd.Dial(ctx, socket, export.name); err != nil {
-			return snapshot.PointInTimeView{}, errors.Join(err, view.Close())
+			return snapshot.PointInTimeDiskReader{}, errors.Join(err, view.Close())
 		}
 	}
 	return view, nil
@@ -201,11 +203,11 @@ func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, bas
 		return i.changedExtentsFromLedger(ctx, diskIndex, baseSnapshotID)
 	}
 	socket := run.NBDExportSocket(i.capturer.guest.Layout)
-	names, err := i.machine.PointInTimeViews().Export(ctx, diskIndex, socket, baseSnapshotID)
+	names, err := i.machine.PointInTimeViews().ExportOverNBD(ctx, diskIndex, socket, baseSnapshotID)
 	if err != nil {
 		return nil, err
 	}
-	client, err := nbd.DialBitmap(ctx, socket, names.Changed, vm.ChangesBitmap)
+	client, err := nbd.DialWithDirtyBitmap(ctx, socket, names.Changed, vm.ChangesBitmap)
 	if err != nil {
 		return nil, err
 	}
@@ -213,9 +215,9 @@ func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, bas
 	return snapshot.DirtyExtents(client)
 }
 
-// MarkStored records that a snapshot of this capture has been stored. From now on changes are tracked
+// MarkStoredAsSnapshot records that a snapshot of this capture has been stored. From now on changes are tracked
 // relative to that snapshot only.
-func (i *SnapshotCapture) MarkStored(ctx context.Context) error {
+func (i *SnapshotCapture) MarkStoredAsSnapshot(ctx context.Context) error {
 	i.committed = true
 	if i.Baseline != nil {
 		i.capturer.baseline.Swap(i.Baseline).Close()
@@ -227,20 +229,20 @@ func (i *SnapshotCapture) MarkStored(ctx context.Context) error {
 	}
 	i.capturer.primary.delayExit(ctx, i.machine)
 	if p := i.capturer.guest.State().Protector(); p != nil {
-		p.ShareChangedBlockTracking()
+		p.StartReplicaChangeTracking()
 	}
 	return errors.Join(err, i.machine.PointInTimeViews().DropBitmaps(ctx, func(id string) bool { return id != i.id }))
 }
 
 // Close releases the capture's resources.
 func (i *SnapshotCapture) Close(ctx context.Context) error {
-	i.capturer.guest.Ledger().UntrackSnapshot(i.id)
+	i.capturer.guest.Ledger().UntrackChangesSinceSnapshot(i.id)
 	if i.machine == nil {
 		return os.RemoveAll(i.dir)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseFileTimeout)
 	defer cancel()
-	err := i.machine.PointInTimeViews().End(ctx)
+	err := i.machine.PointInTimeViews().RemoveAll(ctx)
 	if !i.committed {
 		err = errors.Join(err, i.machine.PointInTimeViews().DropBitmaps(ctx, func(id string) bool { return id == i.id }))
 	}
@@ -262,7 +264,7 @@ func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Mach
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
 	}
-	err := m.PointInTimeViews().End(ctx)
+	err := m.PointInTimeViews().RemoveAll(ctx)
 	if err == nil {
 		err = os.RemoveAll(s.viewsDir())
 	}

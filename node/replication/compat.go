@@ -41,7 +41,7 @@ type QEMUCompatChecker struct {
 }
 
 type cachedVerdict struct {
-	records.CompatCheckResult
+	records.QEMUCompatCheckResult
 	at time.Time
 }
 
@@ -54,28 +54,28 @@ func NewQEMUCompatChecker(installed *vm.InstalledQEMU) *QEMUCompatChecker {
 // state.
 type compatKey struct{ shape, sourceQEMU, targetQEMU string }
 
-func (t *QEMUCompatChecker) lookup(key compatKey) (records.CompatCheckResult, bool) {
+func (t *QEMUCompatChecker) lookup(key compatKey) (records.QEMUCompatCheckResult, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	verdict, ok := t.verdicts[key]
-	return verdict.CompatCheckResult, ok && (verdict.Loads || time.Since(verdict.at) < refusalTTL)
+	return verdict.QEMUCompatCheckResult, ok && (verdict.Loads || time.Since(verdict.at) < refusalTTL)
 }
 
 // store caches a verdict and reports whether it is new or differs from the previous verdict.
-func (t *QEMUCompatChecker) store(key compatKey, verdict records.CompatCheckResult) (changed bool) {
+func (t *QEMUCompatChecker) store(key compatKey, verdict records.QEMUCompatCheckResult) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	before, ok := t.verdicts[key]
 	t.verdicts[key] = cachedVerdict{verdict, time.Now()}
-	return !ok || before.CompatCheckResult != verdict
+	return !ok || before.QEMUCompatCheckResult != verdict
 }
 
-// WatchResumeCompat periodically checks whether the peer could resume the running guest, until ctx is
+// WatchPeerQEMUCompat periodically checks whether the peer could resume the running guest, until ctx is
 // canceled.
-func (s *Primary) WatchResumeCompat(ctx context.Context) {
+func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 	name := s.guest.Name()
 	defer s.clearAlarms(alarmIncompatible)
-	s.guest.SetCompatCheckResult(model.Trial{State: model.TrialUnknown})
+	s.guest.SetQEMUCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	retry := minCompatRetryDelay
 	waitAfterResume(ctx, s.guest.State().Machine())
 	for ctx.Err() == nil {
@@ -86,11 +86,11 @@ func (s *Primary) WatchResumeCompat(ctx context.Context) {
 			verdict, err := s.runCompatCheck(ctx)
 			switch {
 			case err != nil:
-				result.Reason, wait, retry = events.OneLine(err.Error()), retry, min(2*retry, maxCompatRetryDelay)
+				result.Reason, wait, retry = events.JoinLines(err.Error()), retry, min(2*retry, maxCompatRetryDelay)
 			case verdict.Loads:
 				result.State, retry = model.TrialLoads, minCompatRetryDelay
 			default:
-				result.State, result.Reason, retry = model.TrialRefused, events.OneLine(verdict.Reason), minCompatRetryDelay
+				result.State, result.Reason, retry = model.TrialRefused, events.JoinLines(verdict.Reason), minCompatRetryDelay
 			}
 		}
 		if ctx.Err() != nil {
@@ -106,9 +106,9 @@ func (s *Primary) WatchResumeCompat(ctx context.Context) {
 	}
 }
 
-// CheckResumeCompat checks whether the peer could resume the running guest, whatever its protection
+// CheckPeerQEMUCompat checks whether the peer could resume the running guest, whatever its protection
 // level. An error means that no verdict could be obtained.
-func (s *Primary) CheckResumeCompat(ctx context.Context) (model.Trial, error) {
+func (s *Primary) CheckPeerQEMUCompat(ctx context.Context) (model.Trial, error) {
 	verdict, err := s.runCompatCheck(ctx)
 	switch {
 	case err != nil:
@@ -116,7 +116,7 @@ func (s *Primary) CheckResumeCompat(ctx context.Context) (model.Trial, error) {
 	case verdict.Loads:
 		return model.Trial{State: model.TrialLoads}, nil
 	}
-	return model.Trial{State: model.TrialRefused, Reason: events.OneLine(verdict.Reason)}, nil
+	return model.Trial{State: model.TrialRefused, Reason: events.JoinLines(verdict.Reason)}, nil
 }
 
 // reportCompat publishes the result of a check and updates the alarm. An earlier verdict, even one
@@ -125,20 +125,20 @@ func (s *Primary) CheckResumeCompat(ctx context.Context) (model.Trial, error) {
 func (s *Primary) reportCompat(name string, result model.Trial) {
 	now := s.guest.State()
 	noAnswer := result.State == model.TrialUnknown && now.Record().Spec.Protection.ResumesOnFailover()
-	if noAnswer && now.CompatCheckResult().State != model.TrialUnknown {
+	if noAnswer && now.QEMUCompatCheckResult().State != model.TrialUnknown {
 		return
 	}
-	s.guest.SetCompatCheckResult(result)
+	s.guest.SetQEMUCompatCheckResult(result)
 	if noAnswer {
 		return
 	}
-	s.host.Alarms.Set(alarmIncompatible, name, result.State == model.TrialRefused,
+	s.host.Alarms.RaiseOrClear(alarmIncompatible, name, result.State == model.TrialRefused,
 		fmt.Sprintf("after a failover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, result.Reason))
 }
 
 // runCompatCheck asks the peer for its QEMU build and, unless a verdict is cached, has it load a
 // test state.
-func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatCheckResult, err error) {
+func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompatCheckResult, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("test whether the peer can resume the guest: %w", err)
@@ -164,17 +164,17 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatChe
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var peerInfo records.QEMUIdentity
-	if err := transport.Call(conn, records.CompatCheckRequest{Spec: record.Revision()}, &peerInfo); err != nil {
+	if err := transport.Call(conn, records.QEMUCompatCheckRequest{Spec: record.Revision()}, &peerInfo); err != nil {
 		return verdict, err
 	}
 	key := compatKey{shape: vm.HardwareHash(shape), targetQEMU: peerInfo.QEMU}
-	if key.sourceQEMU, err = t.installed.CompatFingerprint(); err != nil {
+	if key.sourceQEMU, err = t.installed.DeviceStateCompatFingerprint(); err != nil {
 		return verdict, err
 	}
 	if verdict, ok := t.lookup(key); ok {
 		return verdict, nil
 	}
-	saved, err := vm.SaveCompatState(ctx, s.host.Place, shape)
+	saved, err := vm.SaveCrossHostCompatState(ctx, s.host.Place, shape)
 	if err != nil {
 		return verdict, err
 	}

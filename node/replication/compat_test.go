@@ -15,7 +15,7 @@ import (
 func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
 	checker := NewQEMUCompatChecker(nil)
 	known := compatKey{"shape", "a", "b"}
-	checker.store(known, records.CompatCheckResult{Loads: true})
+	checker.store(known, records.QEMUCompatCheckResult{Loads: true})
 	if v, ok := checker.lookup(known); !ok || !v.Loads {
 		t.Error("the stored result is not cached")
 	}
@@ -32,8 +32,8 @@ func TestOnlyRefusalsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		checker, refused, loads := NewQEMUCompatChecker(nil), compatKey{"shape", "a", "b"}, compatKey{"shape", "a", "a"}
 		for range 2 {
-			changed := checker.store(refused, records.CompatCheckResult{Reason: "no memory"})
-			if first := checker.store(loads, records.CompatCheckResult{Loads: true}); changed != first {
+			changed := checker.store(refused, records.QEMUCompatCheckResult{Reason: "no memory"})
+			if first := checker.store(loads, records.QEMUCompatCheckResult{Loads: true}); changed != first {
 				t.Errorf("news: %v, %v", changed, first)
 			}
 			if _, ok := checker.lookup(refused); !ok {
@@ -63,16 +63,16 @@ func TestCompatAlarmDoesNotFlap(t *testing.T) {
 	d.WantAlarmsAndNotifications(t, "refused", raised, []string{"web/state-would-not-loadon"})
 	s.reportCompat("web", unknown)
 	d.WantAlarmsAndNotifications(t, "the peer is away", raised, nil)
-	s.test.SetCompatCheckResult(model.Trial{State: model.TrialUnknown})
+	s.test.SetQEMUCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	s.reportCompat("web", unknown)
 	d.WantAlarmsAndNotifications(t, "another agent, and the peer is away", raised, nil)
 
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	shuttingDown = true
-	s.WatchResumeCompat(canceled)
+	s.WatchPeerQEMUCompat(canceled)
 	d.WantAlarmsAndNotifications(t, "the agent ends", raised, nil)
 	shuttingDown = false
-	s.WatchResumeCompat(canceled)
+	s.WatchPeerQEMUCompat(canceled)
 	d.WantAlarmsAndNotifications(t, "the guest ends", nil, []string{"web/state-would-not-loadoff"})
 }

@@ -29,7 +29,7 @@ func (s *Primary) dirtyLog(m *state.Machine) *memory.DirtyLog {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.machine != m.Machine {
-		open := func() (memory.Tracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAMPath()) }
+		open := func() (memory.DirtyPageTracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAMPath()) }
 		d.machine, d.log = m.Machine, memory.NewDirtyLog(uint64(m.Spec().MemoryFileSize())/memory.PageSize, open, func(reason error) { s.onTrackingFailed(m, reason) })
 	}
 	return d.log
@@ -39,9 +39,9 @@ func (s *Primary) onTrackingFailed(m *state.Machine, reason error) {
 	if errors.Is(reason, memory.ErrMissedWrite) {
 		reason = errors.Join(reason, m.MarkDirtyTrackingUnreliable())
 	}
-	name, why := s.guest.Name(), events.OneLine(reason.Error())
+	name, why := s.guest.Name(), events.JoinLines(reason.Error())
 	s.host.Journal.Record(events.Warning, "memory-compared", name, "every checkpoint hashes all memory of the guest from now on: "+why)
-	s.host.Alarms.Set(alarmTracking, name, true, fmt.Sprintf(
+	s.host.Alarms.RaiseOrClear(alarmTracking, name, true, fmt.Sprintf(
 		"dirty page tracking of %s has failed: %s. Checkpoints hash all of its memory, which repairs the replica and lengthens the pauses, until the guest is restarted or migrated. Take a new snapshot or backup if you rely on the memory of recent ones", name, why))
 }
 

@@ -36,9 +36,9 @@ type resizableGuest struct {
 // noGuard is a stub guard for a machine that consists only of a monitor.
 type noGuard struct{ vm.Guard }
 
-func (noGuard) PID() int                                         { return 0 }
+func (noGuard) QEMUPID() int                                     { return 0 }
 func (noGuard) Done() <-chan struct{}                            { return nil }
-func (noGuard) Dead() <-chan struct{}                            { return nil }
+func (noGuard) QEMUExited() <-chan struct{}                      { return nil }
 func (noGuard) Status(context.Context) (s guard.Status, _ error) { return s, nil }
 
 func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
@@ -87,7 +87,7 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 		return qmp.Dial(ctx, server.SocketPath(), nil)
 	}
 	s.m = &state.Machine{Machine: vm.NewMachine(platform, s.guest.Spec(), s.guest.Layout, noGuard{}), Epoch: 1}
-	if err := s.m.Adopt(t.Context()); err != nil {
+	if err := s.m.ReconnectToRunningQEMU(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.m.Machine.Close() })

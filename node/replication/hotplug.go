@@ -37,7 +37,7 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec vm.Spec
 				err = machine.PlugMissingDevices(ctx, spec)
 			}
 			if err == nil {
-				err = vm.ApplyLimits(ctx, m.Machine, was, spec)
+				err = vm.ApplyResourceLimits(ctx, m.Machine, was, spec)
 			}
 			return err
 		}

@@ -12,8 +12,8 @@ import (
 	"vmctl/vm"
 )
 
-func (s *Primary) diskTracking(m *state.Machine) *vm.WriteTracker {
-	return m.WriteTracker(run.ActivityLogSocket(s.guest.Layout), run.NBDExportSocket(s.guest.Layout))
+func (s *Primary) diskTracking(m *state.Machine) *vm.DiskWriteTracker {
+	return m.DiskWriteTracker(run.ActivityLogSocket(s.guest.Layout), run.NBDExportSocket(s.guest.Layout))
 }
 
 // RecordQEMUExit records in the disk ledger whether the guest's QEMU exited cleanly. Call it after
@@ -32,7 +32,7 @@ func (s *Primary) RecordUnobservedQEMUExit() {
 	if s.guest.State().PendingFailover() != nil {
 		return
 	}
-	if err := s.guest.Ledger().SealPromotedImages(); err != nil { // covers a promoted replica that failed to start
+	if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil { // covers a promoted replica that failed to start
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
@@ -40,19 +40,19 @@ func (s *Primary) RecordUnobservedQEMUExit() {
 // storePromotion saves the disk ledger of an unprotected guest that was migrated to this node. For
 // a protected guest, replication saves the ledger.
 func (s *Primary) storePromotion() {
-	if err := s.guest.Ledger().SavePromotion(); err != nil {
+	if err := s.guest.Ledger().PersistReplicaPromotion(); err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
 
 func (s *Primary) endRun(clean bool) {
-	if err := s.guest.Ledger().EndGuestRun(clean); err != nil {
+	if err := s.guest.Ledger().RecordQEMUExit(clean); err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
 
 func (s *Primary) markLedgerVerified() {
-	if err := s.guest.Ledger().MarkVerified(); err != nil {
+	if err := s.guest.Ledger().MarkReplicaVerified(); err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
@@ -122,7 +122,7 @@ func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, i
 	for _, d := range s.guest.Spec().Disks {
 		disks = append(disks, d.Name)
 	}
-	diskLedger.TrackSnapshot(id, disks)
+	diskLedger.TrackChangesSinceSnapshot(id, disks)
 }
 
 var errUntracked = errors.New("the changed blocks since that snapshot are unknown")

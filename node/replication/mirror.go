@@ -35,7 +35,7 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 // writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
 	if m.Adopted {
-		if err := m.EndPreviousAgentPause(ctx); err != nil {
+		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			return err
 		}
 	}
@@ -54,7 +54,7 @@ func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoi
 	if !m.Adopted {
 		return false
 	}
-	err := m.EndPreviousAgentPause(ctx)
+	err := m.ResumeIfLeftPausedByAgent(ctx)
 	if err == nil {
 		err = s.markOutdated(ctx)
 	}

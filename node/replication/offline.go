@@ -64,7 +64,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, Degrade: s.markOutdated,
 		RateLimit: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
 		InSync: func(ctx context.Context) error {
-			copier.AwaitLedgerGeneration(ctx) // without a ledger generation common to both hosts, migrating back needs a full resync
+			copier.AwaitFirstDataGeneration(ctx) // without a ledger generation common to both hosts, migrating back needs a full resync
 			finish()
 			return nil
 		},
@@ -147,7 +147,7 @@ func (s offlineDisk) Close() error { return errors.Join(s.Client.Close(), <-s.ex
 // openOfflineDisk serves a disk of any format with qemu-nbd and connects to it for reading. If
 // shared is set, the guest can still be started while the disk is open.
 func (s *Primary) openOfflineDisk(ctx context.Context, d vm.Disk, socket string, shared bool) (opened offlineDisk, err error) {
-	if err := s.host.Runner.CheckDiskReferences(s.guest, d); err != nil {
+	if err := s.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
 		return opened, err
 	}
 	file := s.guest.DiskFile(d)

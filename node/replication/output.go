@@ -54,7 +54,7 @@ type OutputBuffer struct {
 	safe      bool   // the peer has committed checkpoint marked, so a failover rolls back no released output
 }
 
-var _ checkpoint.StrictOutputBuffer = (*OutputBuffer)(nil)
+var _ checkpoint.FailClosedOutputBuffer = (*OutputBuffer)(nil)
 
 // StartBuffering starts holding the guest's packets and waits until the packet buffer is installed,
 // if the protection level needs one. It implements checkpoint.OutputBuffer.
@@ -102,7 +102,7 @@ func (o *OutputBuffer) AssignToCheckpoint(sequence uint64) (buffering bool) {
 	if o.gate == nil {
 		return false
 	}
-	o.gate.Mark(sequence)
+	o.gate.AssignFramesToCheckpoint(sequence)
 	if !o.open {
 		o.marked = sequence
 	}
@@ -119,7 +119,7 @@ func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	if o.gate == nil || o.BlocksWhenUnprotected() && !o.primary.guest.State().IsReplicaAttached() {
 		return
 	}
-	o.gate.Release(sequence)
+	o.gate.ReleaseFramesUpTo(sequence)
 	o.safe = o.safe || sequence == o.marked
 }
 
@@ -134,7 +134,7 @@ func (o *OutputBuffer) BlocksWhenUnprotected() bool {
 // checkpoint. It implements checkpoint.OutputBuffer.
 func (o *OutputBuffer) WaitingSince() <-chan time.Time {
 	if gate := o.currentGate(); gate != nil {
-		return gate.Pending()
+		return gate.FirstFrameBuffered()
 	}
 	return nil
 }
@@ -234,7 +234,7 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 				continue
 			}
 			installed = false
-			o.primary.host.Alarms.Set(alarmOutput, o.primary.guest.Name(), false, "")
+			o.primary.host.Alarms.RaiseOrClear(alarmOutput, o.primary.guest.Name(), false, "")
 		}
 		_ = o.primary.guest.Await(ctx, func(now *state.State) bool { return now.MustBufferOutput() })
 	}
@@ -248,13 +248,13 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	nics := m.Spec().NICs
 	gate, err := o.attachGate(ctx, m)
 	if err != nil {
-		if !m.IsCausedByExit(ctx, err) && ctx.Err() == nil {
-			alarms.Set(alarmOutput, guest.Name(), true, fmt.Sprintf("the network output of %s cannot be buffered, and either leaves unprotected or is lost: %s", guest.Name(), events.OneLine(err.Error())))
+		if !m.IsCausedByQEMUExit(ctx, err) && ctx.Err() == nil {
+			alarms.RaiseOrClear(alarmOutput, guest.Name(), true, fmt.Sprintf("the network output of %s cannot be buffered, and either leaves unprotected or is lost: %s", guest.Name(), events.JoinLines(err.Error())))
 		}
 		task.Sleep(ctx, minRetryDelay)
 		return
 	}
-	alarms.Set(alarmOutput, guest.Name(), false, "")
+	alarms.RaiseOrClear(alarmOutput, guest.Name(), false, "")
 	if !reflect.DeepEqual(nics, m.Spec().NICs) { // a hotplug changed the NICs while the buffer was being installed
 		_ = gate.Close()
 	}
@@ -313,7 +313,7 @@ func (o *OutputBuffer) DroppedBytes() (dropped int64) {
 // while failover is impossible.
 func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	guest := o.primary.guest
-	o.primary.host.Alarms.Set(alarmOutput, guest.Name(), false, "")
+	o.primary.host.Alarms.RaiseOrClear(alarmOutput, guest.Name(), false, "")
 	if _, ended := m.Exited(); ended || !o.isOpen() || !o.isWanted() {
 		return
 	}

@@ -26,11 +26,11 @@ type idleGuard struct {
 	dead chan struct{}
 }
 
-func (g idleGuard) Dead() <-chan struct{}        { return g.dead }
-func (idleGuard) PID() int                       { return 1 }
-func (idleGuard) Launch() (l guard.LaunchConfig) { return l }
-func (idleGuard) Done() <-chan struct{}          { return nil }
-func (idleGuard) Close() error                   { return nil }
+func (g idleGuard) QEMUExited() <-chan struct{}        { return g.dead }
+func (idleGuard) QEMUPID() int                         { return 1 }
+func (idleGuard) LaunchConfig() (l guard.LaunchConfig) { return l }
+func (idleGuard) Done() <-chan struct{}                { return nil }
+func (idleGuard) Close() error                         { return nil }
 func (idleGuard) Status(context.Context) (guard.Status, error) {
 	return guard.Status{Deadline: guard.Forever}, nil
 }
@@ -65,7 +65,7 @@ func newGatedGuest(t *testing.T) *gatedGuest {
 	out, in := layout.OutputBufferSockets(0)
 	g.out, g.in = g.listen(out), g.listen(in)
 	g.machine = &state.Machine{Machine: vm.NewMachine(platform, g.guest.Spec(), layout, idleGuard{dead: g.dead}), Epoch: 1}
-	g.must(g.machine.Adopt(t.Context()))
+	g.must(g.machine.ReconnectToRunningQEMU(t.Context()))
 	t.Cleanup(g.machine.Close)
 	return g
 }

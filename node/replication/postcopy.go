@@ -46,7 +46,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	if err := transport.Call(conn, records.PostCopyRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
 		return fmt.Errorf("prepare the other node for post-copy migration: %w", err)
 	}
-	ramStore, layout := postcopy.MemoryStore{Dir: filepath.Dir(s.guest.Layout.RAMPath())}, s.guest.Layout
+	ramStore, layout := postcopy.SourceRAMFileStore{Dir: filepath.Dir(s.guest.Layout.RAMPath())}, s.guest.Layout
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, ramStore.Remove(s.guest.ID, token), s.guest.UpdateLocal(func(p *records.LocalState) { p.Giving = 0 }))

@@ -35,9 +35,9 @@ type PrimaryDeps struct {
 	Alarms  *events.Alarms
 	Peer    Peer
 	Compat  *QEMUCompatChecker
-	Place   vm.CompatCheckEnv
-	Share   *replica.BandwidthArbiter  // shares the link to the peer among guests
-	Turns   *checkpoint.PauseScheduler // staggers the guests' pauses
+	Place   vm.QEMUCompatCheckEnv
+	Share   *replica.BandwidthArbiter        // shares the link to the peer among guests
+	Turns   *checkpoint.GuestPauseSerializer // staggers the guests' pauses
 	// SpareMemory returns how many bytes of RAM this host can spare for a guest's dirty pages.
 	SpareMemory func(g *state.Guest) int64
 	// IsShuttingDown reports whether the agent is shutting down. Alarms then stay raised for the
@@ -66,7 +66,7 @@ type Peer interface {
 type Primary struct {
 	Relocator *DiskRelocator
 	Capturer  *SnapshotCapturer
-	Pacer     MigrationPacer
+	Pacer     MigrationThrottler
 	Output    *OutputBuffer
 
 	guest    *state.Guest
@@ -89,7 +89,7 @@ type Primary struct {
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
 func NewPrimary(host *PrimaryDeps, guest *state.Guest) *Primary {
-	s := &Primary{Pacer: MigrationPacer{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
+	s := &Primary{Pacer: MigrationThrottler{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
 	s.Relocator, s.Capturer, s.Output = &DiskRelocator{primary: s, guest: guest}, &SnapshotCapturer{primary: s, guest: guest, host: host}, &OutputBuffer{primary: s}
 	return s
 }
@@ -196,7 +196,7 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 		}
 	}
 	if m.Adopted {
-		if err := m.EndPreviousAgentPause(ctx); err != nil {
+		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			s.guest.Log.Warn("cannot resume the guest that this agent adopted", "error", err)
 		}
 	}
@@ -228,13 +228,13 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	s.Capturer.pauseMu.Unlock()
 	if err != nil {
 		if ctx.Err() == nil {
-			s.host.Alarms.Set(alarmProtection, name, true, fmt.Sprintf("%s cannot be protected: %v", name, err))
-			s.setFailing(events.OneLine(err.Error()))
+			s.host.Alarms.RaiseOrClear(alarmProtection, name, true, fmt.Sprintf("%s cannot be protected: %v", name, err))
+			s.setFailing(events.JoinLines(err.Error()))
 			<-ctx.Done()
 		}
 		return
 	}
-	s.host.Alarms.Set(alarmProtection, name, false, "")
+	s.host.Alarms.RaiseOrClear(alarmProtection, name, false, "")
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
 	retry, mirrored, streak := minRetryDelay, s.adoptMirror(ctx, m, protector), failureStreak{}
 	for ctx.Err() == nil {
@@ -250,7 +250,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		}
 		// An exited QEMU has written nothing since its last acknowledged write, so the replica is
 		// still valid. Marking it outdated now would prevent a switchover.
-		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsCausedByExit(ctx, err) {
+		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsCausedByQEMUExit(ctx, err) {
 			<-ctx.Done()
 		}
 		if ctx.Err() != nil {
@@ -283,7 +283,7 @@ func (s *Primary) markOutdated(ctx context.Context) error {
 func (s *Primary) onReplicationLost(err error) {
 	reason := "the connection to the peer was lost"
 	if err != nil {
-		reason = events.OneLine(err.Error())
+		reason = events.JoinLines(err.Error())
 	}
 	before := s.setStopReason(reason)
 	s.guest.MarkReplicaOutdated(reason)
@@ -393,24 +393,24 @@ func mirrorPeerFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
 
 func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }
 
-// MigrationPacer controls how fast a guest's disks and memory are copied to the peer.
-type MigrationPacer struct{ guest *state.Guest }
+// MigrationThrottler controls how fast a guest's disks and memory are copied to the peer.
+type MigrationThrottler struct{ guest *state.Guest }
 
-func (p MigrationPacer) current() checkpoint.MigrationPace {
-	if pace := p.guest.State().MigrationPace(); pace != nil {
+func (p MigrationThrottler) current() checkpoint.MigrationThrottle {
+	if pace := p.guest.State().MigrationThrottle(); pace != nil {
 		return *pace
 	}
-	return checkpoint.MigrationPace{}
+	return checkpoint.MigrationThrottle{}
 }
 
-// ChangePace modifies the pace of the guest's migration. It does nothing if no migration is running.
-func (p MigrationPacer) ChangePace(change func(*checkpoint.MigrationPace)) {
-	p.guest.ChangeMigrationPace(change)
+// UpdateThrottle modifies the pace of the guest's migration. It does nothing if no migration is running.
+func (p MigrationThrottler) UpdateThrottle(change func(*checkpoint.MigrationThrottle)) {
+	p.guest.UpdateMigrationThrottle(change)
 }
 
 // diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
 // limit.
-func (p MigrationPacer) diskRate() int64 {
+func (p MigrationThrottler) diskRate() int64 {
 	resyncRate, migrationRate := int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate
 	if resyncRate == 0 || migrationRate == 0 {
 		return max(resyncRate, migrationRate)
@@ -418,10 +418,10 @@ func (p MigrationPacer) diskRate() int64 {
 	return min(resyncRate, migrationRate)
 }
 
-// ServeAdoptedMirrors starts serving the disk mirrors that a previous agent set up in an adopted
+// ServeAdoptedQEMUDiskMirrors starts serving the disk mirrors that a previous agent set up in an adopted
 // QEMU. Call it before the first QMP command, because QEMU may hang until its mirrors are served.
-func (s *Primary) ServeAdoptedMirrors(m *state.Machine) error {
-	if err := s.guest.Ledger().AdoptGuestRun(); err != nil {
+func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
+	if err := s.guest.Ledger().AdoptRunningQEMU(); err != nil {
 		return err
 	}
 	now := s.guest.State()
@@ -468,12 +468,12 @@ func (s *Primary) isOutdatedIn(epoch uint64) bool {
 
 // newProtector creates a protector for the machine. The protector starts listening immediately.
 func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
-	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().PID()
+	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().QEMUPID()
 	s.mode = replicationMode(spec.Protection.Level)
 	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
 	config := checkpoint.ProtectorConfig{
 		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), CounterPath: filepath.Join(layout.State, "sequence"),
-		Map:        mirror.DirtyMapOptions{Path: run.DirtyMapFile(layout), Instance: fmt.Sprintf("%s %d", vm.HostBootID(), pid), Load: m.Adopted},
+		Map:        mirror.ResyncBitmapFileOptions{Path: run.DiskDirtyBitmapPath(layout), Instance: fmt.Sprintf("%s %d", vm.HostBootID(), pid), Load: m.Adopted},
 		ResyncRate: s.Pacer.diskRate,
 		Mirror:     m.DiskMirror(target, export), TargetSocket: target, NBDSocket: export, Machine: m,
 		SpareMemory: func() int64 { return s.host.SpareMemory(s.guest) },
@@ -483,7 +483,7 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 		Activity: &checkpoint.ActivityLogConfig{
 			Ledger: s.guest.Ledger(), Tracking: s.diskTracking(m),
 			Watch: func(ctx context.Context) (io.Closer, error) {
-				return guard.ConnectActivityLogSentinel(ctx, layout.ActivityLogWatchSocket())
+				return guard.ConnectActivityLogInvalidator(ctx, layout.ActivityLogInvalidatorSocket())
 			},
 			HotSet: func() int64 { return s.guest.Spec().Protection.ActivityLogHotSetBytes() },
 		},
@@ -494,7 +494,7 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 	if spec.Protection.ResumesOnFailover() {
 		config.RAM, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
 		config.Output, config.Budget = s.Output, s.Output.budget
-		config.ClockLag = m.ClockLag
+		config.ClockLag = m.GuestClockLostTime
 		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
 		config.Dirty, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
 	}
@@ -509,7 +509,7 @@ func (s *Primary) onSynced(ctx context.Context) error {
 	s.setStopReason("")
 	s.guest.MarkReplicaSynced()
 	name := s.guest.Name()
-	s.host.Alarms.Set(alarmResync, name, false, "")
+	s.host.Alarms.RaiseOrClear(alarmResync, name, false, "")
 	protector := s.guest.State().Protector()
 	s.onReplicaRepaired(protector)
 	text := fmt.Sprintf("the replica of %s is complete", name)

@@ -126,8 +126,8 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 	s := newTestPrimary(t)
 	want := func(step, reason string) {
 		t.Helper()
-		if now := s.guest.State(); now.ReplicationReason() != reason {
-			t.Errorf("%s: %s: %q", step, now.ReplicationPhase(), now.ReplicationReason())
+		if now := s.guest.State(); now.ReplicationPhaseReason() != reason {
+			t.Errorf("%s: %s: %q", step, now.ReplicationPhase(), now.ReplicationPhaseReason())
 		}
 	}
 	s.onReplicationLost(errDisk)

@@ -64,7 +64,7 @@ type DiskRelocator struct {
 // TryReserveDisks cancels any background relocation and tries to reserve the guest's disks. If it
 // returns true, the caller must release the reservation.
 func (s *DiskRelocator) TryReserveDisks() (reserved bool) {
-	s.CancelBackground()
+	s.CancelBackgroundRelocation()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	free := !s.busy
@@ -72,7 +72,7 @@ func (s *DiskRelocator) TryReserveDisks() (reserved bool) {
 	return free
 }
 
-// ReleaseDisks releases the reservation taken by TryReserveDisks or TryReserveForBackground.
+// ReleaseDisks releases the reservation taken by TryReserveDisks or TryReserveDisksPreemptibly.
 func (s *DiskRelocator) ReleaseDisks() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,9 +105,9 @@ func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r Di
 	if err == nil {
 		err = s.pivot(ctx, m, r)
 	}
-	exited := m.IsCausedByExit(ctx, err)
+	exited := m.IsCausedByQEMUExit(ctx, err)
 	if !exited {
-		exited = m.IsCausedByExit(ctx, s.settle(context.WithoutCancel(ctx), m))
+		exited = m.IsCausedByQEMUExit(ctx, s.settle(context.WithoutCancel(ctx), m))
 	}
 	current := s.guest.DiskFile(s.guest.Spec().Disks[r.Disk])
 	switch {
@@ -127,7 +127,7 @@ func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r Di
 // resumes only once QEMU uses the file that the stored state names. Otherwise an agent crash in
 // between could leave one of the two files without the latest writes.
 func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskRelocation) error {
-	return m.Exclusive(ctx, func(ctx context.Context) (err error) {
+	return m.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		status, err := m.QueryStatus(ctx)
 		if err != nil {
 			return err
@@ -175,7 +175,7 @@ func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, image stri
 	}
 	d := s.guest.Spec().Disks[r.Disk]
 	if image != "" {
-		if err := s.primary.host.Runner.CheckDiskReferences(s.guest, d); err != nil {
+		if err := s.primary.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
 			return err
 		}
 	}
@@ -357,7 +357,7 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 		return err
 	}
 	stopProgress := task.Start(ctx, func(ctx context.Context) {
-		task.Every(ctx, copyProgressInterval, func() { r.OnProgress(min(disk.CreationProgressBytes(r.To.Path), allocated), allocated) })
+		task.Every(ctx, copyProgressInterval, func() { r.OnProgress(min(disk.BytesAllocatedDuringCreate(r.To.Path), allocated), allocated) })
 	})
 	err = s.create(ctx, r, from)
 	stopProgress()
@@ -368,7 +368,7 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 		return err
 	}
 	r.OnProgress(allocated, allocated)
-	s.guest.Ledger().CheckImageSeals()
+	s.guest.Ledger().InvalidateModifiedImages()
 	if err := s.guest.UpdateLocalIf(checkStillStopped, s.commitFunc(r)); err != nil {
 		return err
 	}
@@ -377,7 +377,7 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 
 // reseal tells the ledger that the new file of a disk has the content of the old one.
 func (s *DiskRelocator) reseal(r DiskRelocation) error {
-	return s.guest.Ledger().ResealImage(s.guest.Spec().Disks[r.Disk].Name)
+	return s.guest.Ledger().UpdateImageFingerprint(s.guest.Spec().Disks[r.Disk].Name)
 }
 
 // StageDiskFiles calls a function that writes new disk files of the guest, which may be running or

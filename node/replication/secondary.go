@@ -29,7 +29,7 @@ type SecondaryService struct {
 	Runner  *run.Runner
 	Journal *events.Journal
 	RAMDir  string
-	Compat  *CompatStateLoader
+	Compat  *QEMUCompatStateLoader
 	// PartnerOf returns the name of the other node of a guest: its owner or the holder of its
 	// replica.
 	PartnerOf func(guest string) string

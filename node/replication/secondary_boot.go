@@ -44,8 +44,8 @@ func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello w
 			if drives = append(drives, vm.Drive{Copy: f.Name}); hasBootFile(dir, f) {
 				continue
 			}
-			if vm.IsISOCopyName(f.Name) {
-				if err := vm.CheckISOSpace(dir, f.Size); err != nil {
+			if vm.IsPrivateISOFilename(f.Name) {
+				if err := vm.CheckFreeSpaceForISOCopy(dir, f.Size); err != nil {
 					return nil, refuse(model.Unsafe, "%v", err)
 				}
 			}
@@ -65,7 +65,7 @@ func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello w
 }
 
 func hasBootFile(dir string, f records.BootFile) bool {
-	if vm.IsISOCopyName(f.Name) {
+	if vm.IsPrivateISOFilename(f.Name) {
 		return vm.Drive{Copy: f.Name}.ISOPathIn(dir) != ""
 	}
 	_, sum, err := records.FileSHA256(filepath.Join(dir, filepath.Base(f.Name)))
@@ -75,7 +75,7 @@ func hasBootFile(dir string, f records.BootFile) bool {
 // receiveFile receives one file and installs it atomically, after checking its length and, except
 // for a CD image, its checksum.
 func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
-	cd := vm.IsISOCopyName(f.Name)
+	cd := vm.IsPrivateISOFilename(f.Name)
 	if f.Size < 0 || f.Size > vm.MaxISOSize || f.Size > maxBootFileSize && !cd {
 		return fmt.Errorf("boot file %s of %d bytes is refused", f.Name, f.Size)
 	}

@@ -14,18 +14,18 @@ import (
 
 // CheckpointViewOptions are the options of OpenCheckpointView.
 type CheckpointViewOptions struct {
-	checkpoint.ViewOptions
+	checkpoint.PointInTimeViewOptions
 	After time.Time // a checkpoint taken before this time, by the owner's clock, is an error
 }
 
 // OpenCheckpointView returns a read-only view of the replica's last checkpoint, and the spec that
 // matches it. Replication continues while the view is open. The caller must close the view.
-func (s *Secondary) OpenCheckpointView(ctx context.Context, opts CheckpointViewOptions) (view checkpoint.ReplicaView, spec vm.Spec, err error) {
+func (s *Secondary) OpenCheckpointView(ctx context.Context, opts CheckpointViewOptions) (view checkpoint.ReplicaPointInTimeView, spec vm.Spec, err error) {
 	now := s.guest.State()
 	if now.Replica() == nil || now.IsOwner() || now.LocalState().Prepared != now.Epoch() {
 		return view, spec, errNoReplica
 	}
-	if view, err = now.Replica().OpenView(ctx, opts.ViewOptions); err != nil {
+	if view, err = now.Replica().OpenPointInTimeView(ctx, opts.PointInTimeViewOptions); err != nil {
 		return view, spec, err
 	}
 	spec = s.guest.Spec()

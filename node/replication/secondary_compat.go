@@ -13,18 +13,18 @@ import (
 	"vmctl/vm"
 )
 
-// CompatStateLoader performs the secondary's half of compatibility checks by loading the owner's test
+// QEMUCompatStateLoader performs the secondary's half of compatibility checks by loading the owner's test
 // state into a local QEMU. It loads one state at a time, because each load costs half a CPU second.
-type CompatStateLoader struct {
-	place     vm.CompatCheckEnv
+type QEMUCompatStateLoader struct {
+	place     vm.QEMUCompatCheckEnv
 	installed *vm.InstalledQEMU
 	loading   chan struct{} // semaphore of capacity 1
 }
 
-// NewCompatStateLoader returns a CompatStateLoader that runs the installed QEMU in the given
+// NewQEMUCompatStateLoader returns a QEMUCompatStateLoader that runs the installed QEMU in the given
 // environment.
-func NewCompatStateLoader(env vm.CompatCheckEnv, installed *vm.InstalledQEMU) *CompatStateLoader {
-	return &CompatStateLoader{place: env, installed: installed, loading: make(chan struct{}, 1)}
+func NewQEMUCompatStateLoader(env vm.QEMUCompatCheckEnv, installed *vm.InstalledQEMU) *QEMUCompatStateLoader {
+	return &QEMUCompatStateLoader{place: env, installed: installed, loading: make(chan struct{}, 1)}
 }
 
 // serveCompatCheck loads the owner's test state the way this node would load the guest's state, and
@@ -32,7 +32,7 @@ func NewCompatStateLoader(env vm.CompatCheckEnv, installed *vm.InstalledQEMU) *C
 func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(2*vm.CompatCheckTimeout, 10*time.Second)
 	var id string
-	var question records.CompatCheckRequest
+	var question records.QEMUCompatCheckRequest
 	err := transport.ServeCall(conn, &question, func() (any, error) {
 		s, err := h.lookup(hello)
 		if err != nil {
@@ -45,14 +45,14 @@ func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn
 				return nil, err
 			}
 		}
-		id, err = h.Compat.installed.CompatFingerprint()
+		id, err = h.Compat.installed.DeviceStateCompatFingerprint()
 		return records.QEMUIdentity{QEMU: id}, err
 	})
 	if err != nil {
 		h.Runner.Log.Info("cannot answer the owner's compatibility check", "error", err)
 		return
 	}
-	var state vm.CompatCheckState
+	var state vm.CrossHostCompatState
 	err = transport.ServeCall(conn, &state, func() (any, error) {
 		s := h.Find(hello.Guest)
 		if s == nil {
@@ -62,9 +62,9 @@ func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn
 		if err != nil && !errors.Is(err, vm.ErrIncompatible) {
 			return nil, err
 		}
-		verdict := records.CompatCheckResult{QEMU: id, Loads: err == nil}
+		verdict := records.QEMUCompatCheckResult{QEMU: id, Loads: err == nil}
 		if err != nil {
-			verdict.Reason = events.OneLine(err.Error())
+			verdict.Reason = events.JoinLines(err.Error())
 		}
 		return verdict, nil
 	})
@@ -73,12 +73,12 @@ func (h *SecondaryService) serveCompatCheck(ctx context.Context, conn *wire.Conn
 	}
 }
 
-func (t *CompatStateLoader) load(ctx context.Context, shape vm.Spec, state vm.CompatCheckState) error {
+func (t *QEMUCompatStateLoader) load(ctx context.Context, shape vm.Spec, state vm.CrossHostCompatState) error {
 	select {
 	case t.loading <- struct{}{}:
 		defer func() { <-t.loading }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	return vm.LoadCompatState(ctx, t.place, shape, state)
+	return vm.LoadCrossHostCompatState(ctx, t.place, shape, state)
 }

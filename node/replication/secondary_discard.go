@@ -52,7 +52,7 @@ func (s *Secondary) isCopyUnneeded() bool {
 	}
 	place := now.LocalState()
 	if place.HasDisks() {
-		return place.Prepared != 0 || place.Left != nil || s.guest.EpochEndedInSync(place.Epoch)
+		return place.Prepared != 0 || place.Left != nil || s.guest.FailoverKeptAllWrites(place.Epoch)
 	}
 	_, err := os.Stat(s.guest.Layout.BootFilesDir())
 	return err == nil

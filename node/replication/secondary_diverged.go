@@ -106,7 +106,7 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkRelocated(notReused(place.Moved, reused))); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	if s.guest.EpochEndedInSync(place.Epoch) {
+	if s.guest.FailoverKeptAllWrites(place.Epoch) {
 		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), nil, 0o600); err != nil {
 			return fmt.Errorf("keep the former owner's disks: %w", err)
 		}
@@ -134,7 +134,7 @@ func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []recor
 }
 
 // RemoveDivergedDisks deletes diverged disks, after logging an event that includes reason. If the
-// agent stops halfway, FinishDivergedRemovals completes the removal.
+// agent stops halfway, FinishRemovingDivergedDisks completes the removal.
 func (s *Secondary) RemoveDivergedDisks(diverged records.DivergedDisks, reason string) error {
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
@@ -162,13 +162,13 @@ func (s *Secondary) stopRetaining() error {
 		return err
 	}
 	if replica := s.guest.State().Replica(); replica != nil {
-		replica.StopRetainingDivergedBlocks()
+		replica.StopLoggingDivergedBlocks()
 	}
 	return nil
 }
 
-// FinishDivergedRemovals completes interrupted removals of diverged disks.
-func (s *Secondary) FinishDivergedRemovals() {
+// FinishRemovingDivergedDisks completes interrupted removals of diverged disks.
+func (s *Secondary) FinishRemovingDivergedDisks() {
 	leftovers, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"+removedSuffix))
 	for _, path := range leftovers {
 		err = errors.Join(err, removeDivergedDir(path))

@@ -50,7 +50,7 @@ func (s *Secondary) reusableDisks(place records.LocalState, request records.Open
 // inode and ctime (seal) that would reveal the change.
 func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records.DiskSize) error {
 	for _, d := range reused {
-		if _, isUserFile := place.UserDiskFile(d.Name); isUserFile {
+		if _, isUserFile := place.UserSuppliedDiskFile(d.Name); isUserFile {
 			return s.guest.Ledger().Invalidate(fmt.Sprintf("disk %s is a path= file that was not sealed when the guest left", d.Name))
 		}
 	}
@@ -60,7 +60,7 @@ func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records
 // preserveInPlace moves all files except the reused disks into dir, the directory of diverged
 // disks, and creates an empty log there for each reused disk. It is idempotent.
 func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error {
-	if err := (durable.Files{}).MakeDir(dir); err != nil {
+	if err := (durable.FileSystem{}).MakeDir(dir); err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(s.guest.Layout.DisksDir())
@@ -92,7 +92,7 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 				return err
 			}
 		}
-		if err := undo.CreateRetentionLog(durable.Files{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size); err != nil {
+		if err := undo.CreateDivergedBlockLog(durable.FileSystem{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size); err != nil {
 			return err
 		}
 	}
@@ -149,12 +149,12 @@ func (s *Secondary) retentionLimit(r records.DivergedBlockLog, diskSize int64) i
 
 // retention returns the settings with which the replica retains the old content of its disks, or
 // nil if it retains nothing.
-func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBlockRetention {
+func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBlockLogConfig {
 	if place.Retained == nil {
 		return nil
 	}
 	r := *place.Retained
-	return &checkpoint.DivergedBlockRetention{
+	return &checkpoint.DivergedBlockLogConfig{
 		Log: func(name string) string {
 			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 				return "" // the log belongs to the image that rescueDiverged moved aside, not to the new replica
@@ -174,7 +174,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBloc
 			if now := s.guest.State().LocalState().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
 				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}
-			return s.endRetention(events.OneLine(why.Error()))
+			return s.endRetention(events.JoinLines(why.Error()))
 		},
 	}
 }
@@ -186,7 +186,7 @@ func (s *Secondary) checkRetention(place records.LocalState, rep *checkpoint.Rep
 		return nil
 	}
 	if !rep.DiskConsistency().Consistent {
-		rep.StopRetainingDivergedBlocks()
+		rep.StopLoggingDivergedBlocks()
 		return s.endRetention("this host lost power while the replica was written to")
 	}
 	r := *place.Retained
@@ -235,7 +235,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 		return nil
 	}
 	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
-	_, isUserFile := place.UserDiskFile(name)
+	_, isUserFile := place.UserSuppliedDiskFile(name)
 	if disk.IsMissing(image) {
 		removed := "the replica of disk " + name + " was removed"
 		if !s.hasUnreplicatedWrites(place.Retained.Epoch) || isUserFile {
@@ -254,7 +254,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 		return err
 	}
 	defer file.Close()
-	blocks, err := undo.OpenRetentionLog(log)
+	blocks, err := undo.OpenDivergedBlockLog(log)
 	if err != nil {
 		return err
 	}
@@ -322,7 +322,7 @@ func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
 }
 
 func (s *Secondary) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
-	blocks, err := undo.OpenRetentionLog(log)
+	blocks, err := undo.OpenDivergedBlockLog(log)
 	if err != nil {
 		return err
 	}

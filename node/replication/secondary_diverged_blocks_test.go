@@ -32,7 +32,7 @@ func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	}
 	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
 	must(t, err)
-	must(t, replica.RetainOverwrittenBlocks(undo.RetentionLogOptions{Path: s.divergedLog(s.place(), "d1"), Abandon: func(why error) error { return why }}))
+	must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.divergedLog(s.place(), "d1"), Abandon: func(why error) error { return why }}))
 	_, err = replica.WriteAt(bytes.Repeat([]byte{9}, 4*kib), 4*kib)
 	must(t, errors.Join(err, replica.Close()))
 	return s
@@ -123,7 +123,7 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, _ := newWithRelocatedDisk(t, c.format)
 			must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
-				_, err := records.EpochEnds.Put(tx, statetest.ID, records.EpochEnd{Epoch: 3, Whole: c.inSync})
+				_, err := records.EpochEnds.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, Whole: c.inSync})
 				return err
 			}))
 			request := records.OpenReplicaRequest{Epoch: 4, Disks: c.interrupted}

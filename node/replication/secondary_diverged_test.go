@@ -82,12 +82,12 @@ func TestDivergedPolicy(t *testing.T) {
 		list = append(list, records.DivergedDisks{Epoch: uint64(10 - i), Since: now.Add(-age)})
 	}
 	for _, c := range []struct {
-		policy DivergedRetentionPolicy
+		policy DivergedDiskRetentionPolicy
 		want   string // epochs that may be pruned
 	}{
-		{DivergedRetentionPolicy{KeepNewest: 2, MinAge: 7 * day}, "[8 7 6]"}, {DivergedRetentionPolicy{KeepNewest: 4, MinAge: 7 * day}, "[6]"}, {DivergedRetentionPolicy{KeepNewest: 0, MinAge: 7 * day}, "[8 7 6]"},
-		{DivergedRetentionPolicy{KeepNewest: 0, MinAge: time.Minute}, "[10 9 8 7 6]"}, {DivergedRetentionPolicy{KeepNewest: 2, MinAge: 31 * day}, "[6]"},
-		{DivergedRetentionPolicy{KeepNewest: -1, MinAge: 7 * day}, "[]"}, {DivergedRetentionPolicy{KeepNewest: -1, MinAge: time.Minute}, "[]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 7 * day}, "[8 7 6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 4, MinAge: 7 * day}, "[6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: 7 * day}, "[8 7 6]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: 0, MinAge: time.Minute}, "[10 9 8 7 6]"}, {DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 31 * day}, "[6]"},
+		{DivergedDiskRetentionPolicy{KeepNewest: -1, MinAge: 7 * day}, "[]"}, {DivergedDiskRetentionPolicy{KeepNewest: -1, MinAge: time.Minute}, "[]"},
 	} {
 		got := []uint64{}
 		for _, k := range c.policy.removable(list, nil, now) {
@@ -116,7 +116,7 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 		any  bool
 		want string
 	}{{false, "[3] [2]"}, {true, "[] []"}} {
-		policy := DivergedRetentionPolicy{KeepNewest: 2, MinAge: 7 * 24 * time.Hour, MinAgeForAll: c.any}
+		policy := DivergedDiskRetentionPolicy{KeepNewest: 2, MinAge: 7 * 24 * time.Hour, MinAgeForAll: c.any}
 		epochs := func(list []records.DivergedDisks) string {
 			all := []uint64{}
 			for _, k := range list {
@@ -136,15 +136,15 @@ func TestDivergedPolicyAfterRepeatedFailovers(t *testing.T) {
 func TestPruneDiverged(t *testing.T) {
 	s := newTestSecondary(t, "a")
 	d, inSync, outdated := s.test.Desk, func() bool { return true }, func() bool { return false }
-	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1}, nil, outdated)
+	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, outdated)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10, 9, 3}) {
 		t.Errorf("without an in-sync replica, retained epochs %v", got)
 	}
-	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1, MinAge: time.Hour}, nil, inSync)
+	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1, MinAge: time.Hour}, nil, inSync)
 	if got := s.divergedEpochs(t); len(got) != 3 || len(d.Notified) != 0 {
 		t.Errorf("below the minimum age: retained epochs %v, notified %q", got, d.Notified)
 	}
-	s.PruneDivergedDisks(DivergedRetentionPolicy{KeepNewest: 1}, nil, inSync)
+	s.PruneDivergedDisks(DivergedDiskRetentionPolicy{KeepNewest: 1}, nil, inSync)
 	if got := s.divergedEpochs(t); !slices.Equal(got, []uint64{10}) {
 		t.Errorf("retained epochs %v", got)
 	}
@@ -153,7 +153,7 @@ func TestPruneDiverged(t *testing.T) {
 	if err != nil || len(page) != 2 || !strings.Contains(page[0].Message, "epoch 9") || !strings.Contains(page[0].Message, divergedDirPrefix+"9") || !strings.Contains(page[0].Message, "1 MiB") {
 		t.Errorf("%+v, %v", page, err)
 	}
-	s.FinishDivergedRemovals()
+	s.FinishRemovingDivergedDisks()
 	if _, err := os.Stat(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"2"+removedSuffix)); !os.IsNotExist(err) {
 		t.Errorf("an interrupted removal was not finished: %v", err)
 	}
@@ -168,12 +168,12 @@ func TestDivergedDisksRecordReplicaState(t *testing.T) {
 	s := newTestSecondary(t, "b")
 	for _, c := range []struct {
 		epoch uint64
-		end   records.EpochEnd
+		end   records.FailoverWriteLossRecord
 		want  bool
 	}{
-		{20, records.EpochEnd{Epoch: 20, Whole: true}, true},
-		{21, records.EpochEnd{Epoch: 21}, false},
-		{22, records.EpochEnd{Epoch: 20, Whole: true}, false},
+		{20, records.FailoverWriteLossRecord{Epoch: 20, Whole: true}, true},
+		{21, records.FailoverWriteLossRecord{Epoch: 21}, false},
+		{22, records.FailoverWriteLossRecord{Epoch: 20, Whole: true}, false},
 	} {
 		err := s.test.Host.DB.Update(func(tx *store.Tx) error {
 			_, err := records.EpochEnds.Put(tx, statetest.ID, c.end)

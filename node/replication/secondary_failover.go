@@ -18,14 +18,14 @@ import (
 	"vmctl/vm/disk"
 )
 
-// StartMode says how a guest is started after a failover or switchover.
-type StartMode int
+// PromotionStartMode says how a guest is started after a failover or switchover.
+type PromotionStartMode int
 
-// Values of StartMode.
+// Values of PromotionStartMode.
 const (
-	StayStopped          StartMode = iota // do not start the guest
-	BootFromDisks                         // boot from the disks
-	ResumeFromCheckpoint                  // resume from the last checkpoint
+	StayStopped          PromotionStartMode = iota // do not start the guest
+	BootFromDisks                                  // boot from the disks
+	ResumeFromCheckpoint                           // resume from the last checkpoint
 )
 
 // switchoverWindow distinguishes a switchover from a failover. If the owner was seen within this
@@ -35,7 +35,7 @@ const switchoverWindow = 800 * time.Millisecond
 // Promote turns the local replica into the guest after the lease core has made this node the owner.
 // It returns a nil machine if the guest was not resumed; the guest then stays stopped or the caller
 // boots it.
-func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode StartMode) (m *state.Machine, err error) {
+func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode PromotionStartMode) (m *state.Machine, err error) {
 	began, name := time.Now(), s.guest.Name()
 	var how string
 	var failure error
@@ -68,7 +68,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Star
 		}
 	}
 	if mode == StayStopped { // store the ledger now: once the migration returns, the user may edit the disks
-		if err := s.guest.Ledger().SealPromotedImages(); err != nil {
+		if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil {
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
 	}
@@ -127,7 +127,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 	if err != nil {
 		return nil, "", err
 	}
-	s.CloseResumedReplica()
+	s.CloseReplicaAfterResume()
 	return m, how, nil
 }
 
@@ -150,10 +150,10 @@ func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
 	return nil
 }
 
-// CloseResumedReplica closes the replica after the guest has resumed from it, and records that the
+// CloseReplicaAfterResume closes the replica after the guest has resumed from it, and records that the
 // failover is complete. If the agent dies before the record is stored, the next agent has to check
 // IsFailoverIncomplete.
-func (s *Secondary) CloseResumedReplica() {
+func (s *Secondary) CloseReplicaAfterResume() {
 	s.Close()
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {
 		s.guest.Log.Warn("cannot record that the guest was resumed; the next agent will detect it", "error", err)
@@ -171,7 +171,7 @@ func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last
 		return nil, "", context.Cause(ctx)
 	}
 	if !errors.Is(standbyErr, errNoStandby) {
-		s.warn("standby-failed", fmt.Sprintf("resuming %s in a new QEMU, because its standby failed: %s", s.guest.Name(), events.OneLine(standbyErr.Error())))
+		s.warn("standby-failed", fmt.Sprintf("resuming %s in a new QEMU, because its standby failed: %s", s.guest.Name(), events.JoinLines(standbyErr.Error())))
 	}
 	// Promote again for the new QEMU. That succeeds unless the standby may already have run the
 	// guest.
@@ -181,7 +181,7 @@ func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last
 	if m, err = s.resumeInNewQEMU(ctx, epoch, last, rep); err != nil {
 		return nil, "", err
 	}
-	return m, from + "by a QEMU started for it: " + events.OneLine(standbyErr.Error()), nil
+	return m, from + "by a QEMU started for it: " + events.JoinLines(standbyErr.Error()), nil
 }
 
 // resumeFromPrevious resumes the guest from the checkpoint before the one that failed to load. The
@@ -195,7 +195,7 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 	if err != nil {
 		return nil, "", errors.Join(loadErr, err)
 	}
-	why := fmt.Sprintf("checkpoint %d was not usable: %s", last.Sequence, events.OneLine(loadErr.Error()))
+	why := fmt.Sprintf("checkpoint %d was not usable: %s", last.Sequence, events.JoinLines(loadErr.Error()))
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.From = momentOf(previous) }); err != nil {
 		return nil, "", errors.Join(loadErr, err)
 	}

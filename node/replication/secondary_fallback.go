@@ -12,36 +12,36 @@ import (
 )
 
 // computeFallback returns the last consistent state that the local replica can be rolled back to.
-func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.ReplicaFallback {
+func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.ReplicaRecoveryPoint {
 	content := replica.DiskConsistency()
 	if spec.Protection.ResumesOnFailover() {
 		if status, err := replica.Status(ctx); err == nil && status.Complete {
-			return records.ReplicaFallback{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.Bytes}
+			return records.ReplicaRecoveryPoint{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.Bytes}
 		}
 	}
 	switch {
 	case len(spec.Disks) == 0, content.Consistent && content.Replicating:
-		return records.ReplicaFallback{}
+		return records.ReplicaRecoveryPoint{}
 	case content.Consistent, content.Held, content.Unflushed:
-		return records.ReplicaFallback{To: model.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
+		return records.ReplicaRecoveryPoint{To: model.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
 	}
-	return records.ReplicaFallback{To: model.FallbackNothing}
+	return records.ReplicaRecoveryPoint{To: model.FallbackNothing}
 }
 
 // refreshFallback stores in the guest's state what a failover to the local replica would fall back
 // to: a checkpoint, the disks or nothing. It notifies the owner of significant changes, because the
 // owner displays the fallback too.
 func (s *Secondary) refreshFallback(ctx context.Context) {
-	var fallback records.ReplicaFallback
+	var fallback records.ReplicaRecoveryPoint
 	current := s.guest.State()
 	if current.Replica() != nil {
 		fallback = computeFallback(ctx, current.Record().Spec, current.Replica())
 	}
-	previous := current.ReplicaFallback()
+	previous := current.ReplicaRecoveryPoint()
 	if fallback == previous {
 		return
 	}
-	s.guest.SetReplicaFallback(fallback)
+	s.guest.SetReplicaRecoveryPoint(fallback)
 	if fallback.To != previous.To || fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time) {
 		s.host.NotifyPeer()
 	}
@@ -49,6 +49,6 @@ func (s *Secondary) refreshFallback(ctx context.Context) {
 
 // LastConsistentState returns the last consistent state that the local replica can be rolled back
 // to. ok is false if this node owns the guest or there is no fallback to report.
-func LastConsistentState(guestState *state.State) (fallback records.ReplicaFallback, ok bool) {
-	return guestState.ReplicaFallback(), !guestState.IsOwner() && guestState.ReplicaFallback().To != ""
+func LastConsistentState(guestState *state.State) (fallback records.ReplicaRecoveryPoint, ok bool) {
+	return guestState.ReplicaRecoveryPoint(), !guestState.IsOwner() && guestState.ReplicaRecoveryPoint().To != ""
 }

@@ -74,7 +74,7 @@ func (s *Secondary) closeIfImageLost() {
 
 // releaseLost prepares the rebuild of a replica whose image file was deleted or replaced. The
 // rebuild creates a deleted file again. A file that has replaced a path= file is never overwritten,
-// because its records.UserDiskFile.Fingerprint is left empty.
+// because its records.UserSuppliedDiskFile.Fingerprint is left empty.
 func (s *Secondary) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()

@@ -18,8 +18,8 @@ import (
 // in learning that ownership was transferred.
 const commitWaitTimeout = 3 * time.Second
 
-func (h *SecondaryService) postCopyStore() postcopy.MemoryStore {
-	return postcopy.MemoryStore{Dir: h.RAMDir}
+func (h *SecondaryService) postCopyStore() postcopy.SourceRAMFileStore {
+	return postcopy.SourceRAMFileStore{Dir: h.RAMDir}
 }
 
 // servePages serves a migrated guest's memory to the node that now runs the guest.
@@ -56,8 +56,8 @@ func (h *SecondaryService) servePages(ctx context.Context, conn *wire.Conn, hell
 // no limit while this node still owns the guest, because the guest is then paused until its video
 // memory has been sent.
 func (s PostCopyEndpoint) rateLimit() int64 {
-	if now := s.guest.State(); now.MigrationPace() != nil && !now.IsOwner() {
-		return now.MigrationPace().Rate
+	if now := s.guest.State(); now.MigrationThrottle() != nil && !now.IsOwner() {
+		return now.MigrationThrottle().Rate
 	}
 	return 0
 }

@@ -50,7 +50,7 @@ type incomingMigration struct {
 
 	mu         sync.Mutex
 	machine    *state.Machine
-	pull       *postcopy.Pull
+	pull       *postcopy.MemoryPull
 	loaded     bool
 	wasRunning bool // the guest was running and is to resume
 	aborted    bool
@@ -229,7 +229,7 @@ func (s PostCopyEndpoint) loadDevices(ctx context.Context, a *incomingMigration,
 	return nil
 }
 
-func (a *incomingMigration) setPull(p *postcopy.Pull, wasRunning bool) bool {
+func (a *incomingMigration) setPull(p *postcopy.MemoryPull, wasRunning bool) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.aborted {
@@ -262,12 +262,12 @@ func (s PostCopyEndpoint) fetchVideoMemory(ctx context.Context, a *incomingMigra
 		return nil, err
 	}
 	defer conn.Close()
-	return postcopy.FetchRange(conn, int64(spec.RAMSize()), int(spec.VideoMemory()))
+	return postcopy.FetchMemoryRange(conn, int64(spec.RAMSize()), int(spec.VideoMemory()))
 }
 
-// newPull creates the postcopy.Pull that fetches the guest's memory from the source.
-func (s PostCopyEndpoint) newPull(feed postcopy.GuestMemory, memory records.IncomingPostCopy) *postcopy.Pull {
-	return postcopy.StartPull(postcopy.PullConfig{
+// newPull creates the postcopy.MemoryPull that fetches the guest's memory from the source.
+func (s PostCopyEndpoint) newPull(feed postcopy.GuestMemory, memory records.IncomingPostCopy) *postcopy.MemoryPull {
+	return postcopy.StartMemoryPull(postcopy.MemoryPullConfig{
 		Memory: feed, Size: int64(s.guest.Spec().RAMSize()), ReconnectTimeout: postCopyStallTimeout, Log: s.guest.Log,
 		Dial: func(ctx context.Context) (*wire.Conn, error) {
 			return s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token})
@@ -331,7 +331,7 @@ func (s PostCopyEndpoint) reportMissedSwitchover(ctx context.Context, failover h
 
 func (s PostCopyEndpoint) reportMemoryLost(why error) {
 	name := s.guest.Name()
-	s.warn("memory-lost", fmt.Sprintf("%s cannot resume with the memory that it had before its migration: %s", name, events.OneLine(why.Error())))
+	s.warn("memory-lost", fmt.Sprintf("%s cannot resume with the memory that it had before its migration: %s", name, events.JoinLines(why.Error())))
 }
 
 func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.TakeOver, a *incomingMigration, m *state.Machine) error {
@@ -347,7 +347,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 	if err := m.ConnectNICs(); err != nil { // early, because a bridge takes a moment to start forwarding
 		return err
 	}
-	if err := run.BlockOutputIfRequired(ctx, s.guest, m); err != nil {
+	if err := run.BlockNetworkOutputIfRequired(ctx, s.guest, m); err != nil {
 		return err
 	}
 	targetState := s.runStateAfterResume(replica.Checkpoint{RunState: string(runStateFor(wasRunning))})
@@ -355,7 +355,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 		p.Resuming, p.Arriving = targetState, &a.memory
 	})
 	if err == nil {
-		err = s.guest.Ledger().BeginGuestRun()
+		err = s.guest.Ledger().RecordQEMUStart()
 	}
 	if err != nil {
 		return err
@@ -365,10 +365,10 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 		return errors.New("the lease expired during the switchover")
 	}
 	m.Epoch, m.PostCopy = failover.Epoch, p
-	if err := m.Guard().Claim(ctx, failover.Epoch, now.LeaseDeadline()); err != nil {
+	if err := m.Guard().ActivateStandbyWithLease(ctx, failover.Epoch, now.LeaseDeadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
-	m.StopLease = s.host.Runner.ForwardLease(s.guest, m.Guard(), failover.Epoch)
+	m.StopLease = s.host.Runner.ForwardLeaseToGuard(s.guest, m.Guard(), failover.Epoch)
 	if targetState == string(vm.StateRunning) {
 		if err := m.Continue(ctx); err != nil {
 			return fmt.Errorf("resume the guest: %w", err)
@@ -407,7 +407,7 @@ func runStateFor(running bool) vm.RunState {
 // ResumeMemoryPull continues pulling the memory of a guest whose post-copy migration began under a
 // previous agent. It returns nil if all memory is already here. It does not need a responsive QEMU
 // monitor.
-func (s PostCopyEndpoint) ResumeMemoryPull(ctx context.Context, qemuPID int) (*postcopy.Pull, error) {
+func (s PostCopyEndpoint) ResumeMemoryPull(ctx context.Context, qemuPID int) (*postcopy.MemoryPull, error) {
 	now := s.guest.State()
 	if now.LocalState().Arriving == nil {
 		return nil, nil
@@ -431,10 +431,10 @@ func (s PostCopyEndpoint) IsServingMemory() bool {
 // post-copy migrations.
 func (s PostCopyEndpoint) ServedBytes() int64 { return s.servedBytes.Load() }
 
-// FinishIncoming tells the source to free the guest's memory, all of which has arrived, and records
+// FinishIncomingMigration tells the source to free the guest's memory, all of which has arrived, and records
 // that the migration is complete. It retries an unreachable source for a while. That delays
 // nothing, because replication to that node could not start either.
-func (s PostCopyEndpoint) FinishIncoming(ctx context.Context) error {
+func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 	memory := s.guest.State().LocalState().Arriving
 	if memory == nil {
 		return nil

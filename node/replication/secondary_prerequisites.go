@@ -17,25 +17,25 @@ import (
 // ports can change at any time.
 const hostCheckInterval = 2 * time.Second
 
-// watchPrerequisites calls RefreshMissingPrerequisites periodically until ctx is canceled.
+// watchPrerequisites calls RecheckHostPrerequisites periodically until ctx is canceled.
 func (s *Secondary) watchPrerequisites(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := s.guest.Watch()
-		s.RefreshMissingPrerequisites()
-		if now := s.guest.State(); now.IsStoppedAndIdle() && now.MissingPrerequisites() == "" {
+		s.RecheckHostPrerequisites()
+		if now := s.guest.State(); now.IsStoppedAndIdle() && now.MissingHostPrerequisites() == "" {
 			awaitChange(ctx, changed, nil)
 		}
 		task.Sleep(ctx, hostCheckInterval)
 	}
 }
 
-// RefreshMissingPrerequisites determines what this host is missing to run the guest with its
+// RecheckHostPrerequisites determines what this host is missing to run the guest with its
 // current spec. It stores the result in the guest's state and notifies the owner of a change.
-func (s *Secondary) RefreshMissingPrerequisites() {
+func (s *Secondary) RecheckHostPrerequisites() {
 	spec, missing := s.guest.Spec(), ""
 	if err := s.host.Runner.Platform.CheckPrerequisites(spec); err != nil {
 		// Strip the prefix: the text is shown on the other node, where "this host" would mislead.
-		missing = events.OneLine(strings.TrimPrefix(err.Error(), vm.ErrMissingPrerequisite.Error()+": "))
+		missing = events.JoinLines(strings.TrimPrefix(err.Error(), vm.ErrMissingPrerequisite.Error()+": "))
 	} else if unmounted := s.unmountedDisk(); unmounted != "" {
 		missing = unmounted
 	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {
@@ -44,10 +44,10 @@ func (s *Secondary) RefreshMissingPrerequisites() {
 			missing = findIsolatedNIC(spec, s.host.PeerUplinkedBridges(), localUplinked, firewalled)
 		}
 	}
-	if s.guest.State().MissingPrerequisites() == missing {
+	if s.guest.State().MissingHostPrerequisites() == missing {
 		return
 	}
-	s.guest.SetMissingPrerequisites(missing)
+	s.guest.SetMissingHostPrerequisites(missing)
 	s.host.NotifyPeer()
 }
 

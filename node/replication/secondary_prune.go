@@ -9,9 +9,9 @@ import (
 	"vmctl/node/records"
 )
 
-// DivergedRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as an
+// DivergedDiskRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as an
 // event first.
-type DivergedRetentionPolicy struct {
+type DivergedDiskRetentionPolicy struct {
 	// KeepNewest is how many of a guest's newest sets of diverged disks, one per epoch, are always
 	// retained, counted across both nodes. A negative value retains all.
 	KeepNewest int
@@ -23,7 +23,7 @@ type DivergedRetentionPolicy struct {
 
 // removable returns the entries of list that may be pruned. onPeer lists the other node's diverged
 // disks.
-func (p DivergedRetentionPolicy) removable(list, onPeer []records.DivergedDisks, now time.Time) (expired []records.DivergedDisks) {
+func (p DivergedDiskRetentionPolicy) removable(list, onPeer []records.DivergedDisks, now time.Time) (expired []records.DivergedDisks) {
 	for _, k := range list {
 		newer := 0
 		for _, other := range slices.Concat(list, onPeer) {
@@ -40,7 +40,7 @@ func (p DivergedRetentionPolicy) removable(list, onPeer []records.DivergedDisks,
 
 // PruneDivergedDisks removes the diverged disks that the policy allows, but only if isInSync reports
 // that the guest's replica is in sync. Until then the diverged disks may be the only other copy.
-func (s *Secondary) PruneDivergedDisks(policy DivergedRetentionPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
+func (s *Secondary) PruneDivergedDisks(policy DivergedDiskRetentionPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
 	list, err := s.ListDivergedDisks()
 	if err != nil {
 		s.guest.Log.Warn("cannot read the diverged disks", "error", err)

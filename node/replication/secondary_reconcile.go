@@ -41,7 +41,7 @@ func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRe
 	if request.Grow || !checkpoint.IsReplicaDamaged(err) {
 		return replica, err
 	}
-	s.warn("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.OneLine(err.Error())))
+	s.warn("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.JoinLines(err.Error())))
 	if err := s.guest.Ledger().Invalidate("the replica was damaged"); err != nil {
 		return nil, err
 	}

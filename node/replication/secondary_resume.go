@@ -62,7 +62,7 @@ func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica)
 			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, guard.BoottimeNS(), time.Now()))
 		},
 		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) },
-		Commit:    func(ctx context.Context) error { _, err := rep.Activate(ctx); return err },
+		Commit:    func(ctx context.Context) error { _, err := rep.ActivatePromotedCheckpoint(ctx); return err },
 	}
 }
 

@@ -75,7 +75,7 @@ func (h *SecondaryService) streamHandler(serve func(*checkpoint.Replica, context
 
 // awaitRevision waits until this node has the wanted revision of the guest's record. The record
 // arrives on another connection than the request that depends on it.
-func (s *Secondary) awaitRevision(ctx context.Context, want records.GuestRevision) error {
+func (s *Secondary) awaitRevision(ctx context.Context, want records.GuestRecordRevision) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record().IsAtLeastRevision(want) }) != nil {

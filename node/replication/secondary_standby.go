@@ -146,8 +146,8 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 		return "", "the replica has no checkpoint yet"
 	case len(now.LocalState().Disks) != len(now.Record().Spec.Disks):
 		return "", "the guest's disks differ from those of its replica"
-	case now.MissingPrerequisites() != "":
-		return "", now.MissingPrerequisites()
+	case now.MissingHostPrerequisites() != "":
+		return "", now.MissingHostPrerequisites()
 	case status.IncomingRAMPath != "": // the incoming image supersedes the existing one
 		return status.IncomingRAMPath, ""
 	}
@@ -182,7 +182,7 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	s.standby = w
 	s.setStandbyStatus(model.StandbyReady, "")
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Info, "standby-ready", name, fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms", name, m.Guard().PID(), time.Since(w.startedAt).Milliseconds()))
+	s.host.Journal.Record(events.Info, "standby-ready", name, fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms", name, m.Guard().QEMUPID(), time.Since(w.startedAt).Milliseconds()))
 	return nil
 }
 
@@ -242,7 +242,7 @@ func (s *Secondary) StopStandbyQEMU(reason string) {
 		w.incoming.abort()
 	}
 	select {
-	case <-w.Guard().Dead():
+	case <-w.Guard().QEMUExited():
 	case <-time.After(standbyKillTimeout): // QEMU is stuck in the kernel; the next start reports that
 	}
 	select {
@@ -261,7 +261,7 @@ func (s *Secondary) StopStandbyQEMU(reason string) {
 }
 
 func (s *Secondary) reportStandbyFailure(err error) {
-	reason, name := events.OneLine(err.Error()), s.guest.Name()
+	reason, name := events.JoinLines(err.Error()), s.guest.Name()
 	s.setStandbyStatus(model.StandbyOff, reason)
 	s.host.Journal.Record(events.Warning, "standby-failed", name, fmt.Sprintf("%s has no standby on this node, so a failover must start a new QEMU and takes longer: %s", name, reason))
 }

@@ -37,9 +37,9 @@ func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenReplicaRe
 }
 
 // detachedUserFiles returns the path= files that the owner has detached from the guest.
-func (s *Secondary) detachedUserFiles(request records.OpenReplicaRequest) []records.UserDiskFile {
+func (s *Secondary) detachedUserFiles(request records.OpenReplicaRequest) []records.UserSuppliedDiskFile {
 	now := s.guest.State()
-	return slices.DeleteFunc(slices.Clone(now.LocalState().UserFiles), func(f records.UserDiskFile) bool {
+	return slices.DeleteFunc(slices.Clone(now.LocalState().UserFiles), func(f records.UserSuppliedDiskFile) bool {
 		return f.IsInSpec(now.Record().Spec) && hasDisk(request.Disks, f.Name)
 	})
 }
@@ -47,7 +47,7 @@ func (s *Secondary) detachedUserFiles(request records.OpenReplicaRequest) []reco
 // releaseDetached stops using the path= files that the owner has detached from the guest. The files
 // are not deleted.
 func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
-	if err := s.guest.RestoreUserDiskFileNames(); err != nil {
+	if err := s.guest.UndoUserDiskFileRenames(); err != nil {
 		return err
 	}
 	for _, f := range s.detachedUserFiles(request) {
@@ -56,7 +56,7 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 			return err
 		}
 		// Clearing Disks ensures that a rebuild interrupted here is repeated.
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.ForgetUserDiskFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
 			return err
 		}
 		name := s.guest.Name()
@@ -67,7 +67,7 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 
 // restoreDivergedName gives a path= file its name back if an interrupted rebuild has set the file
 // aside. Otherwise the file would be deleted with the diverged disks.
-func (s *Secondary) restoreDivergedName(f records.UserDiskFile) error {
+func (s *Secondary) restoreDivergedName(f records.UserSuppliedDiskFile) error {
 	epoch := s.guest.State().LocalState().Epoch
 	target, preserved := disk.FollowSymlinks(f.Path), s.divergedPath(f, epoch)
 	if epoch == 0 || !disk.IsMissing(target) || disk.IsMissing(preserved) {
@@ -87,20 +87,20 @@ func (s *Secondary) restoreDivergedName(f records.UserDiskFile) error {
 // was not created by vmctl and is not followed.
 func (s *Secondary) replicaImage(name string) string {
 	path := s.replicaDisk(name)
-	if f, _ := s.guest.State().LocalState().UserDiskFile(name); f.Path == path {
+	if f, _ := s.guest.State().LocalState().UserSuppliedDiskFile(name); f.Path == path {
 		return disk.FollowSymlinks(path)
 	}
 	return path
 }
 
 // divergedPath returns the path under which the diverged content of a path= file is preserved.
-func (s *Secondary) divergedPath(f records.UserDiskFile, epoch uint64) string {
+func (s *Secondary) divergedPath(f records.UserSuppliedDiskFile, epoch uint64) string {
 	return fmt.Sprintf("%s.%s%d-%.8s", disk.FollowSymlinks(f.Path), divergedDirPrefix, epoch, s.guest.ID)
 }
 
 // replicaUserFiles returns the records of the path= files for a new replica. It first preserves the
 // diverged content of those files. It is idempotent until its result is stored.
-func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserDiskFile, error) {
+func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserSuppliedDiskFile, error) {
 	s.closeLocked()
 	switchedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
 	files := slices.Clone(place.UserFiles)
@@ -128,7 +128,7 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 
 // retainDiverged adds the content of a path= file to the diverged disks of an epoch, without
 // copying it. It reports whether the file may be overwritten.
-func (s *Secondary) retainDiverged(f records.UserDiskFile, epoch uint64) (bool, error) {
+func (s *Secondary) retainDiverged(f records.UserSuppliedDiskFile, epoch uint64) (bool, error) {
 	target, preserved := disk.FollowSymlinks(f.Path), s.divergedPath(f, epoch)
 	if disk.IsMissing(preserved) {
 		if disk.IsMissing(target) {
@@ -160,7 +160,7 @@ func (s *Secondary) retainDiverged(f records.UserDiskFile, epoch uint64) (bool, 
 // withUserFiles completes the list of a new replica's images. A disk that is replicated into its
 // path= file needs no other image. Any other disk without an image is placed in the directory that
 // the user chose for it.
-func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserDiskFile) []records.RelocatedDisk {
+func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserSuppliedDiskFile) []records.RelocatedDisk {
 	moved = slices.Clone(moved)
 	add := func(former records.RelocatedDisk) {
 		if !slices.ContainsFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == former.Name }) {
@@ -171,7 +171,7 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 		add(d)
 	}
 	for _, f := range files {
-		if before, _ := place.UserDiskFile(f.Name); !f.Outdated {
+		if before, _ := place.UserSuppliedDiskFile(f.Name); !f.Outdated {
 			moved = slices.DeleteFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == f.Name })
 		} else if !before.Outdated || !place.HasDisks() {
 			add(records.RelocatedDisk{Name: f.Name, Path: disk.FollowSymlinks(f.Path)})
@@ -218,5 +218,5 @@ func (s *Secondary) forgetReplica() error {
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { *p = remaining }); err != nil {
 		return err
 	}
-	return s.guest.RestoreUserDiskFileNames()
+	return s.guest.UndoUserDiskFileRenames()
 }

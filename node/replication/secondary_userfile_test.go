@@ -21,7 +21,7 @@ func newWithUserFile(t *testing.T) (s *testSecondary, path string, content []byt
 	statetest.SetState(s.guest, func(s *statetest.StateFields) {
 		s.Record.Epoch, s.Record.Spec.Disks = 4, []vm.Disk{s.Record.Spec.Disks[0], d}
 	})
-	s.put(func(p *records.LocalState) { p.UseUserDiskFile(d) })
+	s.put(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(d) })
 	content, err := os.ReadFile(d.Path)
 	if err != nil {
 		t.Fatal(err)

@@ -20,7 +20,7 @@ type PeerReplicaStatus struct {
 // ReplicaStatus returns the status of the peer's replica. A synced replica is reported as
 // connecting while the peer is unreachable, because its real state is unknown.
 func ReplicaStatus(guestState state.State, peerReachable bool) PeerReplicaStatus {
-	status := PeerReplicaStatus{State: guestState.ReplicationPhase(), Reason: guestState.ReplicationReason()}
+	status := PeerReplicaStatus{State: guestState.ReplicationPhase(), Reason: guestState.ReplicationPhaseReason()}
 	if guestState.ReplicationPhase() == state.Synced && !peerReachable {
 		status.State, status.Reason = state.Connecting, "the peer is unreachable"
 	}

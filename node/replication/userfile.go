@@ -20,9 +20,9 @@ type backgroundJob struct {
 	done   chan struct{}
 }
 
-// TryReserveForBackground reserves the guest's disks for a background relocation, and reports whether
+// TryReserveDisksPreemptibly reserves the guest's disks for a background relocation, and reports whether
 // they were free. cancel is called when a user's command needs the disks.
-func (s *DiskRelocator) TryReserveForBackground(cancel context.CancelFunc) (reserved bool) {
+func (s *DiskRelocator) TryReserveDisksPreemptibly(cancel context.CancelFunc) (reserved bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.busy {
@@ -32,8 +32,8 @@ func (s *DiskRelocator) TryReserveForBackground(cancel context.CancelFunc) (rese
 	return true
 }
 
-// CancelBackground cancels the background relocation, if there is one, and waits for it to end.
-func (s *DiskRelocator) CancelBackground() {
+// CancelBackgroundRelocation cancels the background relocation, if there is one, and waits for it to end.
+func (s *DiskRelocator) CancelBackgroundRelocation() {
 	s.mu.Lock()
 	move := s.background
 	s.mu.Unlock()
@@ -61,7 +61,7 @@ func renameOutdated(path string) (string, error) {
 // useUserFile records that a disk is in the user's path= file, and removes that file from the list
 // of files to delete.
 func useUserFile(p *records.LocalState, d vm.Disk) {
-	p.UseUserDiskFile(d)
+	p.UseUserSuppliedDiskFile(d)
 	target := disk.FollowSymlinks(d.Path)
 	p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == target })
 }

@@ -54,12 +54,12 @@ func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verif
 	published := false
 	defer func() {
 		if published {
-			s.guest.SetActiveVerification(nil)
+			s.guest.SetActiveReplicaVerification(nil)
 		}
 	}()
 	return s.verify(ctx, now.Protector(), func(v model.Verification) {
 		published = true
-		s.guest.SetActiveVerification(&v)
+		s.guest.SetActiveReplicaVerification(&v)
 		onProgress(v)
 	}, inBackground)
 }
@@ -145,7 +145,7 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 	defer ticker.Stop()
 	for {
 		now := s.guest.State()
-		v.RepairedBytes, _ = p.ResyncRepairs()
+		v.RepairedBytes, _ = p.ResyncDifferences()
 		switch {
 		case now.Protector() != p:
 			return model.Errorf(model.Conflict, "verify the replica of %s: the guest stopped or moved before the repair was complete", v.VM).
@@ -167,7 +167,7 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 func (s *Primary) onReplicaDiffers(ranges []mirror.DiskRange) {
 	name := s.guest.Name()
 	s.guest.MarkReplicaDiffers()
-	s.host.Alarms.Set(alarmDiffers, name, true, fmt.Sprintf(
+	s.host.Alarms.RaiseOrClear(alarmDiffers, name, true, fmt.Sprintf(
 		"the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again", name, rangesText(ranges)))
 }
 
@@ -179,10 +179,10 @@ func (s *Primary) onReplicaRepaired(p *checkpoint.Protector) {
 	}
 	name := s.guest.Name()
 	if p != nil {
-		sent, ranges := p.ResyncRepairs()
+		sent, ranges := p.ResyncDifferences()
 		s.host.Journal.Record(events.Warning, "replica-repaired", name, fmt.Sprintf("repaired %d bytes of the replica of %s: %s", sent, name, rangesText(ranges)))
 	}
-	s.host.Alarms.Set(alarmDiffers, name, false, "")
+	s.host.Alarms.RaiseOrClear(alarmDiffers, name, false, "")
 }
 
 // rangesText formats the first few ranges for a message.

@@ -32,20 +32,20 @@ const (
 // overloaded host the guard is scheduled late, and killing the guest would lose its memory.
 const frozenGuardTimeout = 10 * time.Second
 
-// ForwardLease sends every new lease deadline to the machine's guard. It must be called as soon as
+// ForwardLeaseToGuard sends every new lease deadline to the machine's guard. It must be called as soon as
 // the guard exists, because QEMU may take longer to start than a lease lasts. The returned function
 // stops the forwarding and waits for it to end.
-func (r *Runner) ForwardLease(g *state.Guest, guardClient vm.Guard, epoch uint64) (stop func()) {
+func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch uint64) (stop func()) {
 	return task.Start(context.Background(), func(ctx context.Context) {
-		defer r.WatchGuard(guardClient.Launch())()
+		defer r.WatchGuard(guardClient.LaunchConfig())()
 		var sent int64
-		enforced := guardClient.Launch().DeadlineNS // the last deadline that the guard accepted; 0 once the freeze after it was checked
-		isolation := guardClient.Launch().Isolation
+		enforced := guardClient.LaunchConfig().DeadlineNS // the last deadline that the guard accepted; 0 once the freeze after it was checked
+		isolation := guardClient.LaunchConfig().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
 		for {
 			s, changed := g.Watch()
-			if wanted := guard.IsolationPolicy(s.Record().Spec.Isolation); wanted != isolation {
+			if wanted := guard.LeaseExpiryPolicy(s.Record().Spec.Isolation); wanted != isolation {
 				isolation = wanted
 				updateIsolation(ctx, g, guardClient, wanted)
 			}
@@ -86,14 +86,14 @@ func (r *Runner) verifyFrozen(ctx context.Context, g *state.Guest, client vm.Gua
 		if err == nil && (status.Frozen || status.Deadline > guard.BoottimeNS()) {
 			return
 		}
-		if !errors.Is(err, context.DeadlineExceeded) || guard.BoottimeNS()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.PID()) {
+		if !errors.Is(err, context.DeadlineExceeded) || guard.BoottimeNS()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.QEMUPID()) {
 			break
 		}
 	}
-	killErr := client.KillNow()
+	killErr := client.KillQEMUDirectly()
 	killCtx, cancelKill := context.WithTimeout(context.WithoutCancel(ctx), guardKillTimeout)
 	defer cancelKill()
-	if failed := guard.KillUnresponsive(killCtx, client.Launch().ConfigPath); failed != nil && !errors.Is(failed, guard.ErrGone) {
+	if failed := guard.KillUnresponsive(killCtx, client.LaunchConfig().ConfigPath); failed != nil && !errors.Is(failed, guard.ErrGone) {
 		g.Log.Warn("cannot kill a guard that does not answer", "error", failed)
 	}
 	r.Journal.Record(events.Alarm, "guard-failed", g.Name(), fmt.Sprintf("the lease of %s has ended, but its guard did not freeze the guest, so the guest was killed (%v, %v)", g.Name(), err, killErr))
@@ -107,10 +107,10 @@ func statusWithin(ctx context.Context, client vm.Guard, timeout time.Duration) (
 
 // updateIsolation sends a changed isolation setting to a running guard. A guard started by an older
 // vmctl keeps its current setting.
-func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.IsolationPolicy) {
+func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.LeaseExpiryPolicy) {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
-	if err := client.SetIsolation(ctx, wanted); err != nil && ctx.Err() == nil {
+	if err := client.SetLeaseExpiryPolicy(ctx, wanted); err != nil && ctx.Err() == nil {
 		g.Log.Warn("the guard did not accept the new isolation setting; it takes effect at the next start", "isolation", wanted, "error", err)
 	}
 }
@@ -126,11 +126,11 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	if s.PendingArmRequest() != 0 { // a guard accepts an earlier deadline only after Forever, and a new witness's lease may be shorter
-		err = client.Renew(ctx, s.Epoch(), guard.Forever)
+	if s.PendingGuardArmRequestID() != 0 { // a guard accepts an earlier deadline only after Forever, and a new witness's lease may be shorter
+		err = client.RenewLease(ctx, s.Epoch(), guard.Forever)
 	}
 	if err == nil {
-		err = client.Renew(ctx, s.Epoch(), s.LeaseDeadline())
+		err = client.RenewLease(ctx, s.Epoch(), s.LeaseDeadline())
 	}
 	if err != nil {
 		if ctx.Err() == nil {
@@ -138,9 +138,9 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 		}
 		return err
 	}
-	if s.PendingArmRequest() != 0 {
-		g.ClearArmRequest(s.PendingArmRequest())
-		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.PendingArmRequest()})
+	if s.PendingGuardArmRequestID() != 0 {
+		g.ClearGuardArmRequest(s.PendingGuardArmRequestID())
+		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.PendingGuardArmRequestID()})
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-func TestMain(m *testing.M) { runtest.MainOrGuard(m) }
+func TestMain(m *testing.M) { runtest.RunTestsOrActAsGuard(m) }
 
 // TestAgentBacksUpStoppedGuard checks that the agent kills a guest whose guard is stopped and
 // cannot freeze it, within the time that a failover allows. The agent also kills the guard, whose
@@ -43,7 +43,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	runner := &Runner{
 		Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
-	stop := runner.ForwardLease(g.Guest, client, 3)
+	stop := runner.ForwardLeaseToGuard(g.Guest, client, 3)
 	defer stop()
 	deadline := status.Deadline
 	if renewed {
@@ -60,7 +60,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	}
 	defer func() { _ = syscall.Kill(status.GuardPID, syscall.SIGCONT) }()
 	select {
-	case <-client.Dead():
+	case <-client.QEMUExited():
 	case <-time.After(10 * time.Second):
 		t.Fatal("a guest whose guard is stopped still runs after its lease expired")
 	}
@@ -94,15 +94,15 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	runner := &Runner{
 		Core: &statetest.FakeLeaseCore{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
-	defer runner.ForwardLease(g.Guest, client, 3)()
-	for _, pid := range []int{status.GuardPID, client.PID()} {
+	defer runner.ForwardLeaseToGuard(g.Guest, client, 3)()
+	for _, pid := range []int{status.GuardPID, client.QEMUPID()} {
 		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
 	}
 	late := time.Duration(status.Deadline-guard.BoottimeNS()) + guardGrace + 5*guardStatusTimeout
 	select {
-	case <-client.Dead():
+	case <-client.QEMUExited():
 		t.Error("a frozen guest was killed, because its guard answered late")
 	case <-time.After(late):
 	}

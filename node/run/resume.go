@@ -91,7 +91,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 	if err := m.LoadDeviceState(ctx, saved.Devices, saved.RAM); err != nil {
 		return err
 	}
-	if err := BlockOutputIfRequired(ctx, g, m); err != nil {
+	if err := BlockNetworkOutputIfRequired(ctx, g, m); err != nil {
 		return err
 	}
 	st := g.State()
@@ -102,14 +102,14 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 		m.CapturedAt = saved.CapturedAt()
 	}
 	m.Epoch, m.ResumedConnections = epoch, append([]byte{}, saved.Connections...)
-	if err := m.Guard().Claim(ctx, epoch, st.LeaseDeadline()); err != nil {
+	if err := m.Guard().ActivateStandbyWithLease(ctx, epoch, st.LeaseDeadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
-	m.StopLease = r.ForwardLease(g, m.Guard(), epoch)
+	m.StopLease = r.ForwardLeaseToGuard(g, m.Guard(), epoch)
 	if err := saved.Commit(ctx); err != nil {
 		return err
 	}
-	if err := g.Ledger().BeginGuestRun(); err != nil {
+	if err := g.Ledger().RecordQEMUStart(); err != nil {
 		return err
 	}
 	if saved.ShouldRun() {
@@ -129,11 +129,11 @@ func mustBlockOutput(g *state.Guest) bool {
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// BlockOutputIfRequired blocks the guest's NICs if the guest may send nothing while it is
+// BlockNetworkOutputIfRequired blocks the guest's NICs if the guest may send nothing while it is
 // unprotected, as at level ft with degraded=hold. Such a guest must not run if
-// BlockOutputIfRequired fails. The error wraps vm.ErrMissingPrerequisite, so the failure is blamed
+// BlockNetworkOutputIfRequired fails. The error wraps vm.ErrMissingPrerequisite, so the failure is blamed
 // on the host and the guest's saved state is retained.
-func BlockOutputIfRequired(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
+func BlockNetworkOutputIfRequired(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !mustBlockOutput(g) {
 		return nil
 	}

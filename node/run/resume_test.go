@@ -21,15 +21,15 @@ import (
 // fakeGuard is a guard that accepts every request.
 type fakeGuard struct{ vm.Guard }
 
-func (fakeGuard) PID() int                       { return 1 }
-func (fakeGuard) Launch() (l guard.LaunchConfig) { return l }
+func (fakeGuard) QEMUPID() int                         { return 1 }
+func (fakeGuard) LaunchConfig() (l guard.LaunchConfig) { return l }
 func (fakeGuard) Status(context.Context) (guard.Status, error) {
 	return guard.Status{Deadline: guard.Forever}, nil
 }
-func (fakeGuard) Done() <-chan struct{}                      { return nil }
-func (fakeGuard) Claim(context.Context, uint64, int64) error { return nil }
-func (fakeGuard) Renew(context.Context, uint64, int64) error { return nil }
-func (fakeGuard) Close() error                               { return nil }
+func (fakeGuard) Done() <-chan struct{}                                         { return nil }
+func (fakeGuard) ActivateStandbyWithLease(context.Context, uint64, int64) error { return nil }
+func (fakeGuard) RenewLease(context.Context, uint64, int64) error               { return nil }
+func (fakeGuard) Close() error                                                  { return nil }
 
 // TestOutputBlockedBeforeResume checks that with degraded=hold the guest's output is blocked before
 // the guest continues. If blocking fails, the guest stays paused and its saved state is not
@@ -80,7 +80,7 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 			layout := g.Layout
 			layout.Runtime = runtest.ShortTempDir(t)("")
 			m := &state.Machine{Machine: vm.NewMachine(platform, g.Spec(), layout, fakeGuard{})}
-			if err := m.Adopt(t.Context()); err != nil {
+			if err := m.ReconnectToRunningQEMU(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			defer m.Close()

@@ -46,14 +46,14 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 	gated := mustBlockOutput(g) && !options.Paused
 	options.Paused = options.Paused || gated
 	request := r.NewStartRequest(g, epoch, s.LeaseDeadline(), options)
-	request.OnGuardStarted = func(guard vm.Guard) { m.StopLease = r.ForwardLease(g, guard, epoch) }
+	request.OnGuardStarted = func(guard vm.Guard) { m.StopLease = r.ForwardLeaseToGuard(g, guard, epoch) }
 	request.CurrentDeadline = func() int64 {
 		if st := g.State(); st.Epoch() == epoch && st.HasLease() {
 			return st.LeaseDeadline()
 		}
 		return 0
 	}
-	g.Ledger().CheckImageSeals()
+	g.Ledger().InvalidateModifiedImages()
 	var err error
 	if m.Machine, err = vm.Start(ctx, r.Platform, request); err != nil {
 		if m.StopLease != nil {
@@ -62,7 +62,7 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 		return nil, err
 	}
 	if gated {
-		if err = BlockOutputIfRequired(ctx, g, m); err == nil {
+		if err = BlockNetworkOutputIfRequired(ctx, g, m); err == nil {
 			err = m.Continue(ctx)
 		}
 	}
@@ -81,7 +81,7 @@ func (r *Runner) NewStartRequest(g *state.Guest, epoch uint64, leaseDeadline int
 	return vm.StartRequest{
 		Spec: g.Spec(), Layout: g.DiskLayout(), Host: r.Host, Options: options,
 		UsedDisks: r.UsedDisks(g.ID), Epoch: epoch, DeadlineNS: leaseDeadline,
-		Limits: guard.ProcessPriorities{OOMScoreAdj: new(guestOOMScoreAdj)}, OnWritesTracked: g.Ledger().BeginGuestRun,
+		Limits: guard.ProcessPriorities{OOMScoreAdj: new(guestOOMScoreAdj)}, OnWritesTracked: g.Ledger().RecordQEMUStart,
 	}
 }
 
@@ -97,9 +97,9 @@ func DiskMirrorSocket(layout vm.Layout) string { return filepath.Join(layout.Run
 // records the disk areas that QEMU is about to write.
 func ActivityLogSocket(layout vm.Layout) string { return filepath.Join(layout.Runtime, "intent.sock") }
 
-// DirtyMapFile returns the path of the file that lists the disk chunks that may differ from the
+// DiskDirtyBitmapPath returns the path of the file that lists the disk chunks that may differ from the
 // replica. The file is valid only for the current QEMU process and host boot.
-func DirtyMapFile(layout vm.Layout) string { return filepath.Join(layout.Runtime, "dirty.map") }
+func DiskDirtyBitmapPath(layout vm.Layout) string { return filepath.Join(layout.Runtime, "dirty.map") }
 
 // CleanUpAfterExit removes what an exited guest left outside its own directory: QEMU's resources,
 // and those that a killed agent created for it.
@@ -115,7 +115,7 @@ func (r *Runner) CleanUpAfterExit(g *state.Guest) {
 // must not find. The next start cleans up everything else.
 func (r *Runner) RemoveReplicationFiles(g *state.Guest) {
 	var err error
-	for _, path := range []string{NBDExportSocket(g.Layout), DiskMirrorSocket(g.Layout), ActivityLogSocket(g.Layout), DirtyMapFile(g.Layout)} {
+	for _, path := range []string{NBDExportSocket(g.Layout), DiskMirrorSocket(g.Layout), ActivityLogSocket(g.Layout), DiskDirtyBitmapPath(g.Layout)} {
 		if failed := os.Remove(path); !errors.Is(failed, os.ErrNotExist) {
 			err = errors.Join(err, failed)
 		}

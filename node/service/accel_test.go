@@ -18,20 +18,20 @@ func TestAcceleratorChoice(t *testing.T) {
 	defer db.Close()
 	desk := eventstest.NewFixture(t, db)
 	for _, test := range []struct {
-		found        host.AccelResult
+		found        host.AccelProbeResult
 		wanted, made string // the requested and the resulting accelerator; made is empty if the spec is refused
 		wantEvents   []string
 	}{
-		{host.AccelResult{Accel: host.KVM}, "", host.KVM, nil},
-		{host.AccelResult{Accel: host.TCG}, "auto", host.TCG, nil},
-		{host.AccelResult{Accel: host.TCG}, host.KVM, "", nil},
-		{host.AccelResult{Accel: host.TCG, Pending: true}, "", host.TCG, []string{"web/no-kvm"}},
-		{host.AccelResult{Accel: host.TCG, Passing: true}, "", host.TCG, []string{"web/no-kvm"}},
-		{host.AccelResult{Accel: host.TCG, Passing: true}, host.KVM, "", nil},
-		{host.AccelResult{Accel: host.TCG, Pending: true}, host.KVM, host.KVM, nil},
-		{host.AccelResult{Accel: host.KVM}, host.TCG, host.TCG, nil},
+		{host.AccelProbeResult{Accel: host.KVM}, "", host.KVM, nil},
+		{host.AccelProbeResult{Accel: host.TCG}, "auto", host.TCG, nil},
+		{host.AccelProbeResult{Accel: host.TCG}, host.KVM, "", nil},
+		{host.AccelProbeResult{Accel: host.TCG, Pending: true}, "", host.TCG, []string{"web/no-kvm"}},
+		{host.AccelProbeResult{Accel: host.TCG, Passing: true}, "", host.TCG, []string{"web/no-kvm"}},
+		{host.AccelProbeResult{Accel: host.TCG, Passing: true}, host.KVM, "", nil},
+		{host.AccelProbeResult{Accel: host.TCG, Pending: true}, host.KVM, host.KVM, nil},
+		{host.AccelProbeResult{Accel: host.KVM}, host.TCG, host.TCG, nil},
 	} {
-		c := &GuestCommands{Journal: desk.Journal, Accel: func(context.Context) host.AccelResult { return test.found }}
+		c := &GuestCommands{Journal: desk.Journal, Accel: func(context.Context) host.AccelProbeResult { return test.found }}
 		spec := vm.Spec{Name: "web", Accel: test.wanted}
 		host, warnNoKVM := c.hostFor(t.Context(), spec)
 		spec = spec.WithDefaults(host)

@@ -21,7 +21,7 @@ type Balancer struct {
 	Commands   *GuestCommands
 	Agent      *api.Client // client for this node's agent
 	Alarms     *events.Alarms
-	Thresholds scheduler.BalanceThresholds
+	Thresholds scheduler.LoadBalancingThresholds
 
 	states sync.Map // network.VIPServiceState by service name
 }
@@ -76,7 +76,7 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 		capacity = withOwner(capacity, out.VM, out.To)
 	}
 	for i, h := range pair.Hosts {
-		need, fits := capacity.FitsWithoutPeer(h.Name)
+		need, fits := capacity.GuestsFitIfPeerFails(h.Name)
 		after := advice.After[i].Used
 		out.Hosts = append(out.Hosts, api.BalanceHost{
 			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory, CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
@@ -120,7 +120,7 @@ func withOwner(capacity admission.HostPair, guest, to string) admission.HostPair
 
 // immovableReason returns why the balancer must not migrate a guest to the given host, or "".
 func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admission.HostPair, to string) string {
-	switch _, fits := withOwner(capacity, v.Name, to).FitsWithoutPeer(to); {
+	switch _, fits := withOwner(capacity, v.Name, to).GuestsFitIfPeerFails(to); {
 	case spec.Recovery.Pinned:
 		return "it is pinned"
 	case v.State != string(vm.StateRunning):

@@ -31,7 +31,7 @@ func (b *Balancer) Run(ctx context.Context) {
 			return
 		}
 		if err := b.migrateAdvised(ctx, advice); err != nil && ctx.Err() == nil {
-			c.Journal.Record(events.Warning, "balance-failed", advice.VM, events.OneLine(err.Error()))
+			c.Journal.Record(events.Warning, "balance-failed", advice.VM, events.JoinLines(err.Error()))
 		}
 	})
 }

@@ -23,7 +23,7 @@ func (b *Balancer) usage(ctx context.Context) ([2]api.NodeUsage, error) {
 
 // measure collects the scheduler's input. It also returns the number of seconds over which the CPU
 // load was averaged.
-func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime time.Duration) (p scheduler.BalanceInput, seconds float64, err error) {
+func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime time.Duration) (p scheduler.LoadBalancingInput, seconds float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sampleTime+20*time.Second)
 	defer cancel()
 	used, err := b.usage(ctx)
@@ -68,7 +68,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 			if at := slices.IndexFunc(u.Guests, func(g api.GuestUsage) bool { return g.UUID == v.UUID }); at >= 0 {
 				own = u.Guests[at]
 			}
-			p.Guests = append(p.Guests, scheduler.BalanceGuest{
+			p.Guests = append(p.Guests, scheduler.LoadBalancingGuest{
 				Name: v.Name, Host: i, Usage: scheduler.CPUAndMemory{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
 				CopyBytes: float64(migrationBytes(v, own)), LastMigrated: lastSeenOnPeer(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: immovableReason(v, g.Spec(), own, capacity, used[1-i].Node),
 			})

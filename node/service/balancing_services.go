@@ -80,8 +80,8 @@ func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.Service,
 	return list, err
 }
 
-// RunServices runs this node's side of every load-balanced service until ctx is done.
-func (b *Balancer) RunServices(ctx context.Context) {
+// RunLoadBalancedServices runs this node's side of every load-balanced service until ctx is done.
+func (b *Balancer) RunLoadBalancedServices(ctx context.Context) {
 	type runner struct {
 		service *atomic.Pointer[network.VIPService]
 		stop    func()
@@ -117,7 +117,7 @@ func (b *Balancer) RunServices(ctx context.Context) {
 				problems = append(problems, fmt.Sprintf("service %s: %s", s.Name, s.Problem))
 			}
 		}
-		b.Alarms.Set(alarmService, "", len(problems) > 0, strings.Join(problems, "; "))
+		b.Alarms.RaiseOrClear(alarmService, "", len(problems) > 0, strings.Join(problems, "; "))
 	})
 	for _, k := range running {
 		k.stop()

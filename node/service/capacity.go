@@ -17,10 +17,10 @@ import (
 // the peer has advertised it.
 func (c *GuestCommands) hostCapacity(node string) admission.Host {
 	if node == c.Node {
-		return admission.Host{Name: node, Capacity: vm.ResourceUse{Memory: c.Host.Memory, Files: c.RAMDirSize(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
+		return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: c.Host.Memory, Files: c.RAMDirSize(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
 	}
 	peerInfo, _ := c.Exchange.PeerInfo()
-	return admission.Host{Name: node, Capacity: vm.ResourceUse{Memory: vm.Size(peerInfo.Memory), Files: vm.Size(peerInfo.Files), CPUs: peerInfo.CPUs}, Known: peerInfo.Memory > 0}
+	return admission.Host{Name: node, Capacity: vm.ResourceRequirements{Memory: vm.Size(peerInfo.Memory), Files: vm.Size(peerInfo.Files), CPUs: peerInfo.CPUs}, Known: peerInfo.Memory > 0}
 }
 
 // RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
@@ -35,7 +35,7 @@ func (c *GuestCommands) RAMDirSize() vm.Size {
 // AdmissionInput returns the cluster's hosts and all guests, including those being provisioned, as
 // input for admission checks.
 func (c *GuestCommands) AdmissionInput() admission.HostPair {
-	record, _ := c.Members.RecordAndIdentity()
+	record, _ := c.Members.MembershipAndTLSIdentity()
 	guests := c.Guests.List()
 	p := admission.HostPair{Self: c.Node, Guests: make([]admission.Guest, 0, len(guests))}
 	for _, m := range record.Members {
@@ -87,10 +87,10 @@ func (c *GuestCommands) admitDisks(spec vm.Spec, images vm.SourceImages, force b
 		return nil, err
 	}
 	local, replica := images.RequiredSpace(spec)
-	needs := []admission.DiskDemand{{FreeDiskSpace: admission.FreeDiskSpace{Node: c.Node, Free: free}, Required: local}}
+	needs := []admission.DiskSpaceDemand{{FreeDiskSpace: admission.FreeDiskSpace{Node: c.Node, Free: free}, Required: local}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
 		if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && peerInfo.Grows { // older agents may not advertise free space
-			needs = append(needs, admission.DiskDemand{FreeDiskSpace: admission.FreeDiskSpace{Node: other.Name, Free: peerInfo.Room}, Required: replica})
+			needs = append(needs, admission.DiskSpaceDemand{FreeDiskSpace: admission.FreeDiskSpace{Node: other.Name, Free: peerInfo.Room}, Required: replica})
 		}
 	}
 	admitted, err := admission.CheckNewDisks(spec.Name, needs, force)
@@ -99,7 +99,7 @@ func (c *GuestCommands) admitDisks(spec vm.Spec, images vm.SourceImages, force b
 }
 
 // recordForced logs an event for each admission check that passed only because of --force.
-func (c *GuestCommands) recordForced(guest string, admitted admission.Result) {
+func (c *GuestCommands) recordForced(guest string, admitted admission.CheckWarnings) {
 	for _, text := range admitted.Forced {
 		c.Journal.Record(events.Warning, "overcommitted", guest, text+"; the user gave --force")
 	}
@@ -136,7 +136,7 @@ func (c *GuestCommands) checkClusterConstraints(verb string, spec vm.Spec, befor
 	if home == c.Node || before != nil && before.Recovery.Home == home {
 		return nil
 	}
-	if record, _ := c.Members.RecordAndIdentity(); !isMember(record, home) {
+	if record, _ := c.Members.MembershipAndTLSIdentity(); !isMember(record, home) {
 		return api.Errorf(api.Usage, "%s %s: the recovery home %q is not a node of this cluster", verb, spec.Name, home)
 	}
 	return nil

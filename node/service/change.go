@@ -154,14 +154,14 @@ func (c *GuestCommands) validateChange(ctx context.Context, g *guest.Guest, old 
 	}
 	asked := requested.Spec
 	asked.Accel = spec.Accel
-	if err := asked.CheckAutoCPUKnown(host); err != nil {
+	if err := asked.CheckAutoCPUModelResolvable(host); err != nil {
 		return spec, nil, err
 	}
 	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone
-	if err := spec.CheckCPULevel(host); err != nil && (spec.CPU != old.CPU || spec.Accel != old.Accel || protects) {
+	if err := spec.CheckHostsSupportCPUModel(host); err != nil && (spec.CPU != old.CPU || spec.Accel != old.Accel || protects) {
 		return spec, nil, err
 	}
-	if text := asked.CPUWarning(host); text != "" {
+	if text := asked.CPUModelWarning(host); text != "" {
 		warnings = append(warnings, text)
 	}
 	if spec.Firmware != old.Firmware || !reflect.DeepEqual([]any{spec.SecureBoot, spec.TPM}, []any{old.SecureBoot, old.TPM}) {

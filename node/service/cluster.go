@@ -58,11 +58,11 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.
 func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, err error) {
-	defer c.Exchange.BlockMerges()()
+	defer c.Exchange.SuspendPeerRecordMerges()()
 	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
 		return mode, err
 	}
-	dropped, err := c.Exchange.DeleteLocalSettings()
+	dropped, err := c.Exchange.DeleteClusterSettingsLocally()
 	if len(dropped) > 0 {
 		c.Journal.Record(events.Warning, "cluster-joined", "", "this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
 	}
@@ -90,10 +90,10 @@ const joinBits = 32
 // witness discard messages with a lower number than they have seen. A replacement host would
 // otherwise count from one.
 func (c *Cluster) newIncarnation(ctx context.Context) error {
-	record, _ := c.Members.RecordAndIdentity()
+	record, _ := c.Members.MembershipAndTLSIdentity()
 	var failed error
 	err := c.Core.WithCore(ctx, func(*ha.LeaseCore) {
-		failed = c.Self.Update(func(r *cluster.NodeRecord) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
+		failed = c.Self.Update(func(r *cluster.LocalNodeRecord) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
 		if failed == nil {
 			failed = c.reloadCore()
 		}
@@ -165,7 +165,7 @@ func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 // configureMembers passes both node names to the lease core. If the cluster has a newer
 // configuration, such as one with a witness, it arrives with the first heartbeat.
 func (c *Cluster) configureMembers(ctx context.Context) error {
-	record, _ := c.Members.RecordAndIdentity()
+	record, _ := c.Members.MembershipAndTLSIdentity()
 	if other, ok := c.Members.Peer(); ok { // discard state from an earlier node of that name
 		if err := c.Peer.Forget(other.Name); err != nil {
 			return err
@@ -201,12 +201,12 @@ func (c *Cluster) configure(ctx context.Context, change func(*ha.ClusterConfig))
 		return nil
 	}
 	cluster.Gen, cluster.By = cluster.Gen+1, ha.NodeID(c.Node)
-	return c.Core.Request(ctx, func(id uint64) ha.Event { return ha.SetCluster{ID: id, Cluster: cluster} })
+	return c.Core.SubmitAndWait(ctx, func(id uint64) ha.Event { return ha.SetCluster{ID: id, Cluster: cluster} })
 }
 
 // Cluster returns the cluster's configuration and members.
 func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
-	record, id := c.Members.RecordAndIdentity()
+	record, id := c.Members.MembershipAndTLSIdentity()
 	if id == nil {
 		return api.Cluster{}, cluster.NotInClusterError("show the cluster")
 	}
@@ -223,7 +223,7 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 			member.State = c.Peer.MemberState()
 		}
 		has := capacity.Host(m.Name).Capacity
-		need, fits := capacity.FitsWithoutPeer(m.Name)
+		need, fits := capacity.GuestsFitIfPeerFails(m.Name)
 		member.CPUs, member.MemoryBytes = has.CPUs, int64(has.Memory)
 		member.FileBytes, member.NeededFileBytes = int64(has.Files), int64(need.Files)
 		member.NeededCPUs, member.NeededBytes, member.Fits = need.CPUs, int64(need.Memory), fits
@@ -245,7 +245,7 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, witnessToken string) (ap
 	if id == nil {
 		return api.Witness{}, cluster.NotInClusterError("add a witness")
 	}
-	token, err := transport.ParseToken(witnessToken, transport.WitnessToken)
+	token, err := transport.ParseOneTimeToken(witnessToken, transport.WitnessToken)
 	if err != nil {
 		return api.Witness{}, api.Errorf(api.Usage, "%v", err)
 	}
@@ -297,7 +297,7 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 
 // lastContact reports whether the peer or witness that was last seen at lastSeen is reachable. It
 // also returns how many seconds ago that was, or nil if never.
-func lastContact(core ha.CoreStatus, lastSeen ha.Time) (bool, *float64) {
+func lastContact(core ha.LeaseCoreStatus, lastSeen ha.Time) (bool, *float64) {
 	if lastSeen == 0 {
 		return false, nil
 	}

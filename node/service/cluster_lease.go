@@ -29,7 +29,7 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 	if err := c.checkWatchdogMinimum(ctx, length); err != nil {
 		return api.Cluster{}, err
 	}
-	if length == ha.DefaultTiming().Lease {
+	if length == ha.DefaultLeaseTiming().Lease {
 		length = 0
 	}
 	err := c.configure(ctx, func(c *ha.ClusterConfig) { c.Lease = length })

@@ -17,7 +17,7 @@ import (
 // appear in the next cluster it joins.
 func (c *Cluster) Leave(ctx context.Context) error {
 	defer c.LockAdmission()()
-	record, id := c.Members.RecordAndIdentity()
+	record, id := c.Members.MembershipAndTLSIdentity()
 	if id == nil {
 		return api.Errorf(api.Conflict, "leave the cluster: this node is not in a cluster").WithHint("There is nothing to do.")
 	}
@@ -45,7 +45,7 @@ func (c *Cluster) Leave(ctx context.Context) error {
 // forgetCluster forgets the cluster and the peer's guests, and returns those guests. Record
 // exchange is suspended meanwhile, so nothing more is learned about them.
 func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
-	defer c.Exchange.BlockMerges()()
+	defer c.Exchange.SuspendPeerRecordMerges()()
 	for _, g := range c.Guests.List() {
 		if err := c.checkCanLeave(g); err != nil {
 			return nil, err
@@ -68,7 +68,7 @@ func (c *Cluster) becomeStandalone(ctx context.Context, peerGuests []*guest.Gues
 			Gen: core.Status().Cluster.Gen + 1, By: ha.NodeID(c.Node),
 			Nodes: [2]ha.NodeID{ha.NodeID(c.Node)}, Mode: ha.ModeNone,
 		}
-		if failed = c.Self.Update(func(r *cluster.NodeRecord) { r.Boot++ }); failed != nil {
+		if failed = c.Self.Update(func(r *cluster.LocalNodeRecord) { r.Boot++ }); failed != nil {
 			return
 		}
 		if failed = c.Members.Leave(alone, guestIDs(peerGuests)); failed == nil {

@@ -21,7 +21,7 @@ type Cluster struct {
 	Journal  *events.Journal
 	Alarms   *events.Alarms
 	Members  *cluster.Members
-	Exchange *cluster.RecordExchange
+	Exchange *cluster.PeerRecordSyncer
 	Peer     *cluster.PeerMonitor
 	Self     *cluster.LocalNode
 	Core     *lease.Driver
@@ -43,7 +43,7 @@ type Cluster struct {
 }
 
 // coreStatus returns the status of the lease core.
-func (c *Cluster) coreStatus(ctx context.Context) (core ha.CoreStatus, err error) {
+func (c *Cluster) coreStatus(ctx context.Context) (core ha.LeaseCoreStatus, err error) {
 	err = c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() })
 	return core, err
 }

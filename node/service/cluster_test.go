@@ -53,7 +53,7 @@ func TestJoin(t *testing.T) {
 	listener := listenLoopback(t)
 	addr := listener.Addr().String()
 	a := newTestNode(t, "a", addr)
-	serveOn(t, listener, transport.NodeAuthorizer{Identity: a.Members.Identity, CheckMember: a.Members.CheckMember}, transport.PurposeJoin, a.cluster.ServeJoin)
+	serveOn(t, listener, transport.NodeAuthorizer{Identity: a.Members.Identity, CheckMember: a.Members.CheckIsMember}, transport.PurposeJoin, a.cluster.ServeJoin)
 	created, err := a.cluster.Init(t.Context(), "shop")
 	mustSucceed(t, err)
 	newToken := func() string {
@@ -113,14 +113,14 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		id := n.mustCreate(guestSpec("web", vm.ProtectRestart))
 		mustSucceed(t, n.Guests.Get(id).AttachReplica(t.Context(), n.Core))
-		n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
+		n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
 		if n.leaseStatus().Guests[0].Outdated || n.Peer.CheckAcceptsGuests() == nil {
 			t.Fatal("the old host must have a replica and be in maintenance")
 		}
 
 		issued, err := n.cluster.NewToken(t.Context())
 		mustSucceed(t, err)
-		token, err := transport.ParseToken(issued.Token, transport.JoinToken)
+		token, err := transport.ParseOneTimeToken(issued.Token, transport.JoinToken)
 		mustSucceed(t, err)
 		anyCert, err := x509.ParseCertificate(n.Members.Identity().CACert)
 		mustSucceed(t, err)
@@ -160,7 +160,7 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		own := n.mustRun(guestSpec("web", vm.ProtectNone))
 		n.addPeerGuest(guestSpec("db", vm.ProtectNone))
 		mustSucceed(t, errorOf(n.cluster.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"})))
-		n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 1, Down: true}})
+		n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), State: cluster.NodeAdminState{Version: 1, Down: true}})
 		n.losePeer()
 		before := n.leaseStatus()
 
@@ -197,7 +197,7 @@ func startFakeWitness(t *testing.T) *fakeWitness {
 	mustSucceed(t, err)
 	keyPair, err := transport.ParseWitnessKeyPair(cert, key)
 	mustSucceed(t, err)
-	token, err := transport.NewToken(transport.WitnessToken, cert)
+	token, err := transport.NewOneTimeToken(transport.WitnessToken, cert)
 	mustSucceed(t, err)
 	listener := listenLoopback(t)
 	w := &fakeWitness{addr: listener.Addr().String(), token: token.String()}

@@ -84,7 +84,7 @@ func (c *Cluster) WatchFenceDevice(ctx context.Context) {
 			return
 		}
 		if mode != ha.ModeFence {
-			c.Alarms.Set(kind, "", false, "")
+			c.Alarms.RaiseOrClear(kind, "", false, "")
 			checked = time.Time{}
 			continue
 		}
@@ -100,7 +100,7 @@ func (c *Cluster) WatchFenceDevice(ctx context.Context) {
 		if err != nil {
 			text = err.Error()
 		}
-		c.Alarms.Set(kind, "", err != nil, text)
+		c.Alarms.RaiseOrClear(kind, "", err != nil, text)
 	}
 }
 

@@ -23,23 +23,23 @@ type GuestCommands struct {
 	RAMDir   string
 	Host     vm.Host // Host.Accel is not set; call Accel instead
 	// Accel returns this host's accelerator. It waits briefly if the KVM probe has not finished.
-	Accel        func(context.Context) host.AccelResult
+	Accel        func(context.Context) host.AccelProbeResult
 	Memory       vm.Size // total host memory
-	Budget       *host.RAMCopyBudget
+	Budget       *host.CheckpointRAMBudget
 	Space        *DiskSpaceTracker
 	Provisioning ProvisioningGuests
 	// CheckHost returns an error if this host lacks something that a guest needs; see vm.Platform.
 	CheckHost func(vm.Spec) error
 	// StartProbe checks whether QEMU can start a guest's machine configuration.
-	StartProbe *vm.HardwareStartChecker
+	StartProbe *vm.QEMUDryRunChecker
 	// DivergedPolicy determines when a former owner's diverged disks may be deleted.
-	DivergedPolicy replication.DivergedRetentionPolicy
+	DivergedPolicy replication.DivergedDiskRetentionPolicy
 
 	DB       *store.DB
 	Log      *slog.Logger
 	Journal  *events.Journal
 	Members  *cluster.Members
-	Exchange *cluster.RecordExchange
+	Exchange *cluster.PeerRecordSyncer
 	Peer     *cluster.PeerMonitor
 	Self     *cluster.LocalNode
 	Core     *lease.Driver

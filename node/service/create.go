@@ -40,14 +40,14 @@ func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spe
 	if err := spec.Validate(host); err != nil {
 		return spec, nil, err
 	}
-	switch err := spec.CheckCPULevel(host); {
+	switch err := spec.CheckHostsSupportCPUModel(host); {
 	case err != nil && opts.fresh:
 		return spec, nil, err
 	case err != nil: // only warn: a backup must be restorable on a host with an older CPU
-		warnings = append(warnings, events.OneLine(err.Error())+". The guest boots without these features")
+		warnings = append(warnings, events.JoinLines(err.Error())+". The guest boots without these features")
 	}
 	requested.Accel = spec.Accel
-	if text := requested.CPUWarning(host); text != "" {
+	if text := requested.CPUModelWarning(host); text != "" {
 		warnings = append(warnings, text)
 	}
 	return spec, warnings, nil
@@ -134,8 +134,8 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 		g = c.Guests.NewGuestAtEpoch(spec, former+2) // skip one epoch, which the peer may have used for a failover
 	}
 	local, _ := images.RequiredSpace(spec)
-	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.PartialStateDir()) })()
-	if short := c.Space.OverreservedBytes(); short > 0 && local.Initial > 0 && !force { // space was reserved for another guest meanwhile
+	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.StagingStateDir()) })()
+	if short := c.Space.OvercommittedBytes(); short > 0 && local.Initial > 0 && !force { // space was reserved for another guest meanwhile
 		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks need %v immediately, but node %s has reserved its free space for incoming migrations and is short by %v",
 			spec.Name, vm.Size(local.Initial), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
 	}
@@ -151,7 +151,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	if c.Self.InMaintenance() {
 		warnings = append(warnings, fmt.Sprintf("node %s entered maintenance meanwhile: %s stays on it, stopped", c.Node, spec.Name))
 	}
-	if err := g.WriteLabelFile((&Registrar{Commands: c}).membership()); err != nil {
+	if err := g.WriteMetadataFile((&OrphanedGuestRegistrar{Commands: c}).membership()); err != nil {
 		return api.VM{}, errors.Join(err, vm.RemoveGuestFiles(g.Layout))
 	}
 	// Finish even if the client disconnects, so that no half-created guest remains.
@@ -182,7 +182,7 @@ func (c *GuestCommands) awaitPeerCPU(ctx context.Context) {
 	defer cancel()
 	for requested := false; c.Core.IsPeerReachable() && ctx.Err() == nil; requested = true {
 		peerInfo, received := c.Exchange.PeerInfo()
-		if reports := peerInfo.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.IsReported() || received != 0 && !reports {
+		if reports := peerInfo.CheckSupportsSpec(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.FeaturesKnown() || received != 0 && !reports {
 			return
 		}
 		if requested {

@@ -20,7 +20,7 @@ func (n *testNode) createGuest(spec vm.Spec, force bool) error {
 
 func (n *testNode) setMaintenance(on bool) {
 	n.t.Helper()
-	mustSucceed(n.t, n.Self.Update(func(r *cluster.NodeRecord) { r.Maintenance = on }))
+	mustSucceed(n.t, n.Self.Update(func(r *cluster.LocalNodeRecord) { r.Maintenance = on }))
 }
 
 // wantGuestDirs checks the number of guest directories, including partial ones.
@@ -74,7 +74,7 @@ func TestCreateConsidersPeer(t *testing.T) {
 	withPair(t, func(t *testing.T, n *testNode) {
 		info := currentPeerInfo()
 		info.Holds, info.Room = false, 1<<20
-		n.syncFromPeer(cluster.RecordSyncMessage{Node: info})
+		n.syncFromPeer(cluster.PeerSyncMessage{Node: info})
 		wantRefusal(t, n.createGuest(guestSpec("web", vm.ProtectFT), false), api.Conflict, "ft")
 		for _, level := range []string{vm.ProtectRestart, vm.ProtectNone} {
 			spec := guestSpec("web-"+level, level)
@@ -127,9 +127,9 @@ func TestInterruptedCreate(t *testing.T) {
 // TestUnavailableNodeTakesNoWork checks that a node in maintenance or shutting down refuses to create
 // and start guests, even with --force, but still lets the user stop and remove them.
 func TestUnavailableNodeTakesNoWork(t *testing.T) {
-	for says, change := range map[string]func(*cluster.NodeRecord){
-		"maintenance off": func(r *cluster.NodeRecord) { r.Maintenance = true },
-		"shut down":       func(r *cluster.NodeRecord) { r.Down = true },
+	for says, change := range map[string]func(*cluster.LocalNodeRecord){
+		"maintenance off": func(r *cluster.LocalNodeRecord) { r.Maintenance = true },
+		"shut down":       func(r *cluster.LocalNodeRecord) { r.Down = true },
 	} {
 		withNode(t, func(t *testing.T, n *testNode) {
 			n.mustRun(guestSpec("web", vm.ProtectNone))

@@ -37,9 +37,9 @@ func (s *DiskSpaceTracker) UnreservedBytes(path string) (int64, error) {
 	return max(left, 0), err
 }
 
-// OverreservedBytes returns by how many bytes the reservations exceed the free space in the state
+// OvercommittedBytes returns by how many bytes the reservations exceed the free space in the state
 // directory.
-func (s *DiskSpaceTracker) OverreservedBytes() int64 {
+func (s *DiskSpaceTracker) OvercommittedBytes() int64 {
 	left, err := s.unreserved(s.StateDir)
 	if err != nil {
 		return 0

@@ -49,7 +49,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 	c := d.Commands
 	defer c.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, func() int64 {
 		taken, _ := disk.AllocatedBytes(relocation.To.Path)
-		return taken + disk.CreationProgressBytes(relocation.To.Path)
+		return taken + disk.BytesAllocatedDuringCreate(relocation.To.Path)
 	})()
 	progress(status)
 	began, lastReport, last := time.Now(), time.Now(), int64(0)
@@ -75,7 +75,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 		err = g.Primary.Relocator.RelocateOffline(ctx, relocation)
 	}
 	if err != nil {
-		return status, errors.Join(err, g.RestoreUserDiskFileNames())
+		return status, errors.Join(err, g.UndoUserDiskFileRenames())
 	}
 	if relocation.KeepOutdated {
 		status.Warnings = append(status.Warnings, retainOutdated(relocation.To.Path))
@@ -220,7 +220,7 @@ func sameDirectory(a, b string) bool {
 // refuseIfDisksBusy cancels a background relocation, and returns an error if another operation is
 // still using the guest's disks.
 func refuseIfDisksBusy(verb string, g *guest.Guest) error {
-	if g.Primary.Relocator.CancelBackground(); !g.Primary.Relocator.AreDisksReserved() {
+	if g.Primary.Relocator.CancelBackgroundRelocation(); !g.Primary.Relocator.AreDisksReserved() {
 		return nil
 	}
 	return api.Errorf(api.Conflict, "%s %s: its disks are in use by a snapshot, backup, export, restore or disk move", verb, g.Name()).WithHint("Try again when that is done.")

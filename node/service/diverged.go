@@ -129,7 +129,7 @@ const pruneInterval = 10 * time.Second
 // is done.
 func (c *GuestCommands) RunDivergedDiskPruning(ctx context.Context) {
 	for _, g := range c.Guests.List() {
-		g.Secondary.FinishDivergedRemovals()
+		g.Secondary.FinishRemovingDivergedDisks()
 	}
 	task.Every(ctx, pruneInterval, func() {
 		for _, g := range c.Guests.List() {

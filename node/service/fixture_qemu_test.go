@@ -51,7 +51,7 @@ func (h *fakeHypervisor) running() (list []*fakeQEMU) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, q := range h.launched {
-		if _, exited := q.Exit(); !exited {
+		if _, exited := q.QEMUExitRecord(); !exited {
 			list = append(list, q)
 		}
 	}
@@ -79,7 +79,7 @@ func (q *fakeQEMU) exit(signal syscall.Signal) error {
 	return nil
 }
 
-func (q *fakeQEMU) Exit() (guard.ExitRecord, bool) {
+func (q *fakeQEMU) QEMUExitRecord() (guard.ExitRecord, bool) {
 	select {
 	case <-q.exited:
 		return q.record, true
@@ -109,18 +109,18 @@ func (q *fakeQEMU) ExecuteWithFile(ctx context.Context, command string, args, re
 	return q.Execute(ctx, command, args, reply)
 }
 
-func (q *fakeQEMU) PID() int                                       { return math.MaxInt32 } // a PID that no real process has
-func (q *fakeQEMU) Launch() guard.LaunchConfig                     { return q.config }
-func (q *fakeQEMU) Renew(context.Context, uint64, int64) error     { return nil }
-func (q *fakeQEMU) Terminate(context.Context, time.Duration) error { return q.exit(syscall.SIGTERM) }
-func (q *fakeQEMU) Kill(context.Context) error                     { return q.KillNow() }
-func (q *fakeQEMU) KillNow() error                                 { return q.exit(syscall.SIGKILL) }
-func (q *fakeQEMU) Dead() <-chan struct{}                          { return q.exited }
-func (q *fakeQEMU) Done() <-chan struct{}                          { return q.exited }
-func (q *fakeQEMU) Events() (<-chan qmp.Event, func())             { return q.events, func() {} }
-func (q *fakeQEMU) Close() error                                   { return nil }
+func (q *fakeQEMU) QEMUPID() int                                    { return math.MaxInt32 } // a PID that no real process has
+func (q *fakeQEMU) LaunchConfig() guard.LaunchConfig                { return q.config }
+func (q *fakeQEMU) RenewLease(context.Context, uint64, int64) error { return nil }
+func (q *fakeQEMU) Terminate(context.Context, time.Duration) error  { return q.exit(syscall.SIGTERM) }
+func (q *fakeQEMU) Kill(context.Context) error                      { return q.KillQEMUDirectly() }
+func (q *fakeQEMU) KillQEMUDirectly() error                         { return q.exit(syscall.SIGKILL) }
+func (q *fakeQEMU) QEMUExited() <-chan struct{}                     { return q.exited }
+func (q *fakeQEMU) Done() <-chan struct{}                           { return q.exited }
+func (q *fakeQEMU) Events() (<-chan qmp.Event, func())              { return q.events, func() {} }
+func (q *fakeQEMU) Close() error                                    { return nil }
 
 // noTaps is the host network of guests without NICs.
-type noTaps struct{ vm.Network }
+type noTaps struct{ vm.TapManager }
 
 func (noTaps) Remove(string) error { return nil }

@@ -85,7 +85,7 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 	n := &testNode{t: t, dir: dir, desk: eventstest.NewFixture(t, db), qemu: &fakeHypervisor{}}
 	journal, alarms := n.desk.Journal, n.desk.Alarms
 	members, peer := cluster.NewMembers(db, name, addr), cluster.NewPeerMonitor(db, journal, alarms, log)
-	exchange, core, planner := cluster.NewRecordExchange(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
+	exchange, core, planner := cluster.NewPeerRecordSyncer(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
 	n.peer = &fakePeer{deliver: core.Deliver, replies: map[string]any{}}
 	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
 	runner := &run.Runner{
@@ -110,13 +110,13 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 	exchange.LocalState = func() (cluster.NodeAdminState, map[string][]records.DivergedDisks) {
 		return cluster.NodeAdminState{Node: name}, nil
 	}
-	exchange.OnPeerState = func(s cluster.NodeAdminState, _ map[string][]records.DivergedDisks) { peer.SetState(s) }
+	exchange.OnPeerState = func(s cluster.NodeAdminState, _ map[string][]records.DivergedDisks) { peer.SetAdminState(s) }
 	planner.Guests, planner.Core, planner.Members, planner.Exchange, planner.Journal, planner.Alarms = guests, core, members, exchange, journal, alarms
 	n.GuestCommands = &GuestCommands{
-		Node: name, StateDir: dir, RAMDir: dir, Host: machine, Memory: 4 * testHostMemory, Budget: host.NewRAMCopyBudget(0),
-		Accel:      func(context.Context) host.AccelResult { return host.AccelResult{Accel: vm.AccelTCG} },
+		Node: name, StateDir: dir, RAMDir: dir, Host: machine, Memory: 4 * testHostMemory, Budget: host.NewCheckpointRAMBudget(0),
+		Accel:      func(context.Context) host.AccelProbeResult { return host.AccelProbeResult{Accel: vm.AccelTCG} },
 		Space:      &DiskSpaceTracker{Node: name, StateDir: dir, Guests: guests},
-		StartProbe: vm.NewHardwareStartChecker(vm.CompatCheckEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
+		StartProbe: vm.NewQEMUDryRunChecker(vm.QEMUCompatCheckEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
 		DB:         db, Log: log, Journal: journal, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Planner: planner, Guests: guests,
 		NodeStatus: func() api.Node { return api.Node{Name: name} },
 		PeerClient: func(node string) *api.Client { return api.NewRemoteClient(node, n.peer) },
@@ -154,7 +154,7 @@ func (n *testNode) advanceLeaseClock(d time.Duration) {
 }
 
 // leaseStatus returns the status of the node's lease core.
-func (n *testNode) leaseStatus() ha.CoreStatus {
+func (n *testNode) leaseStatus() ha.LeaseCoreStatus {
 	n.t.Helper()
 	status, err := n.cluster.coreStatus(n.t.Context())
 	mustSucceed(n.t, err)
@@ -166,18 +166,18 @@ func (n *testNode) leaseStatus() ha.CoreStatus {
 func (n *testNode) pair() {
 	n.t.Helper()
 	mustSucceed(n.t, n.Members.CreateCluster("pair"))
-	record, _ := n.Members.RecordAndIdentity()
+	record, _ := n.Members.MembershipAndTLSIdentity()
 	record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
 	mustSucceed(n.t, n.DB.Update(func(tx *store.Tx) error {
 		_, err := cluster.Clusters.Put(tx, store.SingletonKey, record)
 		return err
 	}))
 	mustSucceed(n.t, n.Members.Load())
-	core, err := ha.NewLeaseCore(ha.CoreSetup{Self: "b", Boot: 1, Timing: ha.DefaultTiming(), Cluster: ha.ClusterConfig{Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone}})
+	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{Self: "b", Boot: 1, Timing: ha.DefaultLeaseTiming(), Cluster: ha.ClusterConfig{Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone}})
 	mustSucceed(n.t, err)
 	n.peer.setCore(core)
 	mustSucceed(n.t, n.cluster.configureMembers(n.t.Context()))
-	n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo()})
+	n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo()})
 }
 
 // currentPeerInfo is what a peer of this release advertises.
@@ -188,7 +188,7 @@ func currentPeerInfo() cluster.NodeInfo {
 }
 
 // syncFromPeer merges a message from the peer and waits until the node has acted on it.
-func (n *testNode) syncFromPeer(message cluster.RecordSyncMessage) {
+func (n *testNode) syncFromPeer(message cluster.PeerSyncMessage) {
 	n.t.Helper()
 	message.State.Node = "b"
 	mustSucceed(n.t, n.Exchange.MergeFromPeer(message))
@@ -208,7 +208,7 @@ func (n *testNode) losePeer() {
 func (n *testNode) addPeerGuest(spec vm.Spec) string {
 	n.t.Helper()
 	spec = spec.WithDefaults(n.Host)
-	n.syncFromPeer(cluster.RecordSyncMessage{Node: currentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})
+	n.syncFromPeer(cluster.PeerSyncMessage{Node: currentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})
 	n.peer.step(ha.AddGuest{Record: ha.GuestRecord{Guest: ha.GuestID(spec.UUID), Level: ha.ProtectionLevel(spec.Protection.Level), Run: true}})
 	synctest.Wait()
 	return spec.UUID

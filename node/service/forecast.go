@@ -11,13 +11,13 @@ import (
 	"vmctl/vm"
 )
 
-// FailureForecaster predicts what happens to each guest if a node or the witness is lost. It
+// FailoverPredictor predicts what happens to each guest if a node or the witness is lost. It
 // implements api.Forecaster.
-type FailureForecaster struct{ Commands *GuestCommands }
+type FailoverPredictor struct{ Commands *GuestCommands }
 
 // Without predicts what happens to each guest if the named node or witness fails. If localOnly is
 // set, it does not ask the peer.
-func (o FailureForecaster) Without(ctx context.Context, failedMember string, localOnly bool) ([]api.Outlook, error) {
+func (o FailoverPredictor) Without(ctx context.Context, failedMember string, localOnly bool) ([]api.Outlook, error) {
 	c := o.Commands
 	status, err := c.Status(ctx)
 	if err != nil {
@@ -36,12 +36,12 @@ func (o FailureForecaster) Without(ctx context.Context, failedMember string, loc
 			return nil, api.Errorf(api.Unreachable, "ask node %s, which would decide: %v", other.Name, err)
 		}
 	}
-	var decided []ha.LossPrediction
+	var decided []ha.VoterLossPrediction
 	if err := c.Core.WithCore(ctx, func(core *ha.LeaseCore) { decided = ha.PredictVoterLoss(core, peer) }); err != nil {
 		return nil, err
 	}
 	for _, v := range status.VMs {
-		i := slices.IndexFunc(decided, func(d ha.LossPrediction) bool { return string(d.Guest) == v.UUID })
+		i := slices.IndexFunc(decided, func(d ha.VoterLossPrediction) bool { return string(d.Guest) == v.UUID })
 		switch {
 		case i < 0 || slices.ContainsFunc(list, func(o api.Outlook) bool { return o.VM == v.Name }):
 		case self:
@@ -56,7 +56,7 @@ func (o FailureForecaster) Without(ctx context.Context, failedMember string, loc
 
 // predict extends the lease core's prediction of who may run a guest with how the guest would be
 // started.
-func (o FailureForecaster) predict(v api.VM, decided ha.LossPrediction, status api.Status) api.Outlook {
+func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, status api.Status) api.Outlook {
 	c := o.Commands
 	out := api.Outlook{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDsWithNames(decided.Reason)}
 	g := c.Guests.Get(v.UUID)
@@ -66,14 +66,14 @@ func (o FailureForecaster) predict(v api.VM, decided ha.LossPrediction, status a
 	switch action := g.Spec().Recovery.Action; {
 	case action == vm.RecoverLeave:
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
-	case g.State().MissingPrerequisites() != "":
-		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingPrerequisites()
+	case g.State().MissingHostPrerequisites() != "":
+		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingHostPrerequisites()
 	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused:
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
 	}
-	if _, fits := c.AdmissionInput().FitsWithoutPeer(c.Node); fits != nil && !*fits {
+	if _, fits := c.AdmissionInput().GuestsFitIfPeerFails(c.Node); fits != nil && !*fits {
 		out.Reason += "; but not all guests fit into " + c.Node
 	}
 	return out

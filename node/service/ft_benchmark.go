@@ -59,10 +59,10 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, guestName string, options api
 	if result.Before, err = measureOverhead(ctx, g, before, report); err != nil {
 		return result, err
 	}
-	if !g.BeginFTMeasurement() {
+	if !g.BeginFTBenchmark() {
 		return result, api.Errorf(api.Conflict, "another ft measurement of %s is in progress", guestName)
 	}
-	defer g.EndFTMeasurement()
+	defer g.EndFTBenchmark()
 	result.State = api.HeldHolding
 	if result.With, err = measureOverhead(ctx, g, span-before, func(done time.Duration) { report(before + done) }); err != nil {
 		return result, err

@@ -16,12 +16,12 @@ import (
 	"vmctl/vm/disk"
 )
 
-// HardwareEditor adds and removes disks and NICs, and tunes guests through the guest agent. It
+// GuestHardwareEditor adds and removes disks and NICs, and tunes guests through the guest agent. It
 // implements api.Fitter.
-type HardwareEditor struct{ Commands *GuestCommands }
+type GuestHardwareEditor struct{ Commands *GuestCommands }
 
 // AddDisk attaches a disk to a guest.
-func (h *HardwareEditor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipAdmission bool) (api.VM, error) {
+func (h *GuestHardwareEditor) AddDisk(ctx context.Context, guestName string, d vm.Disk, skipAdmission bool) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		for n := 0; d.Name == ""; n++ {
@@ -43,7 +43,7 @@ func (h *HardwareEditor) AddDisk(ctx context.Context, guestName string, d vm.Dis
 			case d.Path == "":
 				err = errors.Join(err, disk.Remove(g.DiskFile(d).Path))
 			default:
-				err = errors.Join(err, g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserDiskFile(d.Name) }))
+				err = errors.Join(err, g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(d.Name) }))
 			}
 			return warnings, err
 		}}, nil
@@ -52,7 +52,7 @@ func (h *HardwareEditor) AddDisk(ctx context.Context, guestName string, d vm.Dis
 
 // createDiskFile creates the image of a new disk, or validates and records the user's file of a
 // path= disk.
-func (h *HardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
+func (h *GuestHardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
 	c := h.Commands
 	d.Slot, d.Removable = 0, false
 	diskOnly := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.WithDefaults(c.Host)
@@ -85,7 +85,7 @@ func (h *HardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest, d v
 		if _, err = disk.ResolveReferencedFiles(d.Path, diskOnly.Disks[0].Format, used); err != nil {
 			return nil, err
 		}
-		return warnings, g.UpdateLocal(func(p *records.LocalState) { p.UseUserDiskFile(diskOnly.Disks[0]) })
+		return warnings, g.UpdateLocal(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(diskOnly.Disks[0]) })
 	}
 	// After a restore or relocation, the default path may belong to another disk or be awaiting
 	// deletion.
@@ -109,7 +109,7 @@ func (h *HardwareEditor) createDiskFile(ctx context.Context, g *guest.Guest, d v
 
 // RemoveDisk detaches a disk from a guest. The disk's file is deleted only if deleteFile is set and
 // the user did not supply the file (path=).
-func (h *HardwareEditor) RemoveDisk(ctx context.Context, guestName, diskName string, deleteFile bool) (api.VM, error) {
+func (h *GuestHardwareEditor) RemoveDisk(ctx context.Context, guestName, diskName string, deleteFile bool) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, guestName, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		i := diskIndex(spec, diskName)
@@ -141,8 +141,8 @@ func (h *HardwareEditor) RemoveDisk(ctx context.Context, guestName, diskName str
 
 // preserveFile moves a disk's file to where no operation on the guest touches it. It logs and
 // returns a message with the new path.
-func (h *HardwareEditor) preserveFile(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
-	path, err := g.PreserveDiskFile(d.Name, file)
+func (h *GuestHardwareEditor) preserveFile(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
+	path, err := g.MoveDiskFileOutOfGuestDir(d.Name, file)
 	if err != nil {
 		return "", err
 	}

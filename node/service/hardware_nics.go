@@ -12,7 +12,7 @@ import (
 )
 
 // AddNIC attaches a NIC to a guest.
-func (h *HardwareEditor) AddNIC(ctx context.Context, guestName string, nic vm.NIC, skipAdmission bool) (api.VM, error) {
+func (h *GuestHardwareEditor) AddNIC(ctx context.Context, guestName string, nic vm.NIC, skipAdmission bool) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, guestName, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		if spec.HasHotplug() {
@@ -23,7 +23,7 @@ func (h *HardwareEditor) AddNIC(ctx context.Context, guestName string, nic vm.NI
 }
 
 // RemoveNIC removes a guest's NIC, identified by its MAC address or its position in the spec.
-func (h *HardwareEditor) RemoveNIC(ctx context.Context, guestName, macOrIndex string) (api.VM, error) {
+func (h *GuestHardwareEditor) RemoveNIC(ctx context.Context, guestName, macOrIndex string) (api.VM, error) {
 	return h.Commands.Reconfigure(ctx, guestName, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		i, err := strconv.Atoi(macOrIndex)

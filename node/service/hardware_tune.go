@@ -17,7 +17,7 @@ const tuneTimeout = 30 * time.Minute
 
 // Tune applies tuning steps inside a guest through the guest agent. With dryRun it only reports the
 // steps.
-func (h *HardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool) (api.Tuned, error) {
+func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool) (api.Tuned, error) {
 	g, err := h.Commands.OwnedGuest(guestName)
 	if err != nil {
 		return api.Tuned{}, err
@@ -40,7 +40,7 @@ func (h *HardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool
 	}
 	var pid int64
 	if m.Clock == nil || withAgent(func(agent *qga.Client) (err error) {
-		pid, err = agent.StartShell(ctx, convert.GuestTuningScript(dryRun))
+		pid, err = agent.StartShell(ctx, convert.PostImportTuningScript(dryRun))
 		return err
 	}) != nil {
 		return api.Tuned{}, api.Errorf(api.Unreachable, "tune %s: the guest has no guest agent that runs commands", guestName)
@@ -57,7 +57,7 @@ func (h *HardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool
 			if !dryRun {
 				h.Commands.Journal.Record(events.Info, "guest-tuned", g.Name(), g.Name()+" was tuned")
 			}
-			return api.Tuned{Steps: convert.ParseGuestTuningOutput(string(output))}, nil
+			return api.Tuned{Steps: convert.ParsePostImportTuningOutput(string(output))}, nil
 		}
 		task.Sleep(ctx, time.Second)
 	}

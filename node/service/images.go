@@ -9,9 +9,9 @@ import (
 )
 
 // ImageCache manages the disk images that this node has downloaded. It implements api.ImageKeeper.
-type ImageCache struct{ Library *disk.ImageLibrary }
+type ImageCache struct{ Library *disk.ImageDownloadCache }
 
-func viewImage(e disk.LibraryEntry) api.Image {
+func viewImage(e disk.DownloadedImage) api.Image {
 	return api.Image{Name: e.Name, URL: e.URL, Path: e.Path, Checksum: e.Checksum, Fetched: api.Time{Time: e.Fetched}, Bytes: e.Bytes}
 }
 

@@ -19,9 +19,9 @@ func (c *GuestCommands) CreateWithDefaults(ctx context.Context, spec vm.Spec, sk
 	return create(ctx, c, c.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }
 
-// CreateKeepingHardware creates a cloned or restored guest, which keeps the hardware in spec. If
+// CreateGuestFromExactSpec creates a cloned or restored guest, which keeps the hardware in spec. If
 // writeDisks is not nil, it is called to write the disks before the guest is registered.
-func (c *GuestCommands) CreateKeepingHardware(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
+func (c *GuestCommands) CreateGuestFromExactSpec(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
 	return create(ctx, c, spec, createOptions{force: skipAdmission}, writeDisks)
 }
 

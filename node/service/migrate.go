@@ -104,7 +104,7 @@ func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {
 	return migrate.Options{
 		DryRun: o.DryRun, PostCopy: o.Mode == api.MovePostcopy, Pause: o.Mode == api.MoveStopped, Draining: draining,
 		Timeout: secondsToDuration(o.TimeoutSeconds), Bandwidth: o.MaxBandwidth,
-		Goal: migrate.ConvergenceGoal{Downtime: secondsToDuration(o.DowntimeSeconds), MaxDowntime: secondsToDuration(o.MaxDowntimeSeconds), Slowdown: o.MaxSlowdown},
+		Goal: migrate.PreCopyLimits{Downtime: secondsToDuration(o.DowntimeSeconds), MaxDowntime: secondsToDuration(o.MaxDowntimeSeconds), Slowdown: o.MaxSlowdown},
 	}
 }
 
@@ -145,7 +145,7 @@ func (j *migrationJob) Progress(s migrate.Status) { j.progress(j.apiStatus(s)) }
 
 // Failed implements migrate.Observer.
 func (j *migrationJob) Failed(s migrate.Status, err error) {
-	j.Commands.Journal.Record(events.Warning, "migration-failed", j.guest.Name(), fmt.Sprintf("%s (in phase %s)", events.OneLine(api.AsError(err).Message), s.Phase))
+	j.Commands.Journal.Record(events.Warning, "migration-failed", j.guest.Name(), fmt.Sprintf("%s (in phase %s)", events.JoinLines(api.AsError(err).Message), s.Phase))
 }
 
 // Completed implements migrate.Observer.

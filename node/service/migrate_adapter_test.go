@@ -36,7 +36,7 @@ func newMigrationJob(t *testing.T) (job *migrationJob, host state.NodeDeps, leas
 	record := records.Guest{Spec: vm.Spec{Name: "web", UUID: statetest.ID, Protection: vm.Protection{Level: vm.ProtectNone}}, Single: true}
 	g := guest.New(&guest.NodeDeps{Core: core, Planner: idlePlanner{}, State: host}, statetest.ID, record, records.LocalState{})
 	g.Guest.SetOwner("a", 1)
-	g.FinishLeftoverCheck()
+	g.FinishLeftoverQEMUCheck()
 	err := g.RequestFromLeaseCore(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.LevelNone}}
 	})

@@ -56,10 +56,10 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
 			warnings = append(warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, c.Node))
 		}
-		compat := now.CompatCheckResult()
+		compat := now.QEMUCompatCheckResult()
 		if options.DryRun && compat.State == api.TrialUnknown { // a real migration checks QEMU compatibility during pre-copy
 			var err error
-			if compat, err = j.guest.Primary.CheckResumeCompat(ctx); err != nil {
+			if compat, err = j.guest.Primary.CheckPeerQEMUCompat(ctx); err != nil {
 				warnings = append(warnings, fmt.Sprintf("it is not known whether the QEMU of node %s can load its state: %v", j.status.To, err))
 			}
 		}

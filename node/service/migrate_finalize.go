@@ -14,15 +14,15 @@ import (
 	"vmctl/vm"
 )
 
-// RunFinalizer restores each guest's own protection level and run state after a migration, until
+// RunPostMigrationCleanup restores each guest's own protection level and run state after a migration, until
 // ctx is done. It handles the guests that this node owns, whichever node started the migration.
 // Guests are handled concurrently, so none waits for another's disks to be flushed. It also copies
 // disks back to the files that the user supplied (path=).
-func (m *Migrator) RunFinalizer(ctx context.Context) {
+func (m *Migrator) RunPostMigrationCleanup(ctx context.Context) {
 	var finalizing sync.Map // UUIDs being finalized
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	workers.Go(func() { (&DiskMover{Commands: m.Commands}).RunUserDiskCopyBack(ctx) })
+	workers.Go(func() { (&DiskMover{Commands: m.Commands}).RunCopyBackToUserFiles(ctx) })
 	task.Every(ctx, finalizeInterval, func() {
 		for _, g := range m.Commands.Guests.List() {
 			if !needsFinalizing(g.State()) || m.isMigrating(g.ID) {

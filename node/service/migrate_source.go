@@ -24,13 +24,13 @@ func (j *migrationJob) Await(ctx context.Context, test func(migrate.SourceGuestS
 
 // migrationState converts a guest's state. It may run under the guest's lock, so it takes no locks.
 func migrationState(now state.State) migrate.SourceGuestState {
-	compat := now.CompatCheckResult()
+	compat := now.QEMUCompatCheckResult()
 	s := migrate.SourceGuestState{
 		Owned: now.IsOwner(), Removed: now.Removed(), Running: now.IsRunning(), ShouldRun: now.ShouldRun(),
 		Paused:      now.Record().Paused != nil && *now.Record().Paused,
 		ResumeAfter: now.Record().Move != nil && now.Record().Move.Still,
 		InSync:      now.ReplicationPhase() == state.Synced, ResyncFailure: now.ResyncFailure(),
-		Compat: migrate.CompatCheckResult{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
+		Compat: migrate.QEMUCompatCheckResult{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
 	}
 	if s.Compat.Refused || compat.Reason != "" {
 		s.Compat.Problem = compat.Why()
@@ -69,14 +69,14 @@ func (r guestReplication) Overrun(since time.Time) (why string, overrun bool) {
 	return r.now.Protector().SlowCheckpointReason(), true
 }
 
-// SetPace implements migrate.ReplicationPacer.
-func (j *migrationJob) SetPace(pace *migrate.ReplicationPace) {
-	j.guest.SetMigrationPace((*checkpoint.MigrationPace)(pace))
+// SetThrottle implements migrate.Throttler.
+func (j *migrationJob) SetThrottle(pace *migrate.ThrottleSettings) {
+	j.guest.SetMigrationThrottle((*checkpoint.MigrationThrottle)(pace))
 }
 
-// ChangePace implements migrate.ReplicationPacer.
-func (j *migrationJob) ChangePace(change func(*migrate.ReplicationPace)) {
-	j.guest.Primary.Pacer.ChangePace(func(p *checkpoint.MigrationPace) { change((*migrate.ReplicationPace)(p)) })
+// UpdateThrottle implements migrate.Throttler.
+func (j *migrationJob) UpdateThrottle(change func(*migrate.ThrottleSettings)) {
+	j.guest.Primary.Pacer.UpdateThrottle(func(p *checkpoint.MigrationThrottle) { change((*migrate.ThrottleSettings)(p)) })
 }
 
 // Pause pauses the guest for the whole migration and returns when it did so. Whichever node owns

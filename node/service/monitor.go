@@ -20,18 +20,20 @@ import (
 // usageQueryTimeout limits the query of one guest's resource usage.
 const usageQueryTimeout = time.Second
 
-// Monitor reports the status and resource usage of this node. It implements api.Measurer and feeds
+// NodeMonitor reports the status and resource usage of this node. It implements api.Measurer and feeds
 // the Prometheus exporter.
-type Monitor struct {
+type NodeMonitor struct {
 	Commands *GuestCommands
 	useCache bool // recent QEMU statistics may be reused
 }
 
 // WithCachedStats returns a Monitor for frequent polling. Its disk counters may be a few seconds old.
-func (m *Monitor) WithCachedStats() *Monitor { return &Monitor{Commands: m.Commands, useCache: true} }
+func (m *NodeMonitor) WithCachedStats() *NodeMonitor {
+	return &NodeMonitor{Commands: m.Commands, useCache: true}
+}
 
 // Status returns the status of this node and of the guests that it owns.
-func (m *Monitor) Status(ctx context.Context) (api.Status, error) {
+func (m *NodeMonitor) Status(ctx context.Context) (api.Status, error) {
 	c := m.Commands
 	status := api.Status{Node: c.NodeStatus(), VMs: c.OwnedVMs(ctx)}
 	cluster, err := c.Cluster.Cluster(ctx)
@@ -43,7 +45,7 @@ func (m *Monitor) Status(ctx context.Context) (api.Status, error) {
 
 // Usage returns the resource counters of this node and its guests. Guests that do not respond are
 // omitted.
-func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
+func (m *NodeMonitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	out := api.NodeUsage{Node: m.Commands.Node, Time: api.Time{Time: time.Now()}, Guests: []api.GuestUsage{}}
 	host, err := vm.ProcFS{}.HostUsage()
 	if err != nil {
@@ -92,7 +94,7 @@ func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	return out, nil
 }
 
-func (m *Monitor) usageOf(ctx context.Context, machine *state.Machine, nics map[string]vm.NICStats) (vm.GuestUsage, error) {
+func (m *NodeMonitor) usageOf(ctx context.Context, machine *state.Machine, nics map[string]vm.NICStats) (vm.GuestUsage, error) {
 	if !m.useCache {
 		return vm.ReadGuestUsage(ctx, machine.Machine, nics, nil)
 	}
@@ -102,7 +104,7 @@ func (m *Monitor) usageOf(ctx context.Context, machine *state.Machine, nics map[
 }
 
 // PeerUsage returns the resource counters that the peer reports.
-func (m *Monitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
+func (m *NodeMonitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	if _, paired := m.Commands.Members.Peer(); !paired {
 		return api.NodeUsage{}, api.Errorf(api.NotFound, "get the peer's resource usage: this node has no peer")
 	}

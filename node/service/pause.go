@@ -28,7 +28,7 @@ func (c *GuestCommands) setPaused(ctx context.Context, g *guest.Guest, paused bo
 		if protected && c.syncWithPeer(ctx, c.Members.PartnerOf(g.ID)) != nil {
 			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", verb, g.Name()))
 		}
-		if full := guest.FullDiskDirsText(ctx, g, m); full != "" && !paused {
+		if full := guest.OutOfSpaceDirsText(ctx, g, m); full != "" && !paused {
 			warnings = append(warnings, fmt.Sprintf("there is still no free space in %s: free some, and %s resumes automatically", full, g.Name()))
 		}
 		if err := act(m, ctx); err != nil {

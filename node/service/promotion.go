@@ -21,7 +21,7 @@ func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api
 	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone {
 		return nil
 	}
-	var core ha.CoreStatus
+	var core ha.LeaseCoreStatus
 	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.StatusForGuest(ha.GuestID(g.ID)) }); err != nil {
 		return nil
 	}
@@ -50,7 +50,7 @@ func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api
 // isolationWarning returns a warning if this node reaches neither the peer nor the witness, or "".
 // In that case its own network has most likely failed, and the guests are still running on the
 // peer.
-func isolationWarning(core ha.CoreStatus, node, peer string) string {
+func isolationWarning(core ha.LeaseCoreStatus, node, peer string) string {
 	if core.Cluster.Witness == "" || !hasNodeAlarm(core, ha.AlarmPeerLost) || !hasNodeAlarm(core, ha.AlarmWitnessLost) {
 		return ""
 	}
@@ -81,7 +81,7 @@ func PromoteCommandLine(guestName string) string {
 // cases:
 //   - The guest's lease has expired, and neither the peer nor the witness is left to renew it.
 //   - The guest's owner is unreachable, and a persistent condition blocks the failover.
-func needsManualPromotion(core ha.CoreStatus, id ha.GuestID) bool {
+func needsManualPromotion(core ha.LeaseCoreStatus, id ha.GuestID) bool {
 	raised := func(kind ha.AlarmKind) bool {
 		return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind, Guest: id})
 	}
@@ -105,7 +105,7 @@ func BlocksFailoverPersistently(verdict ha.LeaseVerdict) bool {
 	return false
 }
 
-func hasNodeAlarm(core ha.CoreStatus, kind ha.AlarmKind) bool {
+func hasNodeAlarm(core ha.LeaseCoreStatus, kind ha.AlarmKind) bool {
 	return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind})
 }
 
@@ -113,7 +113,7 @@ func hasNodeAlarm(core ha.CoreStatus, kind ha.AlarmKind) bool {
 // means that the owner continued without the replica. lastSeen is when the owner was last
 // reachable, or zero if that is unknown or the replica was already behind. This node cannot know
 // what the owner did later.
-func replicaPromotionCost(name, owner string, from records.ReplicaFallback, outdated bool, lastSeen, now time.Time) string {
+func replicaPromotionCost(name, owner string, from records.ReplicaRecoveryPoint, outdated bool, lastSeen, now time.Time) string {
 	stateTime := from.Time
 	if stateTime.IsZero() {
 		stateTime = lastSeen

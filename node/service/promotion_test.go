@@ -15,18 +15,18 @@ func TestReplicaPromotionCost(t *testing.T) {
 	now := time.Date(2026, 3, 4, 5, 6, 0, 0, time.Local)
 	at := now.Add(-time.Minute)
 	for _, c := range []struct {
-		from     records.ReplicaFallback
+		from     records.ReplicaRecoveryPoint
 		outdated bool
 		lastSeen time.Time
 		want     string
 	}{
-		{records.ReplicaFallback{To: api.FallbackCheckpoint, Time: at}, false, at.Add(400 * time.Millisecond), "as it was at 2026-03-04 05:05:00, 0.4 s before a became unreachable"},
-		{records.ReplicaFallback{To: api.FallbackCheckpoint, Time: at}, true, time.Time{}, "as it was at 2026-03-04 05:05:00, 1m0s ago"},
-		{records.ReplicaFallback{To: api.FallbackDisks, Time: at}, false, time.Time{}, "as they were at 2026-03-04 05:05:00, 1m0s ago. What was in its memory is lost, and what it wrote after that"},
-		{records.ReplicaFallback{}, false, at, "as they were at 2026-03-04 05:05:00, 1m0s ago"},
-		{records.ReplicaFallback{}, true, time.Time{}, "when a was last reachable"},
-		{records.ReplicaFallback{To: api.FallbackDisks, Time: at, Unflushed: true}, false, time.Time{}, "up to a second before"},
-		{records.ReplicaFallback{To: api.FallbackNothing}, true, time.Time{}, "Expect damaged files"},
+		{records.ReplicaRecoveryPoint{To: api.FallbackCheckpoint, Time: at}, false, at.Add(400 * time.Millisecond), "as it was at 2026-03-04 05:05:00, 0.4 s before a became unreachable"},
+		{records.ReplicaRecoveryPoint{To: api.FallbackCheckpoint, Time: at}, true, time.Time{}, "as it was at 2026-03-04 05:05:00, 1m0s ago"},
+		{records.ReplicaRecoveryPoint{To: api.FallbackDisks, Time: at}, false, time.Time{}, "as they were at 2026-03-04 05:05:00, 1m0s ago. What was in its memory is lost, and what it wrote after that"},
+		{records.ReplicaRecoveryPoint{}, false, at, "as they were at 2026-03-04 05:05:00, 1m0s ago"},
+		{records.ReplicaRecoveryPoint{}, true, time.Time{}, "when a was last reachable"},
+		{records.ReplicaRecoveryPoint{To: api.FallbackDisks, Time: at, Unflushed: true}, false, time.Time{}, "up to a second before"},
+		{records.ReplicaRecoveryPoint{To: api.FallbackNothing}, true, time.Time{}, "Expect damaged files"},
 	} {
 		if got := replicaPromotionCost("till", "a", c.from, c.outdated, c.lastSeen, now); !strings.Contains(got, c.want) {
 			t.Errorf("%+v: %q does not contain %q", c.from, got, c.want)
@@ -67,7 +67,7 @@ func TestNeedsManualPromotion(t *testing.T) {
 		"the owner is silent for a second":   {[]ha.AlarmStatus{peer, witness}, ha.NoWitness, false},
 		"of another guest there is an alarm": {[]ha.AlarmStatus{{Kind: ha.AlarmNotTakenOver, Guest: "x"}, peer}, ha.NoWitness, false},
 	} {
-		core := ha.CoreStatus{Cluster: ha.ClusterConfig{Witness: "w"}, Alarms: c.alarms, Guests: []ha.GuestStatus{{GuestRecord: ha.GuestRecord{Guest: "g"}, Verdict: c.verdict}}}
+		core := ha.LeaseCoreStatus{Cluster: ha.ClusterConfig{Witness: "w"}, Alarms: c.alarms, Guests: []ha.GuestStatus{{GuestRecord: ha.GuestRecord{Guest: "g"}, Verdict: c.verdict}}}
 		if got := needsManualPromotion(core, "g"); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
@@ -87,7 +87,7 @@ func TestIsolationWarning(t *testing.T) {
 		"the witness answers": {"w", []ha.AlarmStatus{peer}, false},
 		"there is no witness": {"", []ha.AlarmStatus{peer}, false},
 	} {
-		core := ha.CoreStatus{Cluster: ha.ClusterConfig{Witness: c.witness}, Alarms: c.alarms}
+		core := ha.LeaseCoreStatus{Cluster: ha.ClusterConfig{Witness: c.witness}, Alarms: c.alarms}
 		if got := isolationWarning(core, "a", "b"); (got != "") != c.want {
 			t.Errorf("%s: %q", name, got)
 		}

@@ -20,9 +20,9 @@ import (
 	"vmctl/vm"
 )
 
-// Registrar registers guests whose files are on this node but that are missing from its database,
+// OrphanedGuestRegistrar registers guests whose files are on this node but that are missing from its database,
 // because the database was lost or the files were copied here. It never deletes files.
-type Registrar struct {
+type OrphanedGuestRegistrar struct {
 	Commands *GuestCommands
 	Alarms   *events.Alarms
 }
@@ -30,7 +30,7 @@ type Registrar struct {
 // orphanDir is the directory of a guest that is unknown or has no owner.
 type orphanDir struct {
 	api.Unregistered
-	label records.GuestLabel
+	label records.GuestMetadataFile
 	known *guest.Guest // set if the peer has sent its record of the guest
 }
 
@@ -41,10 +41,10 @@ const (
 
 // Run keeps the labels in the guest directories up to date, and raises an alarm while a directory
 // belongs to no known guest. It returns when ctx is done.
-func (r *Registrar) Run(ctx context.Context) {
+func (r *OrphanedGuestRegistrar) Run(ctx context.Context) {
 	before := map[string]bool{} // the previous scan's orphans; a directory must appear in two scans in a row
 	task.Every(ctx, orphanScanInterval, func() {
-		r.Commands.Guests.WriteLabelFiles(r.membership())
+		r.Commands.Guests.WriteGuestMetadataFiles(r.membership())
 		list, err := r.findOrphans()
 		if err != nil {
 			r.Commands.Log.Warn("cannot look for guests that this node does not know", "error", err)
@@ -57,13 +57,13 @@ func (r *Registrar) Run(ctx context.Context) {
 			}
 		}
 		before = now
-		r.Alarms.Set(alarmUnregistered, "", len(texts) > 0, "this node has the files of guests that it does not know: "+strings.Join(texts, ", ")+". `vmctl vm register` lists and registers them")
+		r.Alarms.RaiseOrClear(alarmUnregistered, "", len(texts) > 0, "this node has the files of guests that it does not know: "+strings.Join(texts, ", ")+". `vmctl vm register` lists and registers them")
 	})
 }
 
 // membership returns this node's cluster and peer, for guest labels.
-func (r *Registrar) membership() (w guest.ClusterMembership) {
-	record, id := r.Commands.Members.RecordAndIdentity()
+func (r *OrphanedGuestRegistrar) membership() (w guest.ClusterMembership) {
+	record, id := r.Commands.Members.MembershipAndTLSIdentity()
 	if id == nil {
 		return w
 	}
@@ -71,7 +71,7 @@ func (r *Registrar) membership() (w guest.ClusterMembership) {
 	return guest.ClusterMembership{Cluster: id.Cluster, Peer: other.Name}
 }
 
-func (r *Registrar) findOrphans() (list []orphanDir, err error) {
+func (r *OrphanedGuestRegistrar) findOrphans() (list []orphanDir, err error) {
 	dir := filepath.Dir(vm.NewLayout(r.Commands.StateDir, "", "", "x").State)
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -80,10 +80,10 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 	for _, entry := range entries {
 		f := orphanDir{Unregistered: api.Unregistered{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
 		f.known = r.Commands.Guests.Get(f.UUID)
-		if !entry.IsDir() || vm.IsPartialStateDir(f.Path) || f.known != nil && f.known.State().Owner() != "" || f.known == nil && r.isRecorded(f.UUID) {
+		if !entry.IsDir() || vm.IsStagingStateDir(f.Path) || f.known != nil && f.known.State().Owner() != "" || f.known == nil && r.isRecorded(f.UUID) {
 			continue
 		}
-		f.label, err = records.ReadLabel(f.Path)
+		f.label, err = records.ReadGuestMetadataFile(f.Path)
 		if _, statErr := os.Stat(filepath.Join(f.Path, "disks")); err != nil && statErr != nil {
 			continue // not a guest directory
 		}
@@ -104,7 +104,7 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 }
 
 // isRecorded reports whether the database has a record of the guest, as it does during a removal.
-func (r *Registrar) isRecorded(id string) bool {
+func (r *OrphanedGuestRegistrar) isRecorded(id string) bool {
 	err := r.Commands.DB.View(func(tx *store.Tx) error {
 		_, err := records.Guests.Get(tx, id)
 		return err
@@ -113,7 +113,7 @@ func (r *Registrar) isRecorded(id string) bool {
 }
 
 // Unregistered lists the guests that have files on this node but no record in its database.
-func (r *Registrar) Unregistered(context.Context) ([]api.Unregistered, error) {
+func (r *OrphanedGuestRegistrar) Unregistered(context.Context) ([]api.Unregistered, error) {
 	list, err := r.findOrphans()
 	out := []api.Unregistered{}
 	for _, f := range list {
@@ -123,7 +123,7 @@ func (r *Registrar) Unregistered(context.Context) ([]api.Unregistered, error) {
 }
 
 // Register creates a stopped guest from files that are already on this node.
-func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.Registration) (api.VM, error) {
+func (r *OrphanedGuestRegistrar) Register(ctx context.Context, nameOrUUID string, option api.Registration) (api.VM, error) {
 	c := r.Commands
 	if err := c.CheckNodeAcceptsGuests("register", nameOrUUID); err != nil {
 		return api.VM{}, err
@@ -159,13 +159,13 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 
 // canSkipPeer reports whether there is no peer to consult: the node has none, or the peer is
 // unreachable and the user has confirmed that it is off. Being unreachable alone proves nothing.
-func (r *Registrar) canSkipPeer(confirmed bool) bool {
+func (r *OrphanedGuestRegistrar) canSkipPeer(confirmed bool) bool {
 	_, paired := r.Commands.Members.Peer()
 	return !paired || confirmed && !r.Commands.Core.IsPeerReachable()
 }
 
 // fetchPeerRecords exchanges records with the peer, unless the peer can be skipped.
-func (r *Registrar) fetchPeerRecords(ctx context.Context, name string, confirmed bool) error {
+func (r *OrphanedGuestRegistrar) fetchPeerRecords(ctx context.Context, name string, confirmed bool) error {
 	if r.canSkipPeer(confirmed) {
 		return nil
 	}
@@ -177,7 +177,7 @@ func (r *Registrar) fetchPeerRecords(ctx context.Context, name string, confirmed
 	return nil
 }
 
-func (r *Registrar) findOrphan(name string) (match orphanDir, err error) {
+func (r *OrphanedGuestRegistrar) findOrphan(name string) (match orphanDir, err error) {
 	list, err := r.findOrphans()
 	if err != nil {
 		return match, err
@@ -204,7 +204,7 @@ func (r *Registrar) findOrphan(name string) (match orphanDir, err error) {
 }
 
 // lastEpoch verifies that no other host runs the guest, and returns the highest known epoch.
-func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) (uint64, error) {
+func (r *OrphanedGuestRegistrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) (uint64, error) {
 	c, here := r.Commands, r.membership()
 	if f.known != nil && !r.canSkipPeer(confirmed) {
 		v, err := c.PeerClient(c.Members.PartnerOf(f.UUID)).VM(ctx, f.UUID)
@@ -233,7 +233,7 @@ func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) 
 // reclaim makes this node the owner of a guest that it owned before it lost its database, whatever
 // the state of the guest's files. It does nothing if the guest's owner is known or the peer is
 // unreachable.
-func (r *Registrar) reclaim(ctx context.Context, name string) error {
+func (r *OrphanedGuestRegistrar) reclaim(ctx context.Context, name string) error {
 	g, err := r.Commands.Guests.Lookup(name)
 	if err != nil || g.State().Owner() != "" || !r.Commands.Core.IsPeerReachable() {
 		return err
@@ -249,10 +249,10 @@ func (r *Registrar) reclaim(ctx context.Context, name string) error {
 
 // buildGuest builds and validates the guest that a directory describes. The guest is not registered
 // yet, unless the peer has sent its record.
-func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g *guest.Guest, warnings []string, err error) {
+func (r *OrphanedGuestRegistrar) buildGuest(ctx context.Context, f orphanDir, name string) (g *guest.Guest, warnings []string, err error) {
 	c := r.Commands
 	refuse := func(err error) error {
-		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("The guest's definition is in %s.", filepath.Join(f.Path, records.LabelFileName))
+		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("The guest's definition is in %s.", filepath.Join(f.Path, records.GuestMetadataFileName))
 	}
 	g = f.known
 	if g == nil {
@@ -264,7 +264,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 		if spec = spec.WithDefaults(host); spec.UUID != f.UUID {
 			return nil, nil, refuse(errors.New("its spec has another uuid"))
 		}
-		if record, _ := c.Members.RecordAndIdentity(); !isMember(record, spec.Recovery.Home) {
+		if record, _ := c.Members.MembershipAndTLSIdentity(); !isMember(record, spec.Recovery.Home) {
 			spec.Recovery.Home = c.Node
 		}
 		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // validate as a change, because the images that the disks were created from may be gone
@@ -280,7 +280,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 			return nil, nil, api.Errorf(api.Conflict, "register %s: there is another guest of that name on node %s", spec.Name, other.OwnerName()).WithHint("Give this one another name with --name.")
 		}
 	}
-	if err := vm.CheckFilesReusable(spec, g.DiskLayout(), g.State().LocalState().Replica, c.Guests.UsedDiskPaths(g.ID)); err != nil {
+	if err := vm.CheckExistingGuestFiles(spec, g.DiskLayout(), g.State().LocalState().Replica, c.Guests.UsedDiskPaths(g.ID)); err != nil {
 		return nil, nil, refuse(err)
 	}
 	if c.Guests.Get(g.ID) == nil {
@@ -293,7 +293,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 }
 
 // takeOwnership makes this node the owner of a stopped guest.
-func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
+func (r *OrphanedGuestRegistrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
 	g.OpLock.Lock() // no start before the peer knows the new owner
 	defer g.OpLock.Unlock()
 	c, record := r.Commands, g.State().Record()
@@ -340,7 +340,7 @@ const peerAckTimeout = 40 * time.Second
 
 // awaitPeerAck waits until the peer knows that this node owns the guest, which cancels any failover
 // that the peer was about to start.
-func (r *Registrar) awaitPeerAck(ctx context.Context, g *guest.Guest, epoch uint64) error {
+func (r *OrphanedGuestRegistrar) awaitPeerAck(ctx context.Context, g *guest.Guest, epoch uint64) error {
 	c := r.Commands
 	ctx, cancel := context.WithTimeout(ctx, peerAckTimeout)
 	defer cancel()

@@ -32,13 +32,13 @@ func TestRegisterAsksPeerForOwner(t *testing.T) {
 	if err := members.CreateCluster("two"); err != nil {
 		t.Fatal(err)
 	}
-	record, _ := members.RecordAndIdentity()
+	record, _ := members.MembershipAndTLSIdentity()
 	record.Members = append(slices.Clone(record.Members), cluster.Member{Name: "b"})
 	err := db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err })
 	if err != nil || members.Load() != nil {
 		t.Fatal(err)
 	}
-	r := Registrar{Commands: &GuestCommands{
+	r := OrphanedGuestRegistrar{Commands: &GuestCommands{
 		Node: "a", Members: members, Core: &lease.Driver{},
 		PeerClient: func(node string) *api.Client {
 			return api.NewRemoteClient(node, cannedResponse(`{"owner": "b", "epoch": 6}`))

@@ -23,7 +23,7 @@ func (c *GuestCommands) Remove(ctx context.Context, guestName string, killIfRunn
 // RemoveVM is like Remove, but also reports which files were deleted and which were left.
 func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRunning bool) (report api.Removal, err error) {
 	if killIfRunning {
-		if err := (&Registrar{Commands: c}).reclaim(ctx, guestName); err != nil {
+		if err := (&OrphanedGuestRegistrar{Commands: c}).reclaim(ctx, guestName); err != nil {
 			return report, err
 		}
 	}
@@ -40,7 +40,7 @@ func (c *GuestCommands) RemoveVM(ctx context.Context, guestName string, killIfRu
 	if err := c.refuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}
-	g.Primary.Relocator.CancelBackground()
+	g.Primary.Relocator.CancelBackgroundRelocation()
 	if err := c.stopForRemoval(ctx, g, killIfRunning); err != nil {
 		return report, err
 	}
@@ -81,7 +81,7 @@ func (c *GuestCommands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Re
 		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
 	}
 	for _, d := range now.Record().Spec.Disks {
-		if _, here := now.LocalState().UserDiskFile(d.Name); d.Path != "" && !here && g.DiskFile(d).Path != d.Path {
+		if _, here := now.LocalState().UserSuppliedDiskFile(d.Name); d.Path != "" && !here && g.DiskFile(d).Path != d.Path {
 			node := peer.Name
 			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
 				node = c.Node + " or " + peer.Name

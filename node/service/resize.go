@@ -144,11 +144,11 @@ func awaitAdopted(g *guest.Guest) {
 // unchanged and the new range is empty.
 func (c *GuestCommands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
 	spec := g.Spec()
-	g.Ledger().CheckImageSeals()
+	g.Ledger().InvalidateModifiedImages()
 	if err := vm.GrowStoppedDisk(ctx, c.Host, spec.Disks[i], g.DiskFile(spec.Disks[i]), size); err != nil {
 		return err
 	}
-	if err := errors.Join(g.Ledger().ResealImage(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
+	if err := errors.Join(g.Ledger().UpdateImageFingerprint(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
 		return err
 	}
 	if spec.Protection.Level == vm.ProtectNone || !c.Core.IsPeerReachable() {

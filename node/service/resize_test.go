@@ -59,10 +59,10 @@ func TestResizeConsidersReplica(t *testing.T) {
 		wantSize := n.createWithDisk(vm.ProtectRestart)
 		info := currentPeerInfo()
 		info.Grows = false
-		n.syncFromPeer(cluster.RecordSyncMessage{Node: info})
+		n.syncFromPeer(cluster.PeerSyncMessage{Node: info})
 		wantRefusal(t, n.resizeDisk("disk0", "8M", true), api.Conflict, "upgrade")
 		info.Grows, info.Room = true, 1<<20
-		n.syncFromPeer(cluster.RecordSyncMessage{Node: info})
+		n.syncFromPeer(cluster.PeerSyncMessage{Node: info})
 		wantRefusal(t, n.resizeDisk("disk0", "8M", false), api.Unsafe, "b has only")
 		wantSize(4 * vm.MiB)
 		n.losePeer() // an unreachable peer enlarges its replica later

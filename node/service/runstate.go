@@ -20,12 +20,12 @@ const reasonNoLease = "its lease has ended: neither the peer nor the witness con
 // runStater is the part of a running QEMU that reports the guest's run state.
 type runStater interface {
 	RunState(ctx context.Context) (vm.RunState, error)
-	Exclusive(ctx context.Context, f func(context.Context) error) error
+	WithRunStateLock(ctx context.Context, f func(context.Context) error) error
 }
 
 // guardClient queries the guard of a guest.
 type guardClient interface {
-	PID() int
+	QEMUPID() int
 	Status(ctx context.Context) (guard.Status, error)
 }
 
@@ -66,11 +66,11 @@ func fillRunState(ctx context.Context, client guardClient, m runStater, v *api.V
 	}
 	switch {
 	case guardTimedOut:
-		v.Reason = guard.DescribeUnresponsive(client.PID())
+		v.Reason = guard.DescribeUnresponsive(client.QEMUPID())
 	case runState != "" && err != nil:
 		v.Reason = err.Error()
 	case errors.Is(err, context.DeadlineExceeded):
-		v.Reason = vm.UnresponsiveMessage(v.Name)
+		v.Reason = vm.UnresponsiveQEMUMessage(v.Name)
 	}
 }
 
@@ -88,7 +88,7 @@ func effectiveRunState(ctx context.Context, m runStater) (runState vm.RunState, 
 	if runState, err = m.RunState(ctx); err != nil || runState != vm.StatePaused {
 		return runState, err
 	}
-	err = m.Exclusive(ctx, func(ctx context.Context) error {
+	err = m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		now, err := m.RunState(ctx)
 		if err == nil {
 			runState = now

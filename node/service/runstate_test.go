@@ -24,7 +24,7 @@ func (c *checkpointingQEMU) RunState(context.Context) (vm.RunState, error) {
 	return vm.StatePaused, nil
 }
 
-func (c *checkpointingQEMU) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (c *checkpointingQEMU) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
 	c.exclusive = true
 	defer func() { c.exclusive = false }()
 	return f(ctx)
@@ -43,7 +43,7 @@ func TestRunStateDuringCheckpoint(t *testing.T) {
 // hungGuard is a guard whose process has been stopped.
 type hungGuard struct{}
 
-func (hungGuard) PID() int { return 1 }
+func (hungGuard) QEMUPID() int { return 1 }
 
 func (hungGuard) Status(ctx context.Context) (guard.Status, error) {
 	<-ctx.Done()

@@ -18,15 +18,15 @@ type SpecChange struct {
 	Wrap func(complete vm.Spec, change func() error) (warnings []string, err error)
 }
 
-// WithNewGuestDefaults applies the defaults for new guests (see vm.WithCreationDefaults). In a
+// WithNewGuestDefaults applies the defaults for new guests (see vm.WithNewGuestDefaults). In a
 // cluster, it does so only if the peer is known to support them.
 func (c *GuestCommands) WithNewGuestDefaults(spec vm.Spec) vm.Spec {
 	if _, paired := c.Members.Peer(); paired {
-		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithCreationDefaults(vm.Spec{})) != nil {
+		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
 			return spec
 		}
 	}
-	return vm.WithCreationDefaults(spec)
+	return vm.WithNewGuestDefaults(spec)
 }
 
 // CheckDiskSpace returns an error if new disks do not fit on this host or, if replicated, on the

@@ -35,7 +35,7 @@ func TestSummaryMissingPrerequisite(t *testing.T) {
 
 // TestSummaryHungGuest checks that the summary says what to do about an unresponsive QEMU.
 func TestSummaryHungGuest(t *testing.T) {
-	hung := api.VM{Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.UnresponsiveMessage("web"), Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"}}
+	hung := api.VM{Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.UnresponsiveQEMUMessage("web"), Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"}}
 	s := api.Status{VMs: []api.VM{hung}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
 	if protected, text := protectionSummary(s); protected || !strings.Contains(text, "web cannot be judged: its QEMU does not answer") || !strings.Contains(text, "`vmctl vm kill web`") {
 		t.Errorf("%t, %s", protected, text)
@@ -63,7 +63,7 @@ func TestSummaryInstantRestore(t *testing.T) {
 // when the owner was last reachable.
 func TestCurrentReason(t *testing.T) {
 	note := ha.Note{Verdict: ha.LeaseAlive, Reason: "a's lease was renewed by b 0.0 s ago"}
-	core := ha.CoreStatus{Now: 20e9, PeerLastSeen: 8e9, FailureTimeout: 30.5e9}
+	core := ha.LeaseCoreStatus{Now: 20e9, PeerLastSeen: 8e9, FailureTimeout: 30.5e9}
 	if got := currentReason(note, "a", core); got != "not taking over: a may run it until it has been unreachable for 30.5 s, and was last seen 12.0 s ago" {
 		t.Error(got)
 	}

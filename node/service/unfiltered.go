@@ -32,10 +32,10 @@ func (c *GuestCommands) warnUnfiltered(guest string, requested, before []vm.NIC)
 // whyNoFilter returns why new NICs get no MAC filter, or "" if they get one.
 func (c *GuestCommands) whyNoFilter() string {
 	if err := network.CheckNICFilterSupport(); err != nil {
-		return fmt.Sprintf("node %s cannot load the filter (%s); see `vmctl doctor`", c.Node, events.OneLine(err.Error()))
+		return fmt.Sprintf("node %s cannot load the filter (%s); see `vmctl doctor`", c.Node, events.JoinLines(err.Error()))
 	}
 	if other, paired := c.Members.Peer(); paired {
-		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithCreationDefaults(vm.Spec{})) != nil {
+		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupportsSpec(vm.WithNewGuestDefaults(vm.Spec{})) != nil {
 			return fmt.Sprintf("node %s is not known to support the filter; it runs an earlier vmctl, or has not answered since this agent started", other.Name)
 		}
 	}

@@ -43,7 +43,7 @@ func shownSpec(g *guest.Guest) vm.Spec {
 		}
 		if file := g.DiskFile(d); now.IsOwner() && file.Path != d.Path {
 			d.Path, d.Format, d.Size = "", file.Format, vm.Size(disk.VirtualSize(file.Path, file.Format))
-		} else if _, here := now.LocalState().UserDiskFile(d.Name); here && !now.IsOwner() && now.Owner() != "" {
+		} else if _, here := now.LocalState().UserSuppliedDiskFile(d.Name); here && !now.IsOwner() && now.Owner() != "" {
 			d.Path, d.Format, d.Size = "", vm.FormatRaw, vm.Size(disk.VirtualSize(d.Path, d.Format))
 		}
 		spec.Disks[i] = d
@@ -68,7 +68,7 @@ func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 	now := g.State()
 	for _, d := range now.Record().Spec.Disks {
 		file := g.DiskFile(d)
-		user, _ := now.LocalState().UserDiskFile(d.Name)
+		user, _ := now.LocalState().UserSuppliedDiskFile(d.Name)
 		files = append(files, api.DiskFile{
 			Name: d.Name, Path: file.Path, Format: file.Format, Displaced: d.Path != "" && file.Path != d.Path, Returning: user.Outdated,
 		})
@@ -83,14 +83,14 @@ func dueToReturn(now state.State) int {
 		return -1
 	}
 	return slices.IndexFunc(now.Record().Spec.Disks, func(d vm.Disk) bool {
-		f, _ := now.LocalState().UserDiskFile(d.Name)
+		f, _ := now.LocalState().UserSuppliedDiskFile(d.Name)
 		return f.Outdated && f.Path == d.Path
 	})
 }
 
-// RunUserDiskCopyBack copies path= disks back to the user's files after their guests have returned to
+// RunCopyBackToUserFiles copies path= disks back to the user's files after their guests have returned to
 // this node, until ctx is done.
-func (d *DiskMover) RunUserDiskCopyBack(ctx context.Context) {
+func (d *DiskMover) RunCopyBackToUserFiles(ctx context.Context) {
 	var active sync.Map // UUIDs of the guests whose disks are being copied back
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
@@ -105,7 +105,7 @@ func (d *DiskMover) RunUserDiskCopyBack(ctx context.Context) {
 			jobs.Go(func() {
 				defer active.Delete(g.ID)
 				if err := d.returnDisk(ctx, g); err != nil {
-					d.Commands.Journal.RecordThrottled(events.Warning, "disk-displaced", g.Name(), events.OneLine(err.Error())+"; vmctl tries again")
+					d.Commands.Journal.RecordThrottled(events.Warning, "disk-displaced", g.Name(), events.JoinLines(err.Error())+"; vmctl tries again")
 					task.Sleep(ctx, returnRetryInterval)
 				}
 			})
@@ -123,7 +123,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	}
 	now := g.State()
 	i := dueToReturn(now)
-	begun := i >= 0 && g.Primary.Relocator.TryReserveForBackground(cancel)
+	begun := i >= 0 && g.Primary.Relocator.TryReserveDisksPreemptibly(cancel)
 	g.OpLock.Unlock() // unlock before the copy: a command may take the lock and then wait for the copy to end
 	if !begun {
 		return nil
@@ -136,14 +136,14 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	if len(g.State().LocalState().Unused) > 0 { // an earlier relocation is still being cleaned up
 		return nil
 	}
-	if err := g.RestoreUserDiskFileNames(); err != nil {
+	if err := g.UndoUserDiskFileRenames(); err != nil {
 		return err
 	}
-	if f, _ := now.LocalState().UserDiskFile(diskSpec.Name); !f.IsSafeToOverwrite() && !disk.IsMissing(f.Path) {
+	if f, _ := now.LocalState().UserSuppliedDiskFile(diskSpec.Name); !f.IsSafeToOverwrite() && !disk.IsMissing(f.Path) {
 		d.Commands.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
 			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; `vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
 			diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, f.Path, g.Name(), diskSpec.Name, api.OriginalFile))
-		return g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserDiskFile(diskSpec.Name) })
+		return g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
 	}
 	status, relocation, err := d.planReturn(ctx, g, i, api.DiskMoveOptions{})
 	if err == nil {
@@ -175,10 +175,10 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	if err := d.checkReplaceable(g, diskSpec.Path); err != nil {
 		return status, relocation, refuse(api.Conflict, err)
 	}
-	if err := g.RestoreUserDiskFileNames(); err != nil {
+	if err := g.UndoUserDiskFileRenames(); err != nil {
 		return status, relocation, err
 	}
-	f, known := g.State().LocalState().UserDiskFile(diskSpec.Name)
+	f, known := g.State().LocalState().UserSuppliedDiskFile(diskSpec.Name)
 	relocation = replication.DiskRelocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
 	relocation.KeepOutdated = !disk.IsMissing(diskSpec.Path) && (!known || !f.IsSafeToOverwrite() || disk.HasInternalSnapshots(diskSpec.Path, diskSpec.Format))
 	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may have renamed the user's file with OutdatedSuffix
@@ -218,7 +218,7 @@ func (d *DiskMover) checkReplaceable(g *guest.Guest, path string) error {
 	if errors.Is(unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) { // the other node's replica may hold the lock, on a shared file system
 		return fmt.Errorf("%s is in use by another process", path)
 	}
-	return disk.CheckReplaceable(path)
+	return disk.CheckNotMountPoint(path)
 }
 
 // retainOutdated gives a permanent name to the user's outdated file after a disk was copied back to
@@ -253,7 +253,7 @@ func (j *migrationJob) awaitReturned(ctx context.Context) (warnings []string) {
 		task.Sleep(ctx, returnPollInterval)
 	}
 	for _, f := range files {
-		switch user, here := j.guest.State().LocalState().UserDiskFile(f.Name); {
+		switch user, here := j.guest.State().LocalState().UserSuppliedDiskFile(f.Name); {
 		case f.Returning:
 			warnings = append(warnings, fmt.Sprintf("disk %s is in %s until it is copied back to the file given with path=; `vmctl vm show %s` says when that is done", f.Name, f.Path, j.status.VM))
 		case here:

@@ -72,7 +72,7 @@ func (c *GuestCommands) dueForVerify(now time.Time, tried, unclean map[string]ti
 			return g
 		}
 		// After an unclean shutdown, give the guest one poll interval to recover before verifying.
-		if !eligible || !g.Ledger().NeedsVerification() {
+		if !eligible || !g.Ledger().NeedsReplicaVerification() {
 			delete(unclean, g.ID)
 		} else if due, seen := unclean[g.ID]; !seen {
 			unclean[g.ID] = now

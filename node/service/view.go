@@ -64,7 +64,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 		c.viewMachine(ctx, g, now.Machine(), query, &v)
 		v.Booted = !now.Machine().Adopted && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
 	}
-	start := c.Planner.GuestState(g.ID)
+	start := c.Planner.GuestRecoveryStatus(g.ID)
 	v.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
@@ -78,7 +78,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 func (c *GuestCommands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, query stateQuery, v *api.VM) {
 	ctx, cancel := context.WithTimeout(ctx, stateQueryTimeout)
 	defer cancel()
-	v.PID, v.QMPSocket, v.Reason = m.Guard().PID(), g.Layout.AgentQMPSocket(), ""
+	v.PID, v.QMPSocket, v.Reason = m.Guard().QEMUPID(), g.Layout.AgentQMPSocket(), ""
 	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.Clock), viewPostCopy(g, m)
 	if g.Spec().Display == vm.DisplayVNC {
 		v.VNCSocket = g.Layout.VNCSocket()
@@ -97,7 +97,7 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	replica.Lacks = peerInfo.Lacks[g.ID]
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.ResumesOnFailover() {
-		compat := now.CompatCheckResult()
+		compat := now.QEMUCompatCheckResult()
 		replica.Trial = &compat
 	}
 	v.Replica = &replica
@@ -112,7 +112,7 @@ func (c *GuestCommands) viewProtection(g *guest.Guest, m *state.Machine, v *api.
 	tracking := now.Protector().DirtyPageTracking()
 	v.Protection.DirtyTracking, v.Protection.BufferBytes, v.Protection.Strain = tracking.Name, now.Protector().PageBufferBytes(), now.Protector().SlowCheckpointReason()
 	if tracking.Reason != nil {
-		v.Protection.DirtyTrackingReason = events.OneLine(tracking.Reason.Error())
+		v.Protection.DirtyTrackingReason = events.JoinLines(tracking.Reason.Error())
 	}
 	if last := now.Protector().LastCheckpoint(); last.Sequence != 0 {
 		v.Checkpoint = &api.Checkpoint{
@@ -131,7 +131,7 @@ func viewReplica(now state.State, peerReachable bool) api.Replica {
 	if now.Protector() == nil {
 		return view
 	}
-	view.Resync, view.Verifying = viewResync(status.Disks), now.ActiveVerification()
+	view.Resync, view.Verifying = viewResync(status.Disks), now.ActiveReplicaVerification()
 	if log := now.Protector().ActivityLogStatus(); log != nil {
 		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record().Spec.Protection.ActivityLogHotSetBytes(), Reason: log.Reason}
 	}
@@ -166,12 +166,12 @@ func viewPostCopy(g *guest.Guest, m *state.Machine) *api.Arriving {
 }
 
 // viewAgent returns the status of the guest agent.
-func viewAgent(k *clock.Syncer) *api.GuestAgent {
+func viewAgent(k *clock.GuestClockSyncer) *api.GuestAgent {
 	if k == nil {
 		return nil
 	}
 	status := k.GuestAgentStatus()
-	view := &api.GuestAgent{Answers: status.Responding, Reason: events.OneLine(status.Reason)}
+	view := &api.GuestAgent{Answers: status.Responding, Reason: events.JoinLines(status.Reason)}
 	if !status.LastSeen.IsZero() {
 		behind := status.Behind.Seconds()
 		view.Seen, view.ClockBehindSeconds = &api.Time{Time: status.LastSeen}, &behind

@@ -15,7 +15,7 @@ import (
 // HA returns the state of the lease protocol as this node sees it.
 func (c *GuestCommands) HA(ctx context.Context) (api.HAStatus, error) {
 	cluster, _ := c.Cluster.Cluster(ctx)
-	var core ha.CoreStatus
+	var core ha.LeaseCoreStatus
 	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
 		return api.HAStatus{}, err
 	}
@@ -31,7 +31,7 @@ func (c *GuestCommands) HA(ctx context.Context) (api.HAStatus, error) {
 	return status, nil
 }
 
-func (c *GuestCommands) haGuest(g *guest.Guest, core ha.CoreStatus) api.HAGuest {
+func (c *GuestCommands) haGuest(g *guest.Guest, core ha.LeaseCoreStatus) api.HAGuest {
 	v := c.view(context.Background(), g)
 	out := api.HAGuest{VM: v.Name, Owner: v.Owner, Epoch: v.Epoch, Run: v.Run, Protection: v.Protection.Level, Lease: v.Lease}
 	verdict := g.State().LeaseVerdict()
@@ -56,12 +56,12 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Why, err
 	}
 	now := g.State()
 	spec := now.Record().Spec
-	var core ha.CoreStatus
+	var core ha.LeaseCoreStatus
 	if err := c.Core.WithCore(ctx, func(c *ha.LeaseCore) { core = c.Status() }); err != nil {
 		return api.Why{}, err
 	}
 	why := api.Why{VM: spec.Name, Verdict: string(now.LeaseVerdict().Verdict), Reason: currentReason(now.LeaseVerdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
-	if start := c.Planner.GuestState(g.ID); now.IsOwner() {
+	if start := c.Planner.GuestRecoveryStatus(g.ID); now.IsOwner() {
 		why.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
 	}
 	if note := c.maintenanceNote(g); note != "" {
@@ -83,7 +83,7 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Why, err
 // currentReason returns the lease core's explanation of its latest decision about a guest, with
 // up-to-date times. The stored text dates from the decision, so it would claim that an unreachable
 // owner was seen 0.0 s ago.
-func currentReason(verdict ha.Note, owner string, core ha.CoreStatus) string {
+func currentReason(verdict ha.Note, owner string, core ha.LeaseCoreStatus) string {
 	if verdict.Verdict != ha.LeaseAlive || core.PeerLastSeen == 0 {
 		return verdict.Reason
 	}

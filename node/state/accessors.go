@@ -25,10 +25,10 @@ func (s State) Epoch() uint64 { return s.epoch }
 // LeaseDeadline returns the lease expiry in CLOCK_BOOTTIME, or 0 if there is no lease yet.
 func (s State) LeaseDeadline() int64 { return s.deadline }
 
-// PendingArmRequest returns the ID of the lease core's pending request to make the guard enforce a
+// PendingGuardArmRequestID returns the ID of the lease core's pending request to make the guard enforce a
 // lease, or 0 if there is none. The core makes this request when a guest that ran without a lease
 // gets one.
-func (s State) PendingArmRequest() uint64 { return s.arm }
+func (s State) PendingGuardArmRequestID() uint64 { return s.arm }
 
 // PendingFailover returns the pending failover to this node, or nil.
 func (s State) PendingFailover() *ha.TakeOver { return s.failover }
@@ -40,15 +40,15 @@ func (s State) IsReplicaDetached() bool { return s.detached }
 // IsReplicaAttached reports whether the peer's replica is eligible for failover, and the peer knows.
 func (s State) IsReplicaAttached() bool { return s.attached }
 
-// AckedLeaseChanges returns the number of lease record changes that the peer or the witness has
+// AckedLeaseChangeCount returns the number of lease record changes that the peer or the witness has
 // acknowledged.
-func (s State) AckedLeaseChanges() uint64 { return s.settled }
+func (s State) AckedLeaseChangeCount() uint64 { return s.settled }
 
 // LeaseVerdict returns the lease core's explanation of its latest decision.
 func (s State) LeaseVerdict() ha.Note { return s.verdict }
 
-// PermittedStart returns the start that the planner has permitted and that has not begun yet, or nil.
-func (s State) PermittedStart() *scheduler.AttemptStart { return s.plan }
+// PermittedStartAttempt returns the start that the planner has permitted and that has not begun yet, or nil.
+func (s State) PermittedStartAttempt() *scheduler.AttemptGuestStart { return s.plan }
 
 // Machine returns the guest's QEMU process on this node, or nil.
 func (s State) Machine() *Machine { return s.machine }
@@ -100,9 +100,9 @@ func (s State) InstantRestoreProgress() float64 { return s.streamedFraction }
 // ReplicationPhase returns the replication state of the peer's replica.
 func (s State) ReplicationPhase() ReplicationPhase { return s.phase }
 
-// ReplicationReason returns why replication is in its current phase, such as why the replica is
+// ReplicationPhaseReason returns why replication is in its current phase, such as why the replica is
 // outdated.
-func (s State) ReplicationReason() string { return s.reason }
+func (s State) ReplicationPhaseReason() string { return s.reason }
 
 // ResyncFailure returns why the resync keeps failing, or "".
 func (s State) ResyncFailure() string { return s.resyncFailure }
@@ -110,15 +110,15 @@ func (s State) ResyncFailure() string { return s.resyncFailure }
 // ReplicaDiffers reports whether an in-sync replica was found to differ and is not repaired yet.
 func (s State) ReplicaDiffers() bool { return s.replicaDiffers }
 
-// ActiveVerification returns the replica verification in progress, or nil.
-func (s State) ActiveVerification() *model.Verification { return s.verifying }
+// ActiveReplicaVerification returns the replica verification in progress, or nil.
+func (s State) ActiveReplicaVerification() *model.Verification { return s.verifying }
 
-// CompatCheckResult returns the result of the check whether the peer can resume the guest.
-func (s State) CompatCheckResult() model.Trial { return s.compatCheck }
+// QEMUCompatCheckResult returns the result of the check whether the peer can resume the guest.
+func (s State) QEMUCompatCheckResult() model.Trial { return s.compatCheck }
 
-// MigrationPace returns the checkpoint interval and CPU throttling that the guest's migration
+// MigrationThrottle returns the checkpoint interval and CPU throttling that the guest's migration
 // requests, or nil if there is no migration.
-func (s State) MigrationPace() *checkpoint.MigrationPace { return s.pace }
+func (s State) MigrationThrottle() *checkpoint.MigrationThrottle { return s.pace }
 
 // CheckpointSequence returns the sequence number of the replica's newest checkpoint.
 func (s State) CheckpointSequence() uint64 { return s.sequence }
@@ -134,9 +134,9 @@ func (s State) ReplicaMemoryLost() bool { return s.memoryLost }
 // the guest over.
 func (s State) StandbyStatus() records.StandbyStatus { return s.standby }
 
-// ReplicaFallback returns the earlier state from which the guest would start if its out-of-sync
+// ReplicaRecoveryPoint returns the earlier state from which the guest would start if its out-of-sync
 // replica were promoted.
-func (s State) ReplicaFallback() records.ReplicaFallback { return s.fallback }
+func (s State) ReplicaRecoveryPoint() records.ReplicaRecoveryPoint { return s.fallback }
 
-// MissingPrerequisites returns what this host is missing to run the guest, or "".
-func (s State) MissingPrerequisites() string { return s.missingPrerequisites }
+// MissingHostPrerequisites returns what this host is missing to run the guest, or "".
+func (s State) MissingHostPrerequisites() string { return s.missingPrerequisites }

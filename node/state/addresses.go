@@ -11,15 +11,15 @@ import (
 // addressRefreshInterval is how often known addresses are refreshed from the guest agent.
 const addressRefreshInterval = time.Minute
 
-// AddressCache caches the guest's NICs and their addresses, as reported by the guest agent.
-type AddressCache struct {
+// GuestIPAddressCache caches the guest's NICs and their addresses, as reported by the guest agent.
+type GuestIPAddressCache struct {
 	mu      sync.Mutex
 	nics    []qga.NIC
 	updated time.Time
 }
 
 // Refresh queries the guest agent, unless a recent result is cached.
-func (a *AddressCache) Refresh(ctx context.Context, client *qga.Client) {
+func (a *GuestIPAddressCache) Refresh(ctx context.Context, client *qga.Client) {
 	a.mu.Lock()
 	fresh := len(a.nics) > 0 && time.Since(a.updated) < addressRefreshInterval
 	a.mu.Unlock()
@@ -36,7 +36,7 @@ func (a *AddressCache) Refresh(ctx context.Context, client *qga.Client) {
 }
 
 // NICs returns the last result reported by the guest agent.
-func (a *AddressCache) NICs() []qga.NIC {
+func (a *GuestIPAddressCache) NICs() []qga.NIC {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.nics

@@ -12,7 +12,7 @@
 // requests change independently. The usual transitions are:
 //
 //	From                   Transition                          To
-//	Probing                FinishLeftoverCheck                 Stopped, StartPending, Failed, Remote
+//	Probing                FinishLeftoverQEMUCheck                 Stopped, StartPending, Failed, Remote
 //	Probing                FinishStart (adoption)              Running
 //	Remote                 SetOwner, RenewLease, TakeOver      Stopped, StartPending
 //	Stopped                UpdateRecord (run)                  StartPending
@@ -24,10 +24,10 @@
 //	Failed                 ResetFailures                       StartPending
 //	Running                UpdateRecord (stop),                Stopping
 //	                       YieldOwnership, BeginPlannedStop,
-//	                       BeginShutdownStop
+//	                       BeginStopForNodeShutdown
 //	Stopping               EndPlannedStop                      Running
-//	Running, Stopping      ReleaseMachine                      Exiting
-//	Exiting                FinishExit                          Stopped, StartPending, Failed, Remote
+//	Running, Stopping      EndQEMUSupervision                      Exiting
+//	Exiting                FinishQEMUExitHandling                          Stopped, StartPending, Failed, Remote
 //	Stopped                BeginOfflineMigration               MigratingOffline
 //	MigratingOffline       EndOfflineMigration                 Stopped
 //	any without QEMU       SetOwner, YieldOwnership            Remote

@@ -202,9 +202,9 @@ func (g *Guest) UpdateLocalIf(check func(State) error, change func(*records.Loca
 	return nil
 }
 
-// EpochEndedInSync reports whether the node that took the guest over after epoch had every
+// FailoverKeptAllWrites reports whether the node that took the guest over after epoch had every
 // acknowledged write. It returns false if that is unknown.
-func (g *Guest) EpochEndedInSync(epoch uint64) bool {
+func (g *Guest) FailoverKeptAllWrites(epoch uint64) bool {
 	inSync := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {
 		row, err := records.EpochEnds.Get(tx, g.ID)
@@ -214,8 +214,8 @@ func (g *Guest) EpochEndedInSync(epoch uint64) bool {
 	return inSync
 }
 
-// WithStoreLock calls do while writes of the guest's record and local state are blocked.
-func (g *Guest) WithStoreLock(do func(State) error) error {
+// WithRecordWritesBlocked calls do while writes of the guest's record and local state are blocked.
+func (g *Guest) WithRecordWritesBlocked(do func(State) error) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	return do(g.State())

@@ -65,7 +65,7 @@ func (g *Guest) TakeOver(failover ha.TakeOver) {
 // YieldOwnership kills the guest immediately and records that another node owns it.
 func (g *Guest) YieldOwnership(yield ha.Yield) {
 	if m := g.State().machine; m != nil {
-		_ = m.Guard().KillNow()
+		_ = m.Guard().KillQEMUDirectly()
 	}
 	g.update(func(s *State) {
 		s.owner, s.epoch, s.deadline, s.failover, s.plan = yield.Owner, yield.Epoch, 0, nil, nil
@@ -137,9 +137,9 @@ func (g *Guest) AttachReplica(ctx context.Context, leaseCore LeaseEventSink) err
 	return nil
 }
 
-// ClearArmRequest records that the guard now enforces the lease, as the lease core asked in the
+// ClearGuardArmRequest records that the guard now enforces the lease, as the lease core asked in the
 // request with the given ID.
-func (g *Guest) ClearArmRequest(requestID uint64) {
+func (g *Guest) ClearGuardArmRequest(requestID uint64) {
 	g.updateQuietly(func(s *State) {
 		if s.arm == requestID {
 			s.arm = 0

@@ -44,9 +44,9 @@ func (g *Guest) referencedFiles(name string) (data, backing []string) {
 	return nil, nil
 }
 
-// DiskChangeStamp returns a string that changes whenever the disk's image, data file or backing
+// DiskFileChangeToken returns a string that changes whenever the disk's image, data file or backing
 // file changes. It returns "" if changes of one of these files cannot be detected.
-func (g *Guest) DiskChangeStamp(d vm.Disk) string {
+func (g *Guest) DiskFileChangeToken(d vm.Disk) string {
 	data, backing := g.referencedFiles(d.Name)
 	var stamps []string
 	for _, path := range slices.Concat([]string{g.DiskFile(d).Path}, data, backing) {

@@ -54,12 +54,12 @@ func (s State) Lifecycle() LifecycleStage {
 	return StartPending
 }
 
-// FinishLeftoverCheck records that the check for a previous agent's QEMU process is done.
-func (g *Guest) FinishLeftoverCheck() { g.update(func(s *State) { s.probed = true }) }
+// FinishLeftoverQEMUCheck records that the check for a previous agent's QEMU process is done.
+func (g *Guest) FinishLeftoverQEMUCheck() { g.update(func(s *State) { s.probed = true }) }
 
 // PermitStart stores the planner's permission to start the guest. It ignores a permission for
 // another epoch, or for a guest that this node does not own.
-func (g *Guest) PermitStart(plan scheduler.AttemptStart) {
+func (g *Guest) PermitStart(plan scheduler.AttemptGuestStart) {
 	g.update(func(s *State) {
 		if s.epoch == plan.Epoch && s.IsOwner() {
 			s.plan = &plan
@@ -71,7 +71,7 @@ func (g *Guest) PermitStart(plan scheduler.AttemptStart) {
 // permission if so. It refuses if the permission was withdrawn, the guest is meant to be stopped,
 // or an offline migration is in progress. Once the start has begun, a stop request waits for it to
 // finish.
-func (g *Guest) BeginStart(plan *scheduler.AttemptStart) (begun bool) {
+func (g *Guest) BeginStart(plan *scheduler.AttemptGuestStart) (begun bool) {
 	g.update(func(s *State) {
 		if begun = s.plan == plan && s.ShouldRun() && !s.migratingOffline; begun {
 			s.plan, s.starting = nil, true
@@ -91,14 +91,14 @@ func (g *Guest) FinishStart(m *Machine) {
 // FinishFailover records that the failover to this node is no longer pending.
 func (g *Guest) FinishFailover() { g.update(func(s *State) { s.failover = nil }) }
 
-// ReleaseMachine records that the agent no longer supervises QEMU. If QEMU has exited, the caller
-// must handle the exit and then call FinishExit.
-func (g *Guest) ReleaseMachine(qemuExited bool) {
+// EndQEMUSupervision records that the agent no longer supervises QEMU. If QEMU has exited, the caller
+// must handle the exit and then call FinishQEMUExitHandling.
+func (g *Guest) EndQEMUSupervision(qemuExited bool) {
 	g.update(func(s *State) { s.machine, s.phase, s.handlingExit = nil, Unreplicated, qemuExited })
 }
 
-// FinishExit records that QEMU's exit has been handled.
-func (g *Guest) FinishExit() { g.update(func(s *State) { s.handlingExit = false }) }
+// FinishQEMUExitHandling records that QEMU's exit has been handled.
+func (g *Guest) FinishQEMUExitHandling() { g.update(func(s *State) { s.handlingExit = false }) }
 
 // MarkFailed records why the guest is not running.
 func (g *Guest) MarkFailed(reason string) { g.update(func(s *State) { s.failure = reason }) }
@@ -149,8 +149,8 @@ func (g *Guest) EndPlannedStop(allowStart bool) {
 	})
 }
 
-// BeginShutdownStop suspends the restart policy because this node shuts down.
-func (g *Guest) BeginShutdownStop() { g.update(func(s *State) { s.plannedStop = true }) }
+// BeginStopForNodeShutdown suspends the restart policy because this node shuts down.
+func (g *Guest) BeginStopForNodeShutdown() { g.update(func(s *State) { s.plannedStop = true }) }
 
 // BeginOfflineMigration blocks starts if the guest is stopped and is meant to stay so, and reports
 // whether it did. A refusal leaves starts unblocked.

@@ -20,9 +20,9 @@ func setRun(t *testing.T, g *statetest.Guest, run bool) {
 }
 
 // permit returns the planner's permission to start in epoch 1.
-func permit(g *statetest.Guest) *scheduler.AttemptStart {
-	g.PermitStart(scheduler.AttemptStart{Epoch: 1})
-	return g.State().PermittedStart()
+func permit(g *statetest.Guest) *scheduler.AttemptGuestStart {
+	g.PermitStart(scheduler.AttemptGuestStart{Epoch: 1})
+	return g.State().PermittedStartAttempt()
 }
 
 // wakes reports whether transition wakes the guest's waiters.
@@ -47,7 +47,7 @@ func TestLifecycle(t *testing.T) {
 		want       state.LifecycleStage
 	}{
 		{g.WakeWaiters, state.Probing},
-		{g.FinishLeftoverCheck, state.Stopped},
+		{g.FinishLeftoverQEMUCheck, state.Stopped},
 		{func() { g.BeginOfflineMigration() }, state.MigratingOffline},
 		{g.EndOfflineMigration, state.Stopped},
 		{func() { setRun(t, g, true) }, state.StartPending},
@@ -60,8 +60,8 @@ func TestLifecycle(t *testing.T) {
 		{func() { g.FinishStart(&state.Machine{}) }, state.Running},
 		{func() { g.BeginPlannedStop(time.Hour) }, state.Stopping},
 		{func() { g.EndPlannedStop(true) }, state.Running},
-		{func() { g.ReleaseMachine(true) }, state.Exiting},
-		{g.FinishExit, state.StartPending}, // the successful start has cleared the failure
+		{func() { g.EndQEMUSupervision(true) }, state.Exiting},
+		{g.FinishQEMUExitHandling, state.StartPending}, // the successful start has cleared the failure
 		{func() { g.YieldOwnership(ha.Yield{Owner: "b", Epoch: 2}) }, state.Remote},
 		{func() { g.TakeOver(ha.TakeOver{Epoch: 3, Run: true}) }, state.StartPending},
 		{g.MarkRemoved, state.Removed},
@@ -89,7 +89,7 @@ func TestBeginStartRefuses(t *testing.T) {
 		},
 	} {
 		g := statetest.NewGuest(t, "a")
-		g.FinishLeftoverCheck()
+		g.FinishLeftoverQEMUCheck()
 		setRun(t, g, true)
 		plan := permit(g)
 		if event(g); g.BeginStart(plan) || g.State().Starting() {
@@ -120,7 +120,7 @@ func TestBeginOfflineMigrationRefuses(t *testing.T) {
 		"running":    func(s *statetest.StateFields) { s.Machine = &state.Machine{} },
 	} {
 		g := statetest.NewGuest(t, "a")
-		g.FinishLeftoverCheck()
+		g.FinishLeftoverQEMUCheck()
 		if statetest.SetState(g, change); g.BeginOfflineMigration() || g.State().MigratingOffline() {
 			t.Errorf("%s: BeginOfflineMigration was not refused", name)
 		}
@@ -142,7 +142,7 @@ func TestStartDelay(t *testing.T) {
 		{func() { g.ScheduleRestart(time.Hour) }, true, 1},
 		{func() { g.CountRestart(time.Now()) }, true, 2},
 		{g.ClearStartDelay, false, 2},
-		{g.BeginShutdownStop, false, 2},
+		{g.BeginStopForNodeShutdown, false, 2},
 		{func() { g.FailAndDelayStart("no room", time.Hour) }, true, 2},
 		{g.ResetFailures, false, 0},
 	} {
@@ -171,8 +171,8 @@ func TestReplicationPhases(t *testing.T) {
 		{g.MarkUnreplicated, state.Unreplicated, ""},
 	} {
 		step.transition()
-		if s := g.State(); s.ReplicationPhase() != step.phase || s.ReplicationReason() != step.reason {
-			t.Errorf("step %d: phase %s, reason %q", i, s.ReplicationPhase(), s.ReplicationReason())
+		if s := g.State(); s.ReplicationPhase() != step.phase || s.ReplicationPhaseReason() != step.reason {
+			t.Errorf("step %d: phase %s, reason %q", i, s.ReplicationPhase(), s.ReplicationPhaseReason())
 		}
 	}
 }
@@ -181,14 +181,16 @@ func TestReplicationPhases(t *testing.T) {
 func TestTestAndSet(t *testing.T) {
 	t.Parallel()
 	g := statetest.NewGuest(t, "a")
-	if !g.BeginFTMeasurement() || g.BeginFTMeasurement() {
+	if !g.BeginFTBenchmark() || g.BeginFTBenchmark() {
 		t.Error("exactly one measurement must begin")
 	}
-	if g.EndFTMeasurement(); !g.BeginFTMeasurement() {
+	if g.EndFTBenchmark(); !g.BeginFTBenchmark() {
 		t.Error("no measurement begins after the first has ended")
 	}
 	if wakes(g, g.MarkReplicaDiffers) || !g.ClearReplicaDiffers() || g.ClearReplicaDiffers() {
 		t.Error("MarkReplicaDiffers must wake no waiter, and ClearReplicaDiffers must succeed exactly once")
 	}
-	g.ChangeMigrationPace(func(*checkpoint.MigrationPace) { t.Error("ChangeMigrationPace ran its callback without a migration") })
+	g.UpdateMigrationThrottle(func(*checkpoint.MigrationThrottle) {
+		t.Error("ChangeMigrationPace ran its callback without a migration")
+	})
 }

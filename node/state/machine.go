@@ -14,17 +14,17 @@ import (
 type Machine struct {
 	*vm.Machine
 	Epoch       uint64
-	Adopted     bool           // started by a previous agent
-	Clock       *clock.Syncer  // nil if the guest has no guest agent port
-	StopLease   func()         // stops lease forwarding to the guard; may be nil
-	PostCopy    *postcopy.Pull // post-copy transfer; nil if all memory was present at the start
-	Restored    bool           // resumed from a snapshot
-	CapturedAt  time.Time      // when the clock of the resumed state was last correct; zero if not resumed
-	LastAlive   time.Time      // last sign of life; set only when the guest is stopped as hung
-	PostCopyErr error          // why post-copy failed; set only when the guest is killed for that
+	Adopted     bool                    // started by a previous agent
+	Clock       *clock.GuestClockSyncer // nil if the guest has no guest agent port
+	StopLease   func()                  // stops lease forwarding to the guard; may be nil
+	PostCopy    *postcopy.MemoryPull    // post-copy transfer; nil if all memory was present at the start
+	Restored    bool                    // resumed from a snapshot
+	CapturedAt  time.Time               // when the clock of the resumed state was last correct; zero if not resumed
+	LastAlive   time.Time               // last sign of life; set only when the guest is stopped as hung
+	PostCopyErr error                   // why post-copy failed; set only when the guest is killed for that
 
-	Addresses   AddressCache     // reported by the guest agent
-	MemoryUsage MemoryUsageCache // reported by the guest agent
+	Addresses   GuestIPAddressCache // reported by the guest agent
+	MemoryUsage MemoryUsageCache    // reported by the guest agent
 	StatusCache StatusCache
 	// ResumedConnections holds the encoded TCP connections that were open at the checkpoint from
 	// which the guest was resumed. It is nil if the guest was not resumed.
@@ -40,7 +40,7 @@ type Machine struct {
 }
 
 // KillNow kills QEMU through its pidfd without waiting.
-func (m *Machine) KillNow() { _ = m.Guard().KillNow() }
+func (m *Machine) KillNow() { _ = m.Guard().KillQEMUDirectly() }
 
 // Close releases the agent's connections to the machine. The guest keeps running.
 func (m *Machine) Close() {
@@ -63,11 +63,11 @@ func (g *Guest) Hotplugger(m *Machine) vm.Hotplugger {
 	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().local.Replica}
 }
 
-// ClockLag returns the time that the guest's clock has lost and not regained, including a pause in
+// GuestClockLostTime returns the time that the guest's clock has lost and not regained, including a pause in
 // progress.
-func (m *Machine) ClockLag() time.Duration {
+func (m *Machine) GuestClockLostTime() time.Duration {
 	if m.Clock == nil {
 		return 0
 	}
-	return m.Clock.UncorrectedLostTime() + m.PausedFor()
+	return m.Clock.UncorrectedPauseTime() + m.PausedFor()
 }

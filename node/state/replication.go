@@ -42,9 +42,9 @@ func (g *Guest) SetResyncFailure(reason string) {
 // replication ends.
 func (g *Guest) SetProtector(p *checkpoint.Protector) { g.update(func(s *State) { s.protector = p }) }
 
-// SetActiveVerification stores the progress of a verification, or nil when it ends. It wakes no
+// SetActiveReplicaVerification stores the progress of a verification, or nil when it ends. It wakes no
 // waiters.
-func (g *Guest) SetActiveVerification(v *model.Verification) {
+func (g *Guest) SetActiveReplicaVerification(v *model.Verification) {
 	g.updateQuietly(func(s *State) { s.verifying = v })
 }
 
@@ -58,30 +58,30 @@ func (g *Guest) ClearReplicaDiffers() (differed bool) {
 	return differed
 }
 
-// SetCompatCheckResult stores the result of the check whether the peer can resume the guest.
-func (g *Guest) SetCompatCheckResult(result model.Trial) {
+// SetQEMUCompatCheckResult stores the result of the check whether the peer can resume the guest.
+func (g *Guest) SetQEMUCompatCheckResult(result model.Trial) {
 	g.update(func(s *State) { s.compatCheck = result })
 }
 
-// BeginFTMeasurement turns temporary output buffering on. It returns false if another measurement
+// BeginFTBenchmark turns temporary output buffering on. It returns false if another measurement
 // is in progress.
-func (g *Guest) BeginFTMeasurement() (begun bool) {
+func (g *Guest) BeginFTBenchmark() (begun bool) {
 	g.update(func(s *State) { begun, s.measuringFT = !s.measuringFT, true })
 	return begun
 }
 
-// EndFTMeasurement turns temporary output buffering off.
-func (g *Guest) EndFTMeasurement() { g.update(func(s *State) { s.measuringFT = false }) }
+// EndFTBenchmark turns temporary output buffering off.
+func (g *Guest) EndFTBenchmark() { g.update(func(s *State) { s.measuringFT = false }) }
 
-// SetMigrationPace stores the checkpoint interval and CPU throttling that a migration requests, or
+// SetMigrationThrottle stores the checkpoint interval and CPU throttling that a migration requests, or
 // nil when the migration ends.
-func (g *Guest) SetMigrationPace(pace *checkpoint.MigrationPace) {
+func (g *Guest) SetMigrationThrottle(pace *checkpoint.MigrationThrottle) {
 	g.update(func(s *State) { s.pace = pace })
 }
 
-// ChangeMigrationPace replaces the pace of the migration, if there is one, with a changed copy. It
+// UpdateMigrationThrottle replaces the pace of the migration, if there is one, with a changed copy. It
 // calls change under the lock.
-func (g *Guest) ChangeMigrationPace(change func(*checkpoint.MigrationPace)) {
+func (g *Guest) UpdateMigrationThrottle(change func(*checkpoint.MigrationThrottle)) {
 	g.update(func(s *State) {
 		if s.pace != nil {
 			pace := *s.pace
@@ -110,13 +110,13 @@ func (g *Guest) SetStandbyStatus(status records.StandbyStatus) {
 	g.update(func(s *State) { s.standby = status })
 }
 
-// SetReplicaFallback stores the earlier state from which the guest would start if its out-of-sync
+// SetReplicaRecoveryPoint stores the earlier state from which the guest would start if its out-of-sync
 // replica were promoted.
-func (g *Guest) SetReplicaFallback(f records.ReplicaFallback) {
+func (g *Guest) SetReplicaRecoveryPoint(f records.ReplicaRecoveryPoint) {
 	g.update(func(s *State) { s.fallback = f })
 }
 
-// SetMissingPrerequisites stores what this host is missing to run the guest, or "" if nothing.
-func (g *Guest) SetMissingPrerequisites(missing string) {
+// SetMissingHostPrerequisites stores what this host is missing to run the guest, or "" if nothing.
+func (g *Guest) SetMissingHostPrerequisites(missing string) {
 	g.update(func(s *State) { s.missingPrerequisites = missing })
 }

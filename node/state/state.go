@@ -43,7 +43,7 @@ type State struct {
 	verdict         ha.Note
 
 	// Decisions of the start planner.
-	plan *scheduler.AttemptStart // a permitted start that has not begun
+	plan *scheduler.AttemptGuestStart // a permitted start that has not begun
 
 	// Runtime state on this node.
 	machine          *Machine              // nil if QEMU is not running
@@ -69,16 +69,16 @@ type State struct {
 	replicaDiffers bool                // an in-sync replica was found to differ; set until repaired
 	verifying      *model.Verification // the verification in progress, or nil
 	compatCheck    model.Trial
-	measuringFT    bool                      // output is buffered temporarily to measure the overhead
-	pace           *checkpoint.MigrationPace // set while the guest is about to be migrated
+	measuringFT    bool                          // output is buffered temporarily to measure the overhead
+	pace           *checkpoint.MigrationThrottle // set while the guest is about to be migrated
 
 	// State in the peer role.
-	sequence             uint64                  // sequence number of the replica's newest checkpoint
-	imageSize            int64                   // bytes that the replica's memory image occupies
-	memoryLost           bool                    // a host reboot lost the replica's memory; the guest can only boot
-	standby              records.StandbyStatus   // the standby QEMU process on this node
-	fallback             records.ReplicaFallback // the earlier state from which an out-of-sync replica would be promoted
-	missingPrerequisites string                  // what this host is missing to run the guest; empty if nothing
+	sequence             uint64                       // sequence number of the replica's newest checkpoint
+	imageSize            int64                        // bytes that the replica's memory image occupies
+	memoryLost           bool                         // a host reboot lost the replica's memory; the guest can only boot
+	standby              records.StandbyStatus        // the standby QEMU process on this node
+	fallback             records.ReplicaRecoveryPoint // the earlier state from which an out-of-sync replica would be promoted
+	missingPrerequisites string                       // what this host is missing to run the guest; empty if nothing
 
 	self ha.NodeID
 }

@@ -16,10 +16,10 @@ import (
 // written.
 const OutdatedSuffix = ".outdated"
 
-// RecordUserDiskFiles records the disk files that the user supplied (path=) for a guest that was
+// RecordUserSuppliedDiskFiles records the disk files that the user supplied (path=) for a guest that was
 // created on this node. The owner calls it before the guest can migrate or fail over, so that the
 // disks can later be copied back to those files.
-func (g *Guest) RecordUserDiskFiles() error {
+func (g *Guest) RecordUserSuppliedDiskFiles() error {
 	missing := func(p records.LocalState, d vm.Disk) bool {
 		_, placed := p.DiskFiles()[d.Name]
 		return d.Path != "" && !p.Replica && !placed
@@ -31,17 +31,17 @@ func (g *Guest) RecordUserDiskFiles() error {
 	return g.UpdateLocal(func(p *records.LocalState) {
 		for _, d := range st.record.Spec.Disks {
 			if missing(*p, d) {
-				p.UseUserDiskFile(d)
+				p.UseUserSuppliedDiskFile(d)
 			}
 		}
 	})
 }
 
-// RestoreUserDiskFileNames undoes an interrupted attempt to copy a disk back to the file that the
+// UndoUserDiskFileRenames undoes an interrupted attempt to copy a disk back to the file that the
 // user supplied (path=). The attempt renamed that file with OutdatedSuffix, and
-// RestoreUserDiskFileNames restores the original name. No disk relocation of the guest may be in
+// UndoUserDiskFileRenames restores the original name. No disk relocation of the guest may be in
 // progress.
-func (g *Guest) RestoreUserDiskFileNames() (err error) {
+func (g *Guest) UndoUserDiskFileRenames() (err error) {
 	st := g.State()
 	local := st.local
 	var paths []string
@@ -64,9 +64,9 @@ func (g *Guest) RestoreUserDiskFileNames() (err error) {
 	return err
 }
 
-// PreserveDiskFile moves a disk file out of the guest's directory, so that it outlives the guest, and
+// MoveDiskFileOutOfGuestDir moves a disk file out of the guest's directory, so that it outlives the guest, and
 // returns its path. A file that is elsewhere stays where it is.
-func (g *Guest) PreserveDiskFile(diskName string, file vm.DiskFile) (string, error) {
+func (g *Guest) MoveDiskFileOutOfGuestDir(diskName string, file vm.DiskFile) (string, error) {
 	if filepath.Dir(file.Path) != g.Layout.DisksDir() {
 		return file.Path, nil
 	}

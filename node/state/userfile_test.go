@@ -18,7 +18,7 @@ func TestUnrecordedUserFileGetsItsNameBack(t *testing.T) {
 		g, path := statetest.NewGuest(t, owner), filepath.Join(t.TempDir(), "own.raw")
 		g.SetDisks(vm.Disk{Name: "d", Path: path, Format: vm.FormatRaw})
 		g.SetLocal(records.LocalState{Replica: true})
-		if err := errors.Join(os.WriteFile(path+state.OutdatedSuffix, nil, 0o600), g.RestoreUserDiskFileNames()); err != nil {
+		if err := errors.Join(os.WriteFile(path+state.OutdatedSuffix, nil, 0o600), g.UndoUserDiskFileRenames()); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(path); (err == nil) != restored {

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// LaneLimits holds the limits for one class of HTTP requests.
-type LaneLimits struct {
+// RequestQueueLimits holds the limits for one class of HTTP requests.
+type RequestQueueLimits struct {
 	Active, Queued ConcurrencyLimit // maximum numbers of requests in progress and of waiting requests
 	Timeout        time.Duration    // maximum wait for an Active slot, and again for one of the Workers
 
@@ -47,14 +47,14 @@ var ErrBody = errors.New("read the request")
 // Lane is the admission queue for one class of HTTP requests. It limits their concurrency, CPU
 // time, body size and response bandwidth.
 type Lane struct {
-	limits                LaneLimits
+	limits                RequestQueueLimits
 	slots, workers, large fairSemaphore
 	bandwidth             *rate.Limiter
 	cpuTime               func() time.Duration
 }
 
-// NewAdmissionLane returns an empty admission queue with the given limits.
-func NewAdmissionLane(limits LaneLimits) *Lane {
+// NewRequestQueue returns an empty admission queue with the given limits.
+func NewRequestQueue(limits RequestQueueLimits) *Lane {
 	l := &Lane{
 		limits: limits, cpuTime: processCPUTime, bandwidth: rate.NewLimiter(rate.Inf, 0),
 		slots:   fairSemaphore{Active: limits.Active, Queued: limits.Queued, Timeout: limits.Timeout},

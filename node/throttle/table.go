@@ -55,7 +55,7 @@ func (e *TrackedConn) weight() int { return max(1, e.requests) }
 // IPv6 /64 or local process.
 func connClientKey(conn net.Conn) string {
 	if local, ok := conn.(*net.UnixConn); ok {
-		return ProcessClientKey(peerPID(local))
+		return RateLimitKeyOfProcess(peerPID(local))
 	}
 	addr, ok := conn.RemoteAddr().(*net.TCPAddr)
 	switch {
@@ -67,9 +67,9 @@ func connClientKey(conn net.Conn) string {
 	return addr.IP.Mask(net.CIDRMask(64, 128)).String() + "/64"
 }
 
-// ProcessClientKey returns the key by which a local process is limited when it connects to a unix
+// RateLimitKeyOfProcess returns the key by which a local process is limited when it connects to a unix
 // socket.
-func ProcessClientKey(pid int) string { return fmt.Sprint("process ", pid) }
+func RateLimitKeyOfProcess(pid int) string { return fmt.Sprint("process ", pid) }
 
 // peerPID returns the client's PID, or 0 if it is unknown, as for a process in another PID
 // namespace.

@@ -99,7 +99,7 @@ func flood(t *testing.T, lane *Lane, handler http.HandlerFunc) {
 }
 
 func testLane(bandwidth int) *Lane {
-	lane := NewAdmissionLane(LaneLimits{
+	lane := NewRequestQueue(RequestQueueLimits{
 		Active: ConcurrencyLimit{8, 8}, Queued: ConcurrencyLimit{99, 99}, Timeout: time.Hour, Workers: 2, IdleFactor: 3, MaxWorkerTime: 100 * time.Millisecond, MaxBodyBytes: 16, Bandwidth: bandwidth,
 	})
 	lane.cpuTime = func() time.Duration { return time.Duration(time.Now().UnixNano()) }
@@ -291,7 +291,7 @@ func TestGuardIdentifiesLocalProcesses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, RequestClientKey(r.Context())) })}
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, RateLimitKeyOfRequest(r.Context())) })}
 	listener = (&ConnLimiter{Limit: ConcurrencyLimit{1, 1}}).LimitServer(server, listener)
 	var serving sync.WaitGroup
 	defer serving.Wait()
@@ -303,7 +303,7 @@ func TestGuardIdentifiesLocalProcesses(t *testing.T) {
 	}
 	defer conn.Close()
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
-	if answer, _ := io.ReadAll(conn); !strings.HasSuffix(string(answer), ProcessClientKey(os.Getpid())) {
+	if answer, _ := io.ReadAll(conn); !strings.HasSuffix(string(answer), RateLimitKeyOfProcess(os.Getpid())) {
 		t.Errorf("%q", answer)
 	}
 }

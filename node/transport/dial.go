@@ -34,7 +34,7 @@ type DialTarget struct {
 
 // Dial connects to a remote for the given purpose. guest names the guest that the connection
 // concerns, if any.
-func (id *Identity) Dial(ctx context.Context, to DialTarget, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	check := func(chain []*x509.Certificate) error { return verifyMember(id.authority, chain, to.Name) }
 	if len(to.Fingerprint) > 0 {
 		check = verifyPinned(to.Fingerprint)

@@ -19,7 +19,7 @@ var ErrNoCluster = errors.New("this node is not in a cluster; run `vmctl cluster
 // NodeAuthorizer decides which connections a node accepts. It admits members of the node's cluster,
 // and admits unauthenticated clients only to join.
 type NodeAuthorizer struct {
-	Identity    func() *Identity        // returns nil outside a cluster
+	Identity    func() *TLSIdentity     // returns nil outside a cluster
 	CheckMember func(node string) error // returns nil for a current member
 }
 

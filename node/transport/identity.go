@@ -34,9 +34,9 @@ type Credentials struct {
 	Key         []byte `msgpack:"key"`
 }
 
-// Identity holds a node's certificate and key, and the cluster CA that the node trusts. It is
+// TLSIdentity holds a node's certificate and key, and the cluster CA that the node trusts. It is
 // immutable.
-type Identity struct {
+type TLSIdentity struct {
 	Credentials
 	authority    *x509.Certificate
 	authorityKey *ecdsa.PrivateKey
@@ -45,7 +45,7 @@ type Identity struct {
 
 // NewClusterIdentity creates the CA of a new cluster and returns the identity of the cluster's
 // first node.
-func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (*Identity, error) {
+func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (*TLSIdentity, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("generate the cluster's key: %w", err)
@@ -70,7 +70,7 @@ func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (*Identity
 }
 
 // issueIdentity issues a certificate for node and returns the resulting Identity.
-func (s Credentials) issueIdentity(node string, key []byte) (*Identity, error) {
+func (s Credentials) issueIdentity(node string, key []byte) (*TLSIdentity, error) {
 	private, err := x509.ParseECPrivateKey(key)
 	if err != nil {
 		return nil, fmt.Errorf("read the node's key: %w", err)
@@ -79,12 +79,12 @@ func (s Credentials) issueIdentity(node string, key []byte) (*Identity, error) {
 	if s.Cert, err = s.issue(node, &private.PublicKey); err != nil {
 		return nil, err
 	}
-	return ParseIdentity(s)
+	return ParseTLSIdentity(s)
 }
 
-// ParseIdentity parses stored credentials into an Identity.
-func ParseIdentity(stored Credentials) (*Identity, error) {
-	id := &Identity{Credentials: stored}
+// ParseTLSIdentity parses stored credentials into an Identity.
+func ParseTLSIdentity(stored Credentials) (*TLSIdentity, error) {
+	id := &TLSIdentity{Credentials: stored}
 	var err error
 	if id.authority, err = x509.ParseCertificate(stored.CACert); err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)

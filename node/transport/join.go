@@ -38,7 +38,7 @@ type JoinReply struct {
 
 // JoinCluster asks the cluster member at the given address to admit this node. It returns this
 // node's new identity and JoinReply.Extra.
-func JoinCluster(ctx context.Context, memberAddr string, token Token, ownName, ownAddr string) (_ *Identity, clusterState []byte, _ error) {
+func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, ownName, ownAddr string) (_ *TLSIdentity, clusterState []byte, _ error) {
 	key, err := NewPrivateKeyDER()
 	if err != nil {
 		return nil, nil, err
@@ -57,7 +57,7 @@ func JoinCluster(ctx context.Context, memberAddr string, token Token, ownName, o
 		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)
 	}
 	reply.Sealed.Node, reply.Sealed.Key = ownName, key
-	id, err := ParseIdentity(reply.Sealed)
+	id, err := ParseTLSIdentity(reply.Sealed)
 	if err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)
 	}
@@ -66,7 +66,7 @@ func JoinCluster(ctx context.Context, memberAddr string, token Token, ownName, o
 
 // IssueJoinReply issues a certificate to a joining node and returns the reply. The caller must have
 // validated the request, including its secret.
-func (id *Identity) IssueJoinReply(request JoinRequest, clusterState []byte) (JoinReply, error) {
+func (id *TLSIdentity) IssueJoinReply(request JoinRequest, clusterState []byte) (JoinReply, error) {
 	key, err := x509.ParsePKIXPublicKey(request.PublicKey)
 	if err != nil {
 		return JoinReply{}, fmt.Errorf("read the joining node's key: %w", err)
@@ -96,7 +96,7 @@ type WitnessEnrolReply struct {
 }
 
 // EnrolWithWitness asks the witness at addr to serve this cluster.
-func (id *Identity) EnrolWithWitness(ctx context.Context, addr string, token Token) (WitnessEnrolReply, error) {
+func (id *TLSIdentity) EnrolWithWitness(ctx context.Context, addr string, token OneTimeToken) (WitnessEnrolReply, error) {
 	request := WitnessEnrolRequest{Secret: token.Secret, Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert}
 	var reply WitnessEnrolReply
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: PurposeEnrol}

@@ -102,7 +102,7 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Tracke
 	}
 	if hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol { // join and enrol clients stay unauthenticated
 		entry.Untrack()
-		conn.LimitReceive(0)
+		conn.LimitReceivedFrameSize(0)
 	}
 	s.Handlers[hello.Purpose](ctx, conn, hello)
 }
@@ -130,7 +130,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 	conn := wire.NewConn(tlsConn, wire.Options{
 		MaxFrame: s.Options.MaxFrame, Buffer: s.Options.Buffer, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
 	})
-	conn.LimitReceive(maxUnauthenticatedFrame)
+	conn.LimitReceivedFrameSize(maxUnauthenticatedFrame)
 	chain := tlsConn.ConnectionState().PeerCertificates
 	hello, err := wire.ServerHandshake(conn, s.Self, func(h wire.Hello) error {
 		if s.Handlers[h.Purpose] == nil {

@@ -14,44 +14,44 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// TokenKind identifies what a token authorizes.
-type TokenKind string
+// OneTimeTokenKind identifies what a token authorizes.
+type OneTimeTokenKind string
 
 // A join token admits a node to a cluster. A witness token enrols a cluster with a witness.
 const (
-	JoinToken    TokenKind = "join"
-	WitnessToken TokenKind = "witness"
+	JoinToken    OneTimeTokenKind = "join"
+	WitnessToken OneTimeTokenKind = "witness"
 )
 
 // ErrToken means that a token is unknown, already used, expired or malformed.
 var ErrToken = errors.New("token not accepted")
 
-// Token holds a one-time secret and the fingerprint of the certificate that the token's issuer must
+// OneTimeToken holds a one-time secret and the fingerprint of the certificate that the token's issuer must
 // present. Together they authenticate both ends.
-type Token struct {
-	Kind        TokenKind `msgpack:"k"`
-	Secret      []byte    `msgpack:"s"`
-	Fingerprint []byte    `msgpack:"f"` // fingerprint of the cluster's CA certificate, or of the witness's certificate
+type OneTimeToken struct {
+	Kind        OneTimeTokenKind `msgpack:"k"`
+	Secret      []byte           `msgpack:"s"`
+	Fingerprint []byte           `msgpack:"f"` // fingerprint of the cluster's CA certificate, or of the witness's certificate
 }
 
 const tokenPrefix = "vmctl-"
 
-// NewToken creates a token with a random secret that pins the given certificate.
-func NewToken(kind TokenKind, issuerCertDER []byte) (Token, error) {
+// NewOneTimeToken creates a token with a random secret that pins the given certificate.
+func NewOneTimeToken(kind OneTimeTokenKind, issuerCertDER []byte) (OneTimeToken, error) {
 	secret := make([]byte, 20)
 	if _, err := rand.Read(secret); err != nil {
-		return Token{}, fmt.Errorf("generate a token: %w", err)
+		return OneTimeToken{}, fmt.Errorf("generate a token: %w", err)
 	}
-	return Token{Kind: kind, Secret: secret, Fingerprint: CertFingerprint(issuerCertDER)}, nil
+	return OneTimeToken{Kind: kind, Secret: secret, Fingerprint: CertFingerprint(issuerCertDER)}, nil
 }
 
 // SecretHash returns the key under which the token is stored. The secret itself is not stored.
-func (t Token) SecretHash() string {
+func (t OneTimeToken) SecretHash() string {
 	sum := sha256.Sum256(t.Secret)
 	return hex.EncodeToString(sum[:])
 }
 
-func (t Token) String() string {
+func (t OneTimeToken) String() string {
 	data, err := msgpack.Marshal(&t)
 	if err != nil {
 		return ""
@@ -59,28 +59,28 @@ func (t Token) String() string {
 	return tokenPrefix + base64.RawURLEncoding.EncodeToString(data)
 }
 
-// ParseToken parses a token entered by a user and checks that it is of the given kind.
-func ParseToken(text string, kind TokenKind) (Token, error) {
+// ParseOneTimeToken parses a token entered by a user and checks that it is of the given kind.
+func ParseOneTimeToken(text string, kind OneTimeTokenKind) (OneTimeToken, error) {
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), tokenPrefix)
 	if !ok {
-		return Token{}, fmt.Errorf("read token: it does not start with %q; paste the whole token: %w", tokenPrefix, ErrToken)
+		return OneTimeToken{}, fmt.Errorf("read token: it does not start with %q; paste the whole token: %w", tokenPrefix, ErrToken)
 	}
 	data, err := base64.RawURLEncoding.DecodeString(encoded)
 	if err != nil {
-		return Token{}, fmt.Errorf("read token: it is damaged; paste the whole token: %w", ErrToken)
+		return OneTimeToken{}, fmt.Errorf("read token: it is damaged; paste the whole token: %w", ErrToken)
 	}
-	var t Token
+	var t OneTimeToken
 	if err := wire.Decode(data, &t); err != nil || len(t.Secret) < 16 || len(t.Fingerprint) != sha256.Size {
-		return Token{}, fmt.Errorf("read token: it is damaged; paste the whole token: %w", ErrToken)
+		return OneTimeToken{}, fmt.Errorf("read token: it is damaged; paste the whole token: %w", ErrToken)
 	}
 	if t.Kind != kind {
-		return Token{}, fmt.Errorf("this is %s; what is needed is %s: %w", t.Kind.describe(), kind.describe(), ErrToken)
+		return OneTimeToken{}, fmt.Errorf("this is %s; what is needed is %s: %w", t.Kind.describe(), kind.describe(), ErrToken)
 	}
 	return t, nil
 }
 
 // describe returns a phrase that names the token kind and the command that prints such a token.
-func (k TokenKind) describe() string {
+func (k OneTimeTokenKind) describe() string {
 	if k == WitnessToken {
 		return "a witness token, which `vmctl witness token` prints on the witness's machine"
 	}

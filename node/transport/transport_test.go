@@ -16,7 +16,7 @@ import (
 
 // testNode is a node under test that listens on loopback.
 type testNode struct {
-	id   *Identity
+	id   *TLSIdentity
 	addr string
 }
 
@@ -46,9 +46,9 @@ func serve(t *testing.T, server *Server) string {
 	return listener.Addr().String()
 }
 
-func startNode(t *testing.T, id *Identity, members ...string) *testNode {
+func startNode(t *testing.T, id *TLSIdentity, members ...string) *testNode {
 	gate := NodeAuthorizer{
-		Identity: func() *Identity { return id },
+		Identity: func() *TLSIdentity { return id },
 		CheckMember: func(node string) error {
 			for _, m := range members {
 				if m == node {
@@ -73,7 +73,7 @@ func startNode(t *testing.T, id *Identity, members ...string) *testNode {
 	return &testNode{id: id, addr: serve(t, &Server{Self: "server", Gate: gate, Handlers: handlers})}
 }
 
-func newTestIdentity(t *testing.T, node string) *Identity {
+func newTestIdentity(t *testing.T, node string) *TLSIdentity {
 	t.Helper()
 	id, err := NewClusterIdentity("cluster-of-"+node, "shop", node)
 	if err != nil {
@@ -82,8 +82,8 @@ func newTestIdentity(t *testing.T, node string) *Identity {
 	return id
 }
 
-func joinToken(id *Identity) Token {
-	return Token{Kind: JoinToken, Secret: []byte("0123456789abcdef"), Fingerprint: CertFingerprint(id.CACert)}
+func joinToken(id *TLSIdentity) OneTimeToken {
+	return OneTimeToken{Kind: JoinToken, Secret: []byte("0123456789abcdef"), Fingerprint: CertFingerprint(id.CACert)}
 }
 
 func TestJoinThenDial(t *testing.T) {
@@ -92,7 +92,7 @@ func TestJoinThenDial(t *testing.T) {
 	if err != nil || string(extra) != "extra" || id.Node != "b" || id.Cluster != a.id.Cluster {
 		t.Fatal(id, extra, err)
 	}
-	reopened, err := ParseIdentity(id.Credentials)
+	reopened, err := ParseTLSIdentity(id.Credentials)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +139,7 @@ func TestUntrustedNodesAreRefused(t *testing.T) {
 	borrowed.Node = "a"
 	tests := []struct {
 		name string
-		id   *Identity
+		id   *TLSIdentity
 		to   DialTarget
 		want string
 	}{
@@ -172,7 +172,7 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 		t.Errorf("dial without a name or a fingerprint: %v", err)
 	}
 	gates := map[string]ConnAuthorizer{
-		"node":    NodeAuthorizer{Identity: func() *Identity { return a.id }, CheckMember: func(string) error { return nil }},
+		"node":    NodeAuthorizer{Identity: func() *TLSIdentity { return a.id }, CheckMember: func(string) error { return nil }},
 		"witness": WitnessAuthorizer{LookupCA: func(string) ([]byte, error) { return a.id.CACert, nil }},
 	}
 	for _, issuedTo := range []string{"a", ""} {
@@ -230,7 +230,7 @@ func TestWitness(t *testing.T) {
 			})
 		},
 	}})
-	id, token := newTestIdentity(t, "a"), Token{Kind: WitnessToken, Secret: []byte("0123456789abcdef"), Fingerprint: CertFingerprint(certDER)}
+	id, token := newTestIdentity(t, "a"), OneTimeToken{Kind: WitnessToken, Secret: []byte("0123456789abcdef"), Fingerprint: CertFingerprint(certDER)}
 	to := DialTarget{Addr: addr, Fingerprint: token.Fingerprint}
 	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, wire.ErrRefused) {
 		t.Fatalf("dial before enrolment: got %v, want ErrRefused", err)
@@ -277,7 +277,7 @@ func TestHandshakeTimeout(t *testing.T) {
 }
 
 func TestServerWithoutCluster(t *testing.T) {
-	gate := NodeAuthorizer{Identity: func() *Identity { return nil }}
+	gate := NodeAuthorizer{Identity: func() *TLSIdentity { return nil }}
 	addr := serve(t, &Server{Self: "a", Gate: gate})
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
 	if err == nil {
@@ -288,7 +288,7 @@ func TestServerWithoutCluster(t *testing.T) {
 
 func TestServeEndsWithOpenConnections(t *testing.T) {
 	id := newTestIdentity(t, "a")
-	gate := NodeAuthorizer{Identity: func() *Identity { return id }, CheckMember: func(string) error { return nil }}
+	gate := NodeAuthorizer{Identity: func() *TLSIdentity { return id }, CheckMember: func(string) error { return nil }}
 	blocked := make(chan struct{})
 	server := &Server{Self: "a", Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]ConnHandler{
 		"wait": func(_ context.Context, conn *wire.Conn, _ wire.Hello) { close(blocked); _, _, _ = conn.Receive() },
@@ -318,30 +318,30 @@ func TestServeEndsWithOpenConnections(t *testing.T) {
 }
 
 func TestTokens(t *testing.T) {
-	token, err := NewToken(JoinToken, []byte("certificate"))
+	token, err := NewOneTimeToken(JoinToken, []byte("certificate"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := ParseToken(" "+token.String()+"\n", JoinToken)
+	got, err := ParseOneTimeToken(" "+token.String()+"\n", JoinToken)
 	if err != nil || got.SecretHash() != token.SecretHash() {
 		t.Fatal(got, err)
 	}
 	for _, text := range []string{"", "hello", token.String()[:20], tokenPrefix + "!!!", token.String() + "%"} {
-		if _, err := ParseToken(text, JoinToken); !errors.Is(err, ErrToken) {
+		if _, err := ParseOneTimeToken(text, JoinToken); !errors.Is(err, ErrToken) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
-	if _, err := ParseToken(token.String(), WitnessToken); !errors.Is(err, ErrToken) || !strings.Contains(err.Error(), "needed is a witness token, which `vmctl witness token` prints") {
+	if _, err := ParseOneTimeToken(token.String(), WitnessToken); !errors.Is(err, ErrToken) || !strings.Contains(err.Error(), "needed is a witness token, which `vmctl witness token` prints") {
 		t.Fatal(err)
 	}
 }
 
 func FuzzParseToken(f *testing.F) {
-	token, _ := NewToken(JoinToken, []byte("x"))
+	token, _ := NewOneTimeToken(JoinToken, []byte("x"))
 	f.Add(token.String())
 	f.Add(tokenPrefix)
 	f.Fuzz(func(t *testing.T, text string) {
-		if token, err := ParseToken(text, JoinToken); err == nil && len(token.Fingerprint) != 32 {
+		if token, err := ParseOneTimeToken(text, JoinToken); err == nil && len(token.Fingerprint) != 32 {
 			t.Fatal("a token without a valid fingerprint was accepted")
 		}
 	})

@@ -8,9 +8,9 @@ import (
 	"vmctl/node/api"
 )
 
-// Auditor records the requests that the web console rejects. The calls that the console forwards to
+// DeniedRequestAuditor records the requests that the web console rejects. The calls that the console forwards to
 // the agent's socket are audited there.
-type Auditor interface {
+type DeniedRequestAuditor interface {
 	// RecordDeniedCall records a refused call. user is empty if the client is not authenticated.
 	RecordDeniedCall(r *http.Request, user, reason string)
 	// RecordFailedLogin records a failed login. user is empty unless the account exists.

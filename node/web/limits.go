@@ -19,7 +19,7 @@ const (
 // roleLanes returns the admission queues for the requests of one role. Each role has its own
 // queues, so viewers can never delay an administrator.
 func roleLanes() api.Lanes {
-	base := throttle.LaneLimits{
+	base := throttle.RequestQueueLimits{
 		Queued: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, Timeout: queueTimeout,
 		Workers: 1, IdleFactor: 3, MaxWorkerTime: 50 * time.Millisecond, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: time.Minute,
 	}
@@ -29,21 +29,21 @@ func roleLanes() api.Lanes {
 	// Calls that change state have no write timeout, because the operation would be aborted if its
 	// client stopped reading the progress.
 	changes.Active, changes.MaxBodyBytes, changes.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, api.MaxBody, 0
-	return api.Lanes{Reads: throttle.NewAdmissionLane(reads), Streams: throttle.NewAdmissionLane(streams), Changes: throttle.NewAdmissionLane(changes)}
+	return api.Lanes{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
 }
 
 // anonymousLanes returns the admission queues for unauthenticated clients, which are identified by
 // address.
 func anonymousLanes() (requests, logins *throttle.Lane) {
-	limits := throttle.LaneLimits{
+	limits := throttle.RequestQueueLimits{
 		Active: throttle.ConcurrencyLimit{PerClient: 16, Total: 64}, Queued: throttle.ConcurrencyLimit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
 		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: 10 * time.Second, Anonymous: true,
 	}
-	requests = throttle.NewAdmissionLane(limits)
+	requests = throttle.NewRequestQueue(limits)
 	// A login occupies its CPU slot (worker) for longer than other requests, until its password is
 	// hashed.
 	limits.Active.PerClient, limits.IdleFactor, limits.MaxWorkerTime, limits.Timeout = 2, 1, 5*time.Second, 20*time.Second
-	return requests, throttle.NewAdmissionLane(limits)
+	return requests, throttle.NewRequestQueue(limits)
 }
 
 // limit applies the console's limits to its server, and returns the listener to serve.
@@ -52,7 +52,7 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	roles := map[api.Role]api.Lanes{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: roleLanes()}
 	anonymous, logins := anonymousLanes()
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		lane, client, user := anonymous, throttle.RequestClientKey(r.Context()), ""
+		lane, client, user := anonymous, throttle.RateLimitKeyOfRequest(r.Context()), ""
 		if r.Method == http.MethodPost && r.URL.Path == "/session" {
 			lane = logins
 		} else if who, ok := s.Authenticate(secretOf(r)); ok && who.Role.May(api.Look) {

@@ -31,7 +31,7 @@ type Server struct {
 	Dir     string // directory of the self-signed certificate
 	Host    string // address by which clients reach this host; if empty, the hostname
 	Record  func(kind, text string)
-	Audit   Auditor // if nil, rejected requests are not recorded
+	Audit   DeniedRequestAuditor // if nil, rejected requests are not recorded
 	Alarm   func(on bool, text string)
 	Log     *slog.Logger
 

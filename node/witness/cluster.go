@@ -49,7 +49,7 @@ func (w *witnessServer) openCluster(id, name string) error {
 		return err
 	}
 	c.core, err = ha.NewWitness(ha.WitnessSetup{
-		Self: ha.NodeID(w.self.ID), Boot: w.self.Boot, Timing: ha.DefaultTiming(),
+		Self: ha.NodeID(w.self.ID), Boot: w.self.Boot, Timing: ha.DefaultLeaseTiming(),
 		Start: ha.Time(guard.BoottimeNS()), Records: records,
 	})
 	if err != nil {

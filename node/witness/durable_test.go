@@ -110,7 +110,7 @@ func TestRestartedWitnessWaits(t *testing.T) {
 	if reply.OK || reply.Verdict != ha.JustStarted {
 		t.Fatalf("a claim right after the restart got %+v, want JustStarted", reply)
 	}
-	window := ha.DefaultTiming().LeaseExpiryWait()
+	window := ha.DefaultLeaseTiming().LeaseExpiryWait()
 	for claim := uint64(2); ; claim++ {
 		reply := standby.claim(t, ha.Claim{ID: claim, To: 2, Guest: "g", Prior: 1, Epoch: 2})
 		passed := time.Since(began)

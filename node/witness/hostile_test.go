@@ -29,10 +29,10 @@ func (v *voter) isDisconnected() bool {
 }
 
 // enrolTwoClusters enrols two clusters. Tests use the first as the hostile one.
-func enrolTwoClusters(t *testing.T, dir, addr string) (evil, good *transport.Identity) {
+func enrolTwoClusters(t *testing.T, dir, addr string) (evil, good *transport.TLSIdentity) {
 	t.Helper()
 	evil, good = newCluster(t, "evil", "a"), newCluster(t, "good", "a")
-	for _, id := range []*transport.Identity{evil, good} {
+	for _, id := range []*transport.TLSIdentity{evil, good} {
 		if err := enrol(id, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
 		}

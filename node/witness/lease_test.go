@@ -23,13 +23,13 @@ func listen(t *testing.T) net.Listener {
 
 // voter is a test client that sends lease protocol messages directly.
 type voter struct {
-	id   *transport.Identity
+	id   *transport.TLSIdentity
 	conn *wire.Conn
 	in   lease.Decoder
 	seq  uint64
 }
 
-func dial(t *testing.T, id *transport.Identity, addr, dir string) *voter {
+func dial(t *testing.T, id *transport.TLSIdentity, addr, dir string) *voter {
 	t.Helper()
 	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
 	if err != nil {
@@ -115,7 +115,7 @@ func TestClustersAreIsolated(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)
 	shop, bank := newCluster(t, "shop", "a"), newCluster(t, "bank", "a") // both have a node a and a guest g
-	for _, id := range []*transport.Identity{shop, bank} {
+	for _, id := range []*transport.TLSIdentity{shop, bank} {
 		if err := enrol(id, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
 		}
@@ -153,7 +153,7 @@ func TestImpostorsAreRefused(t *testing.T) {
 
 	posing := *evil
 	posing.Cluster = shop.Cluster // claims the other cluster's ID, but keeps its own certificate
-	for name, id := range map[string]*transport.Identity{"another cluster": evil, "another authority": &posing} {
+	for name, id := range map[string]*transport.TLSIdentity{"another cluster": evil, "another authority": &posing} {
 		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.ConnOptions())
 		if err == nil {
 			conn.Close()

@@ -37,7 +37,7 @@ func isClosed(conn net.Conn) bool {
 }
 
 // dialEnrol opens a connection for an enrolment, but sends no request.
-func dialEnrol(t *testing.T, id *transport.Identity, addr, dir string) *voter {
+func dialEnrol(t *testing.T, id *transport.TLSIdentity, addr, dir string) *voter {
 	t.Helper()
 	conn, err := id.Dial(t.Context(), remote(t, addr, dir), transport.PurposeEnrol, "", wire.Options{ReadTimeout: 2 * linkTimeout})
 	if err != nil {

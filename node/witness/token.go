@@ -31,7 +31,7 @@ func (w *witnessServer) ensureToken() error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	token, err := transport.ParseToken(text, transport.WitnessToken)
+	token, err := transport.ParseOneTimeToken(text, transport.WitnessToken)
 	if err == nil && bytes.Equal(token.Fingerprint, transport.CertFingerprint(w.self.Cert)) {
 		return nil
 	}
@@ -39,7 +39,7 @@ func (w *witnessServer) ensureToken() error {
 }
 
 func (w *witnessServer) newToken() error {
-	token, err := transport.NewToken(transport.WitnessToken, w.self.Cert)
+	token, err := transport.NewOneTimeToken(transport.WitnessToken, w.self.Cert)
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (w *witnessServer) useToken(secret []byte, check func() error) error {
 	if err != nil {
 		return err
 	}
-	token, err := transport.ParseToken(text, transport.WitnessToken)
+	token, err := transport.ParseOneTimeToken(text, transport.WitnessToken)
 	if err != nil {
 		return fmt.Errorf("the token file of the witness is damaged; remove the file and restart the witness: %w", err)
 	}

@@ -102,13 +102,13 @@ func startWith(t *testing.T, config Config) (addr string, stop func()) {
 	return addr, stop
 }
 
-func readToken(t *testing.T, dir string) transport.Token {
+func readToken(t *testing.T, dir string) transport.OneTimeToken {
 	t.Helper()
 	text, err := ReadEnrolToken(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := transport.ParseToken(text, transport.WitnessToken)
+	token, err := transport.ParseOneTimeToken(text, transport.WitnessToken)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +116,7 @@ func readToken(t *testing.T, dir string) transport.Token {
 }
 
 // newCluster returns the identity of the first node of a new cluster.
-func newCluster(t *testing.T, name, node string) *transport.Identity {
+func newCluster(t *testing.T, name, node string) *transport.TLSIdentity {
 	t.Helper()
 	id, err := transport.NewClusterIdentity(uuid.NewString(), name, node)
 	if err != nil {
@@ -126,10 +126,10 @@ func newCluster(t *testing.T, name, node string) *transport.Identity {
 }
 
 // joinNode joins another node to the cluster and returns its identity.
-func joinNode(t *testing.T, id *transport.Identity, node string) *transport.Identity {
+func joinNode(t *testing.T, id *transport.TLSIdentity, node string) *transport.TLSIdentity {
 	t.Helper()
-	token := transport.Token{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.CertFingerprint(id.CACert)}
-	gate := transport.NodeAuthorizer{Identity: func() *transport.Identity { return id }, CheckMember: func(string) error { return nil }}
+	token := transport.OneTimeToken{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.CertFingerprint(id.CACert)}
+	gate := transport.NodeAuthorizer{Identity: func() *transport.TLSIdentity { return id }, CheckMember: func(string) error { return nil }}
 	server := &transport.Server{Self: id.Node, Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]transport.ConnHandler{
 		transport.PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request transport.JoinRequest
@@ -180,7 +180,7 @@ func TestEnrolOnce(t *testing.T) {
 	}
 }
 
-func enrol(id *transport.Identity, addr string, token transport.Token) error {
+func enrol(id *transport.TLSIdentity, addr string, token transport.OneTimeToken) error {
 	_, err := id.EnrolWithWitness(context.Background(), addr, token)
 	return err
 }

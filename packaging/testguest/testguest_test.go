@@ -108,7 +108,7 @@ func checkEcho(t *testing.T, m *machine, token string) {
 
 // checkStepDatagrams checks that the guest sends exactly one datagram per step, in order.
 func checkStepDatagrams(t *testing.T, m *machine, token string) {
-	var last work.StepDatagram
+	var last work.ProgressDatagram
 	_ = m.records.SetReadDeadline(time.Now().Add(waitTimeout))
 	for range 30 {
 		buffer := make([]byte, 2048)
@@ -116,7 +116,7 @@ func checkStepDatagrams(t *testing.T, m *machine, token string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var d work.StepDatagram
+		var d work.ProgressDatagram
 		if err := json.Unmarshal(buffer[:n], &d); err != nil || d.Token != token || d.Broken || d.Clock <= last.Clock {
 			t.Fatalf("record %s, %v", buffer[:n], err)
 		}
@@ -127,13 +127,13 @@ func checkStepDatagrams(t *testing.T, m *machine, token string) {
 	}
 }
 
-func secondLog(t *testing.T, m *machine) work.LogSummary {
+func secondLog(t *testing.T, m *machine) work.DiskLogSummary {
 	t.Helper()
 	content, err := os.ReadFile(m.disks[1])
 	if err != nil {
 		t.Fatal(err)
 	}
-	history, err := work.ValidateLog(content[:work.LogSize])
+	history, err := work.ValidateDiskLog(content[:work.LogSize])
 	if err != nil {
 		t.Fatalf("second disk: %v", err)
 	}
@@ -201,11 +201,11 @@ func checkStaleDiskDetected(t *testing.T, m *machine) {
 func TestVerifyDiskRejectsCorruption(t *testing.T) {
 	dir := t.TempDir()
 	log := make([]byte, work.LogSize)
-	token := work.NewBootToken()
+	token := work.NewBootID()
 	memory := work.NewSelfCheckingMemory(token, work.PageAlignedBuffer(work.PageSize))
 	chain := work.InitialChainHash(work.ChainHash{}, token)
 	for i := range uint64(20) {
-		r := work.LogRecord{Sequence: i + 1, Boot: 1, Every: 1, Counter: i + 1, Token: token, Pages: 1, Previous: chain, Sample: memory.SampleForChain(chain)}
+		r := work.DiskLogRecord{Sequence: i + 1, Boot: 1, Every: 1, Counter: i + 1, Token: token, Pages: 1, Previous: chain, Sample: memory.SampleForHashChain(chain)}
 		chain = work.NextChainHash(chain, r.Counter, r.Sample)
 		r.Chain = chain
 		r.AppendEncoded(log[i*work.RecordSize : i*work.RecordSize])

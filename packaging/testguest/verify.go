@@ -58,7 +58,7 @@ func VerifyWorkloadLog(_ context.Context, logPath string) (summary string, err e
 	if err != nil {
 		return "", fmt.Errorf("read the log of the workload: %w", err)
 	}
-	history, err := work.ValidateLog(content)
+	history, err := work.ValidateDiskLog(content)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", logPath, err)
 	}

@@ -20,7 +20,7 @@ import (
 // crash. As in DRBD, a write waits until its extent is durably marked hot in the activity log.
 type ActivityLogConfig struct {
 	Ledger   *ledger.Ledger
-	Tracking *vm.WriteTracker
+	Tracking *vm.DiskWriteTracker
 	// Watch connects to the guard's sentinel socket. The activity log may be created only while
 	// that connection is open.
 	Watch func(context.Context) (io.Closer, error)
@@ -199,7 +199,7 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 				err = a.rotate(ctx, nil)
 			}
 		} else if err = a.cool(ctx, log); err == nil {
-			a.p.replicator.RequestLedgerGeneration()
+			a.p.replicator.RequestNewDataGeneration()
 			nextCooling = time.Now().Add(coolBackoffFactor * time.Since(now))
 		}
 		if err != nil {
@@ -252,7 +252,7 @@ func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) erro
 		return err
 	}
 	a.closeUnlockClients()
-	log.BeginCooling(a.HotSet()/2, time.Now().Add(-coolAfter))
+	log.BeginHotExtentEviction(a.HotSet()/2, time.Now().Add(-coolAfter))
 	return a.rotate(ctx, log)
 }
 
@@ -293,7 +293,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 			err = errors.Join(err, a.Ledger.Invalidate("a mirror failed before QEMU had a dirty bitmap"))
 		}
 	}()
-	err = a.p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
+	err = a.p.config.Machine.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		if log != nil {
 			if exports, err = a.Tracking.InstallActivityLogFilters(ctx); err != nil {
 				return err
@@ -319,10 +319,10 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 		return err
 	}
 	a.untracked, maybeIncomplete = false, false
-	if a.p.replicator.UpdateLedger(); log == nil {
+	if a.p.replicator.CopyOutOfSyncMapToLedger(); log == nil {
 		err = a.Ledger.Save()
 	} else if err = a.unlock(ctx, log); err == nil {
-		err = log.EndCooling()
+		err = log.EndHotExtentEviction()
 	}
 	if err != nil {
 		return err

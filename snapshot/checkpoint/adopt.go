@@ -29,9 +29,9 @@ func (p *Protector) AdoptDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
-	p.replicator.SetOutdated()
+	p.replicator.MarkReplicaOutdated()
 	for began := time.Now(); ; {
-		loaded, disconnected := p.replicator.DirtyMapLoaded()
+		loaded, disconnected := p.replicator.ResyncBitmapLoaded()
 		if !loaded {
 			return fmt.Errorf("adopt the disk mirrors: the guest's writes since the previous agent stopped are unknown")
 		}

@@ -35,7 +35,7 @@ func newTestAgent(t *testing.T, config ProtectorConfig, file string, load bool) 
 	never := func(context.Context) error { return errors.New("nobody hears it") }
 	owner, err := mirror.New(mirror.Options{
 		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: never, InSync: nothing, Outdated: !load,
-		DirtyMap: mirror.DirtyMapOptions{Path: file, Instance: "qemu", Load: load},
+		DirtyMap: mirror.ResyncBitmapFileOptions{Path: file, Instance: "qemu", Load: load},
 	}, slog.New(slog.DiscardHandler))
 	check(t, err)
 	listeners, err := owner.Listen()
@@ -77,7 +77,7 @@ func TestAdoptMirror(t *testing.T) {
 	agent = newTestAgent(t, config, file, true)
 	check(t, agent.AdoptDiskMirrors(t.Context())) // no write is in flight
 	monitor.RunQEMUIO(t, "write -P 8 0 1M")
-	if loaded, missing := agent.replicator.DirtyMapLoaded(); !loaded || len(missing) != 0 {
+	if loaded, missing := agent.replicator.ResyncBitmapLoaded(); !loaded || len(missing) != 0 {
 		t.Errorf("after a write: loaded %t, missing %v", loaded, missing)
 	}
 	check(t, agent.AdoptDiskMirrors(t.Context()))
@@ -127,12 +127,12 @@ func TestAdoptMirror(t *testing.T) {
 	if err := agent.StartDiskMirrors(t.Context()); !errors.Is(err, errUnresponsive) {
 		t.Errorf("started: %v", err)
 	}
-	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
+	if loaded, _ := agent.replicator.ResyncBitmapLoaded(); loaded {
 		t.Error("the dirty map was not invalidated before the mirrors were stopped")
 	}
 	agent.config.Mirror = m
 	check(t, agent.StartDiskMirrors(t.Context()))
-	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
+	if loaded, _ := agent.replicator.ResyncBitmapLoaded(); loaded {
 		t.Error("the old dirty map is still in use after the mirrors were recreated")
 	}
 	check(t, agent.onDisksSynced(t.Context()))

@@ -54,7 +54,7 @@ func (p *Protector) auditBytes(now time.Time, bytes int64) (repair bool, err err
 	if a.sweepStart.IsZero() {
 		a.sweepStart = now
 	}
-	end, err := p.copy.Audit(bytes)
+	end, err := p.copy.CheckDirtyTracking(bytes)
 	if errors.Is(err, memory.ErrMissedWrite) {
 		a.missed = true
 		return true, nil
@@ -86,7 +86,7 @@ func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerify
 	}()
 	var before auditor
 	err = p.runBetweenCheckpoints(ctx, func(context.Context) (bool, error) {
-		p.copy.RewindAudit()
+		p.copy.RestartDirtyTrackingCheck()
 		before = p.auditor
 		return false, nil
 	})

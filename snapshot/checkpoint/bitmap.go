@@ -11,13 +11,13 @@ import (
 
 // ReadDirtyBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a
 // bitmap has no entry. Concurrent callers must use different labels.
-func ReadDirtyBitmaps(ctx context.Context, tracker *vm.WriteTracker, label string) (ledger.ChunksByDisk, error) {
+func ReadDirtyBitmaps(ctx context.Context, tracker *vm.DiskWriteTracker, label string) (ledger.ChunksByDisk, error) {
 	written := ledger.ChunksByDisk{}
 	err := tracker.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
-		if written[disk] = (ledger.ChunkSet{}); export == "" {
+		if written[disk] = (ledger.DiskChunkBitmap{}); export == "" {
 			return nil
 		}
-		client, err := nbd.DialBitmap(ctx, tracker.NBDSocket, export, export)
+		client, err := nbd.DialWithDirtyBitmap(ctx, tracker.NBDSocket, export, export)
 		if err != nil {
 			return err
 		}
@@ -42,7 +42,7 @@ func ReadDirtyBitmaps(ctx context.Context, tracker *vm.WriteTracker, label strin
 
 // MoveDirtyBitmapsToLedger moves the contents of QEMU's dirty bitmaps into the ledger, for a guest
 // without mirrors. Concurrent writes stay in the new bitmap.
-func MoveDirtyBitmapsToLedger(ctx context.Context, tracker *vm.WriteTracker, diskLedger *ledger.Ledger) error {
+func MoveDirtyBitmapsToLedger(ctx context.Context, tracker *vm.DiskWriteTracker, diskLedger *ledger.Ledger) error {
 	if len(tracker.Disks) == 0 {
 		return nil
 	}
@@ -107,11 +107,11 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	return nil
 }
 
-// ShareChangedBlockTracking asks the replica to start tracking the disk blocks that change after
+// StartReplicaChangeTracking asks the replica to start tracking the disk blocks that change after
 // the ledger's newest snapshots, so that backups from the replica can be incremental. It does not
 // wait.
-func (p *Protector) ShareChangedBlockTracking() {
+func (p *Protector) StartReplicaChangeTracking() {
 	if p.replicator != nil {
-		p.replicator.RequestLedgerGeneration()
+		p.replicator.RequestNewDataGeneration()
 	}
 }

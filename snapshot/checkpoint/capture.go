@@ -132,9 +132,9 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 	}
 }
 
-// StrictOutputBuffer is an output buffer that may keep holding packets after the link to the peer has
+// FailClosedOutputBuffer is an output buffer that may keep holding packets after the link to the peer has
 // closed, as with `degraded: hold`.
-type StrictOutputBuffer interface {
+type FailClosedOutputBuffer interface {
 	OutputBuffer
 	BlocksWhenUnprotected() bool
 }
@@ -143,7 +143,7 @@ type StrictOutputBuffer interface {
 // should be closed to release the output. It returns false with `degraded: hold`, because closing
 // the link would then release nothing and would only make the replica outdated.
 func isOutputStarved(p *Protector, since time.Time) bool {
-	if output, ok := p.config.Output.(StrictOutputBuffer); ok && output.BlocksWhenUnprotected() {
+	if output, ok := p.config.Output.(FailClosedOutputBuffer); ok && output.BlocksWhenUnprotected() {
 		return false
 	}
 	return p.budget().Latency > 0 && time.Since(since) > cmp.Or(p.config.testAckTimeout, ackTimeout)
@@ -226,7 +226,7 @@ func (p *Protector) sendConnections(ctx context.Context) error {
 		return nil
 	}
 	p.sentConnections = open
-	return p.sender.SendGuestConnections(ctx, open)
+	return p.sender.SendGuestNetworkConnections(ctx, open)
 }
 
 // checkpoint captures a checkpoint and sends it.
@@ -284,7 +284,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 // resumes.
 func (p *Protector) captureCheckpoint(ctx context.Context, outdated bool) (captured capturedState, err error) {
 	captured.Outdated = outdated
-	if err := p.sender.CheckPeerMemory(ctx, outdated); err != nil {
+	if err := p.sender.CheckPeerHasRoomForRAM(ctx, outdated); err != nil {
 		return captured, err
 	}
 	if err := p.precopy(ctx, &captured); err != nil {

@@ -115,7 +115,7 @@ func (g *fakeGuest) EndPause(context.Context, uint64) (bool, error) {
 	g.pauseExpires = false
 	return expired, nil
 }
-func (g *fakeGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (g *fakeGuest) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }
 
@@ -182,7 +182,7 @@ func touch(n int) func([]byte) {
 
 // dirtyLog tracks the guest's memory in the same way that the agent tracks QEMU's.
 func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
-	return memory.NewDirtyLog(uint64(len(g.ram))/memory.PageSize, func() (memory.Tracker, error) {
+	return memory.NewDirtyLog(uint64(len(g.ram))/memory.PageSize, func() (memory.DirtyPageTracker, error) {
 		mode, err := uffd.SupportedMode()
 		if err != nil {
 			t.Fatal(err)
@@ -191,7 +191,7 @@ func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tracker, err := uffd.TrackDirtyPages(uffd.TrackingTarget{PID: os.Getpid(), RAM: g.path, Mode: mode, Descriptor: descriptor})
+		tracker, err := uffd.TrackDirtyPages(uffd.DirtyTrackingTarget{PID: os.Getpid(), RAM: g.path, Mode: mode, Descriptor: descriptor})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -210,13 +210,13 @@ func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 
 // hookedTracker calls before whenever a pause queries the tracker.
 type hookedTracker struct {
-	memory.Tracker
+	memory.DirtyPageTracker
 	before func()
 }
 
 func (p hookedTracker) Peek(first, end uint64, add func(first, count uint64)) error {
 	p.before()
-	return p.Tracker.Peek(first, end, add)
+	return p.DirtyPageTracker.Peek(first, end, add)
 }
 
 func (g *fakeGuest) replicaPath(t testing.TB) string {

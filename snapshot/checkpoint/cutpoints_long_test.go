@@ -92,7 +92,7 @@ func traceScenario(t *testing.T, ending string) []string {
 	config := replicaConfigIn(filepath.Join(dir, "disk"), filepath.Join(dir, "ram"))
 	must(t, os.Mkdir(filepath.Join(dir, "disk"), 0o700))
 	p := durabletest.New(t, filepath.Join(dir, "disk"), 0, false)
-	config.files = p.Files()
+	config.files = p.FileSystem()
 	g := newScriptedOwner(t, 1, config)
 	if err := g.runScenario(ending); err != nil || g.acked != 6 && !strings.HasPrefix(ending, "resync") && !strings.HasPrefix(ending, "grown") {
 		t.Fatalf("without faults: checkpoint %d, %v", g.acked, err)
@@ -115,7 +115,7 @@ func newCut(t *testing.T, ending string, at int, torn bool) *cut {
 	must(t, os.Mkdir(disk, 0o700))
 	config := replicaConfigIn(disk, filepath.Join(c.dir, "ram"))
 	c.p = durabletest.New(t, disk, at, torn)
-	config.files = c.p.Files()
+	config.files = c.p.FileSystem()
 	c.scriptedOwner = newScriptedOwner(t, 1, config)
 	_ = c.runScenario(ending)
 	c.p.Crash()
@@ -188,7 +188,7 @@ func (c *cut) checkResume(s *Replica) error {
 	if err != nil {
 		return err
 	}
-	if _, err := s.Activate(c.t.Context()); err != nil { // rolls the disks back
+	if _, err := s.ActivatePromotedCheckpoint(c.t.Context()); err != nil { // rolls the disks back
 		return err
 	}
 	if !bytes.Equal(ram, c.ramAtPause[from.Sequence]) || string(from.DeviceState) != fmt.Sprintf("devices %d", from.Sequence) {
@@ -228,7 +228,7 @@ func (c *cut) cutDuringRecovery(root string, seed uint64) string {
 	p := durabletest.New(c.t, root, 1+c.random.IntN(12), seed%8 == 3)
 	config := c.configAt(root, root+"-ram", "boot-2")
 	rebindIdentity(c.t, config)
-	config.files = p.Files()
+	config.files = p.FileSystem()
 	if s, err := OpenReplica(c.t.Context(), config); err == nil {
 		if c.promoting {
 			_, _ = s.Promote(c.t.Context(), 8)

@@ -13,7 +13,7 @@ var endings = map[string]func(g *scriptedOwner) error{
 		_, err := g.s.Promote(context.Background(), 7)
 		if err == nil {
 			g.floor, g.activating = 7, true
-			_, err = g.s.Activate(context.Background())
+			_, err = g.s.ActivatePromotedCheckpoint(context.Background())
 			g.promoted = err == nil
 		}
 		return err

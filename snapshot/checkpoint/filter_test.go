@@ -76,8 +76,8 @@ func newTrackedDisk(t *testing.T) *trackedDisk {
 	return b
 }
 
-func (b *trackedDisk) tracked() *vm.WriteTracker {
-	return &vm.WriteTracker{
+func (b *trackedDisk) tracked() *vm.DiskWriteTracker {
+	return &vm.DiskWriteTracker{
 		Monitor: b.qemu, Disks: []vm.BlockDevice{{Monitor: b.qemu, Name: "disk"}},
 		ActivityLogSocket: filepath.Join(b.dir, "intent"), NBDSocket: filepath.Join(b.dir, "nbd"),
 	}
@@ -85,7 +85,7 @@ func (b *trackedDisk) tracked() *vm.WriteTracker {
 
 // filtered adds the block node that the copy-before-write filter needs, and serves the filter's NBD
 // target.
-func (b *trackedDisk) filtered() (*vm.WriteTracker, *intentRecorder) {
+func (b *trackedDisk) filtered() (*vm.DiskWriteTracker, *intentRecorder) {
 	t, tracking, nodes := b.t, b.tracked(), vm.InitialBlockNodes(0)
 	raw := func(name, child string) map[string]any {
 		return map[string]any{"driver": "raw", "node-name": name, "file": child, "discard": "unmap"}
@@ -192,7 +192,7 @@ func TestBitmapsHaveWritesUntilTheyAreDropped(t *testing.T) {
 			if got = "written:"; export == "" {
 				return nil
 			}
-			client, err := nbd.DialBitmap(t.Context(), tracking.NBDSocket, export, export)
+			client, err := nbd.DialWithDirtyBitmap(t.Context(), tracking.NBDSocket, export, export)
 			if err != nil {
 				return err
 			}

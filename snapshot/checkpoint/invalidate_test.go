@@ -13,7 +13,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var invalidateRandom = seedtest.New()
+var invalidateRandom = seedtest.NewRand()
 
 // TestInvalidateDuringCheckpoint checks that invalidation succeeds when the guest shuts down while
 // a checkpoint is being sent, so that the guest is never resumed from that checkpoint.

@@ -43,7 +43,7 @@ func (g *orphanedGuest) Continue(context.Context) error                         
 func (g *orphanedGuest) SaveDevices(context.Context) ([]byte, error)             { return []byte("devices"), nil }
 func (g *orphanedGuest) BeginPause(context.Context, uint64, time.Duration) error { return nil }
 func (g *orphanedGuest) EndPause(context.Context, uint64) (bool, error)          { return false, nil }
-func (g *orphanedGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (g *orphanedGuest) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }
 
@@ -173,7 +173,7 @@ func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
 	}))
 	from, err := g.peer.Promote(t.Context(), 2)
 	must(t, err)
-	_, err = g.peer.Activate(t.Context()) // rolls the disk back
+	_, err = g.peer.ActivatePromotedCheckpoint(t.Context()) // rolls the disk back
 	must(t, err)
 	want, err := os.ReadFile(g.image)
 	must(t, err)

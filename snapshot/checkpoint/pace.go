@@ -7,8 +7,8 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// MigrationPace controls the checkpoints of a guest during a live migration.
-type MigrationPace struct {
+// MigrationThrottle controls the checkpoints of a guest during a live migration.
+type MigrationThrottle struct {
 	// Interval is the time between checkpoints, if it is shorter than the normal interval. The less
 	// memory the guest has dirtied since the last checkpoint, the shorter the downtime.
 	Interval time.Duration
@@ -25,9 +25,9 @@ type MigrationPace struct {
 // timeouts and below pauseTimeout, after which the guard resumes the guest.
 const maxSlowdownPause = 250 * time.Millisecond
 
-func (p *Protector) pace() MigrationPace {
+func (p *Protector) pace() MigrationThrottle {
 	if p.config.Pace == nil {
-		return MigrationPace{}
+		return MigrationThrottle{}
 	}
 	return p.config.Pace()
 }

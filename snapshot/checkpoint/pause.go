@@ -33,7 +33,7 @@ type capturedState struct {
 	pausedAt                   time.Time        // when the guest was paused
 	pause                      time.Duration    // from the request until the guest resumed
 	slowdownTime               time.Duration    // part of pause added to slow the guest down
-	releaseSlot                func()           // lets other guests on this node pause; nil if the PauseScheduler is not involved
+	releaseSlot                func()           // lets other guests on this node pause; nil if the GuestPauseSerializer is not involved
 	memory                     memory.CopyStats // pages copied during the pause
 	deviceTime, resumeTime     time.Duration    // parts of pause spent saving devices and resuming
 
@@ -60,7 +60,7 @@ type capturedState struct {
 // If transfer is not nil, it is called last, while the guest is still paused. If transfer succeeds,
 // the peer owns the guest and the guest is not resumed here.
 func (p *Protector) pauseAndCapture(ctx context.Context, captured *capturedState, timeout time.Duration, transfer func(context.Context) error) error {
-	return p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
+	return p.config.Machine.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		defer func() {
 			if err == nil && transfer != nil {
 				return
@@ -96,7 +96,7 @@ func (p *Protector) whilePaused(ctx context.Context, f func(context.Context) err
 	if pause.Sequence, err = p.nextSequence(); err != nil {
 		return err
 	}
-	return p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
+	return p.config.Machine.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		defer func() {
 			_, endErr := p.resumeGuest(ctx, &pause)
 			err = errors.Join(err, endErr)
@@ -210,7 +210,7 @@ func (p *Protector) capturePaused(ctx context.Context, captured *capturedState) 
 	if err != nil || p.replicator == nil || captured.captureDisks != nil {
 		return err
 	}
-	return p.replicator.QueueMarker(ctx, captured.Sequence)
+	return p.replicator.QueueRollbackMarker(ctx, captured.Sequence)
 }
 
 // captureMemory copies guest memory, including video memory.

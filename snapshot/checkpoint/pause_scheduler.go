@@ -11,10 +11,10 @@ import (
 // pause does not block the checkpoints of other guests.
 const pauseSlotTimeout = 200 * time.Millisecond
 
-// PauseScheduler pauses the guests of a node one at a time. Simultaneous pauses would compete for
-// CPUs and all take longer. It is safe for concurrent use, and a nil *PauseScheduler imposes no
+// GuestPauseSerializer pauses the guests of a node one at a time. Simultaneous pauses would compete for
+// CPUs and all take longer. It is safe for concurrent use, and a nil *GuestPauseSerializer imposes no
 // limit.
-type PauseScheduler struct {
+type GuestPauseSerializer struct {
 	slot      chan struct{}
 	lastLight atomic.Pointer[lightCheckpoint] // the last guest with small checkpoints that had buffered output waiting, and when
 }
@@ -24,13 +24,15 @@ type lightCheckpoint struct {
 	at    time.Time
 }
 
-// NewPauseScheduler returns an idle PauseScheduler.
-func NewPauseScheduler() *PauseScheduler { return &PauseScheduler{slot: make(chan struct{}, 1)} }
+// NewGuestPauseSerializer returns an idle GuestPauseSerializer.
+func NewGuestPauseSerializer() *GuestPauseSerializer {
+	return &GuestPauseSerializer{slot: make(chan struct{}, 1)}
+}
 
 // acquire waits until no other guest is paused, and returns an idempotent function that lets the
 // next guest pause. After pauseSlotTimeout, acquire returns even though another guest is still
 // paused.
-func (t *PauseScheduler) acquire(ctx context.Context) (release func()) {
+func (t *GuestPauseSerializer) acquire(ctx context.Context) (release func()) {
 	if t == nil {
 		return func() {}
 	}
@@ -52,7 +54,7 @@ const yieldPeriod = time.Second
 // shouldYield reports whether guest should postpone its checkpoints. It should if its checkpoints
 // are large (see heavyBytes) and another guest, with small checkpoints, has recently had buffered
 // output waiting. outputWaiting tells whether guest itself has output waiting.
-func (t *PauseScheduler) shouldYield(guest *checkpointTiming, outputWaiting bool, now time.Time) bool {
+func (t *GuestPauseSerializer) shouldYield(guest *checkpointTiming, outputWaiting bool, now time.Time) bool {
 	if t == nil {
 		return false
 	}

@@ -38,7 +38,7 @@ func (p *Protector) switchOverPostCopy(ctx context.Context, load func(context.Co
 	if captured.Sequence, err = p.nextSequence(); err != nil {
 		return err
 	}
-	return p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
+	return p.config.Machine.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		defer func() {
 			if err != nil {
 				_, endErr := p.resumeGuest(ctx, &captured)

@@ -24,7 +24,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var momentsRandom = seedtest.New()
+var momentsRandom = seedtest.NewRand()
 
 var (
 	moments    = flag.Int("moments", 200, "power cuts of TestPowerCutAtAnyMoment")
@@ -241,7 +241,7 @@ func (m *powerCutRun) startPeer() {
 			time.Sleep(time.Duration(momentsRandom.IntN(400)) * time.Microsecond)
 		}
 	}
-	config.files = m.disk.Files()
+	config.files = m.disk.FileSystem()
 	rebindIdentity(m.t, config)
 	var err error
 	if m.peer, err = OpenReplica(context.Background(), config); err != nil {
@@ -410,7 +410,7 @@ func (m *powerCutRun) checkCheckpoint(what string, from replica.Checkpoint, inSy
 	if err != nil || !bytes.Equal(ram, want) || string(from.DeviceState) != fmt.Sprintf("devices %d", from.Sequence) {
 		m.failf("%s: memory or devices are not those of checkpoint %d: %v", what, from.Sequence, err)
 	}
-	if _, err := m.peer.Activate(context.Background()); err != nil { // rolls the disks back
+	if _, err := m.peer.ActivatePromotedCheckpoint(context.Background()); err != nil { // rolls the disks back
 		m.failf("%s: %v", what, err)
 	}
 	if err := m.guest.writeHistory.checkRule(m.peer.config.Disks, atMark(from.Sequence)); err != nil {

@@ -226,11 +226,11 @@ func (p *Protector) maxThrottle() float64 {
 // leaves a quarter of the buffer free for the pause.
 func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) (sum memory.CopyStats, flushed bool, err error) {
 	for {
-		if err := p.sender.CheckPeerMemory(ctx, outdated); err != nil {
+		if err := p.sender.CheckPeerHasRoomForRAM(ctx, outdated); err != nil {
 			return sum, flushed, err
 		}
 		limit := p.bufferLimit(level) / 4 * 3
-		if level == bufferNormal && (flushed || p.sender.IsNextFullImage()) && p.sender.CanSendPreCopy() {
+		if level == bufferNormal && (flushed || p.sender.IsNextCheckpointFull()) && p.sender.CanSendPreCopy() {
 			limit = streamBatch
 		}
 		stats, err := p.copy.FillBuffer(ctx, limit, 1)

@@ -31,8 +31,8 @@ type Machine interface {
 	// EndPause notifies the guard that the pause is over. expired reports whether the guard had
 	// already resumed the guest.
 	EndPause(ctx context.Context, id uint64) (expired bool, err error)
-	// Exclusive runs f while nothing else can change the run state.
-	Exclusive(ctx context.Context, f func(context.Context) error) error
+	// WithRunStateLock runs f while nothing else can change the run state.
+	WithRunStateLock(ctx context.Context, f func(context.Context) error) error
 }
 
 // DiskMirror is QEMU's side of disk replication. It delivers every guest write to the replicator
@@ -92,15 +92,15 @@ type ProtectorConfig struct {
 	Disks        []MirroredDisk
 	// DiskFiles returns the current paths of the disk images. It may be nil.
 	DiskFiles    func() []string
-	Mirror       DiskMirror             // mirrors Disks
-	TargetSocket string                 // Unix socket on which the replicator serves the mirror
-	NBDSocket    string                 // Unix socket on which QEMU exports the disks
-	Map          mirror.DirtyMapOptions // where the map of out-of-sync chunks is stored
-	Activity     *ActivityLogConfig     // if nil, every start of the mirrors causes a full resync
-	ResyncRate   func() int64           // resync rate limit in bytes per second; nil or 0 for no limit
+	Mirror       DiskMirror                     // mirrors Disks
+	TargetSocket string                         // Unix socket on which the replicator serves the mirror
+	NBDSocket    string                         // Unix socket on which QEMU exports the disks
+	Map          mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
+	Activity     *ActivityLogConfig             // if nil, every start of the mirrors causes a full resync
+	ResyncRate   func() int64                   // resync rate limit in bytes per second; nil or 0 for no limit
 	Machine      Machine
 	Share        *replica.BandwidthArbiter // shares the link with this node's other guests; may be nil
-	Pauses       *PauseScheduler           // serializes the pauses of this node's guests
+	Pauses       *GuestPauseSerializer     // serializes the pauses of this node's guests
 
 	// Output buffers the guest's network output. It is nil if output is never buffered.
 	Output OutputBuffer
@@ -108,7 +108,7 @@ type ProtectorConfig struct {
 	// taken. Nil means that output is not buffered.
 	Budget func() OutputBufferingBudget
 	// Pace returns the current migration settings. Nil means normal checkpointing.
-	Pace func() MigrationPace
+	Pace func() MigrationThrottle
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte
 	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
@@ -275,7 +275,7 @@ func (p *Protector) StopDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
-	p.replicator.SetOutdated()
+	p.replicator.MarkReplicaOutdated()
 	if p.activity != nil && p.activity.stop != nil {
 		p.activity.halt()
 		if err := p.activity.rotate(ctx, nil); err != nil {

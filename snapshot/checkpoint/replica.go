@@ -43,14 +43,14 @@ type ReplicaConfig struct {
 	// during a resync. 0 means a quarter of their size.
 	HoldLimit        int64
 	Ledger           *ledger.Ledger          // resync metadata of this host's copy of the disks; may be nil
-	Retention        *DivergedBlockRetention // preserves the diverged blocks of a former owner's disks; may be nil
+	Retention        *DivergedBlockLogConfig // preserves the diverged blocks of a former owner's disks; may be nil
 	OwnerSilentSince func() time.Time        // when the owner last became unreachable; may be nil
 	OwnerLastSeen    func() time.Time        // when the last message from the owner arrived; may be nil
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	OnEvent func(kind, text string)
 	Log     *slog.Logger
 
-	files durable.Files // lets tests intercept file operations
+	files durable.FileSystem // lets tests intercept file operations
 }
 
 // Replica is the secondary side of one guest: its disks with their undo logs, and its last
@@ -58,7 +58,7 @@ type ReplicaConfig struct {
 type Replica struct {
 	config        ReplicaConfig
 	disks         map[string]*undo.Disk
-	identity      *mirror.ReplicaIdentity
+	identity      *mirror.ReplicaStateFile
 	receiver      *mirror.Receiver // nil if the guest has no disks
 	replica       *replica.Replica
 	mergeReported bool // markers were merged since the last commit; guarded by the commit lock
@@ -83,7 +83,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			return nil, fmt.Errorf("open the replica's disk %s: %w", d.Name, err)
 		}
 		r.disks[d.Name] = disk
-		fresh = fresh || disk.WasCreated()
+		fresh = fresh || disk.WasCreatedByOpen()
 		paths = append(paths, d.Path)
 	}
 	rc := replica.Config{Dir: config.Dir, RAMDir: config.RAMDir, Name: config.UUID, MaxRAM: config.MaxRAM, DiskPaths: paths, Log: config.Log, Files: config.files, BootID: config.BootID,
@@ -92,11 +92,11 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 		if err := config.files.MakeDir(config.Dir); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
-		if r.identity, err = mirror.OpenReplicaIdentity(config.files, filepath.Join(config.Dir, "identity"), config.BootID, paths); err != nil {
+		if r.identity, err = mirror.OpenReplicaStateFile(config.files, filepath.Join(config.Dir, "identity"), config.BootID, paths); err != nil {
 			return nil, err
 		}
 		if fresh {
-			if err := r.identity.Renew(); err != nil {
+			if err := r.identity.RotateContentID(); err != nil {
 				return nil, err
 			}
 		}
@@ -108,7 +108,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			OnResynced: resynced,
 			Guest:      config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, Ledger: config.Ledger, HoldLimit: config.HoldLimit, OwnerSilentSince: config.OwnerSilentSince, OwnerLastSeen: config.OwnerLastSeen, OnEvent: config.OnEvent,
 		}, config.Log)
-		if err := r.receiver.RecoverHeldContent(); err != nil {
+		if err := r.receiver.RecoverPreResyncUndoLogs(); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
 		rc.Disks = (*replicaDisks)(r)
@@ -125,13 +125,13 @@ func IsReplicaDamaged(err error) bool {
 
 // openDisk opens a disk, growing it first if necessary. Growing preserves the current content and
 // all retained older versions; the new part reads as zeros in each of them.
-func openDisk(files durable.Files, d DiskImage) (*undo.Disk, error) {
+func openDisk(files durable.FileSystem, d DiskImage) (*undo.Disk, error) {
 	if d.PreviousSize != 0 {
-		if err := undo.Grow(files, d.Path, d.PreviousSize, d.Size); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := undo.GrowImage(files, d.Path, d.PreviousSize, d.Size); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 	}
-	return undo.OpenWithFiles(files, d.Path, d.Size)
+	return undo.OpenWithFileSystem(files, d.Path, d.Size)
 }
 
 // ReceiveDiskWrites applies the owner's disk writes until the stream ends.
@@ -202,10 +202,10 @@ func (r *Replica) RevertToPreviousCheckpoint(ctx context.Context) error {
 	return r.replica.RevertToPreviousCheckpoint(ctx)
 }
 
-// Activate rolls the disks back to the promoted checkpoint and returns the path of the guest's RAM
+// ActivatePromotedCheckpoint rolls the disks back to the promoted checkpoint and returns the path of the guest's RAM
 // file. It must be called immediately before the guest runs; see replica.Replica.Activate.
-func (r *Replica) Activate(ctx context.Context) (ramPath string, err error) {
-	return r.replica.Activate(ctx)
+func (r *Replica) ActivatePromotedCheckpoint(ctx context.Context) (ramPath string, err error) {
+	return r.replica.ActivatePromotedCheckpoint(ctx)
 }
 
 // PromoteDisks fences earlier owners and releases the disks, for a guest that will be booted
@@ -217,7 +217,7 @@ func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
 	}
 	if r.receiver != nil {
 		r.receiver.Stop()
-		asOf, err := r.receiver.RestoreHeldContent()
+		asOf, err := r.receiver.RestorePreResyncContent()
 		if err != nil {
 			return fmt.Errorf("restore the disks to their state before the resync: %w", err)
 		}
@@ -225,7 +225,7 @@ func (r *Replica) PromoteDisks(ctx context.Context, newEpoch uint64) error {
 			r.config.OnEvent("disks-set-back", fmt.Sprintf("a disk resync was incomplete. The disks were restored to their state before the resync, from %s, "+
 				"%s ago. Later writes are lost", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
 		}
-		if err := r.identity.RenewWithoutSync(); err != nil {
+		if err := r.identity.RotateContentIDWithoutSync(); err != nil {
 			return err
 		}
 	}
@@ -257,7 +257,7 @@ func DiscardUndoLogs(imagePath string) error { return undo.DiscardLog(imagePath)
 // replicaDisks adapts a Replica to the replica.Disks interface.
 type replicaDisks Replica
 
-func (r *replicaDisks) WaitForMarker(ctx context.Context, sequence uint64) error {
+func (r *replicaDisks) WaitForRollbackMarker(ctx context.Context, sequence uint64) error {
 	return r.receiver.WaitForMarker(ctx, sequence)
 }
 
@@ -276,7 +276,7 @@ func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 	// Drop the old disk content that was preserved for an unfinished resync. It belongs to another
 	// point in time and must never be restored over the checkpoint. From here on the rollback
 	// completes even after a crash.
-	if err := errors.Join(r.receiver.DropHeldContent(), r.identity.RenewWithoutSync()); err != nil {
+	if err := errors.Join(r.receiver.DropPreResyncContent(), r.identity.RotateContentIDWithoutSync()); err != nil {
 		return err
 	}
 	for name, disk := range r.disks {
@@ -289,7 +289,7 @@ func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 
 func (r *replicaDisks) areAtMarker(sequence uint64) bool {
 	for _, disk := range r.disks {
-		if !disk.IsAtMarker(sequence) {
+		if !disk.IsAtRollbackMarker(sequence) {
 			return false
 		}
 	}
@@ -309,24 +309,24 @@ func (r *replicaDisks) syncUndoLogs(ready func() error) error {
 func (r *replicaDisks) DropMarkers(before uint64) error {
 	r.mergeReported = false
 	for name, disk := range r.disks {
-		if err := disk.DropMarkersBefore(before); err != nil {
+		if err := disk.DropRollbackMarkersBefore(before); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-// MergeMarkers removes the disk markers of abandoned checkpoints from the undo logs. It emits an
+// MergeRollbackMarkers removes the disk markers of abandoned checkpoints from the undo logs. It emits an
 // event the first time that it removes a marker after a commit.
-func (r *replicaDisks) MergeMarkers(keep, before uint64) error {
+func (r *replicaDisks) MergeRollbackMarkers(keep, before uint64) error {
 	merged := false
 	var used int64
 	for name, disk := range r.disks {
-		marks := len(disk.Markers())
+		marks := len(disk.RollbackMarkers())
 		if err := disk.MergeMarkers(keep, before); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
-		merged = merged || len(disk.Markers()) < marks
+		merged = merged || len(disk.RollbackMarkers()) < marks
 		used += disk.LogBytes()
 	}
 	if merged && !r.mergeReported && r.config.OnEvent != nil {

@@ -63,12 +63,12 @@ func TestReplicaIdentity(t *testing.T) {
 		t.Error("the replica identity survived a power cut")
 	}
 	must(s.PromoteDisks(t.Context(), 2))
-	if _, err := s.identity.BeginWrites(); err != nil || bytes.Equal(s.identity.Value(), second) {
+	if _, err := s.identity.MarkDirty(); err != nil || bytes.Equal(s.identity.ContentID(), second) {
 		t.Error("the replica identity survived a failover")
 	}
 	must(s.Close())
 	must(os.Remove(filepath.Join(dir, "disks", "d.raw")))
-	third := s.identity.Value()
+	third := s.identity.ContentID()
 	if bytes.Equal(identityOf(open("3")), third) {
 		t.Error("the replica identity survived recreating the image")
 	}
@@ -89,9 +89,9 @@ func TestMarkerMergeIsReportedOnce(t *testing.T) {
 	disks := (*replicaDisks)(s)
 	begin := func(committed, sequence uint64) {
 		t.Helper()
-		check(t, disks.MergeMarkers(committed, sequence))
+		check(t, disks.MergeRollbackMarkers(committed, sequence))
 		for _, disk := range s.disks {
-			check(t, disk.SetMarker(sequence))
+			check(t, disk.SetRollbackMarker(sequence))
 			_, err := disk.WriteAt([]byte{byte(sequence)}, int64(sequence)*4096)
 			check(t, err)
 		}
@@ -115,7 +115,7 @@ func TestMarkerMergeIsReportedOnce(t *testing.T) {
 		t.Errorf("after a commit: events %v, want two", kinds)
 	}
 	for name, disk := range s.disks {
-		if marks := disk.Markers(); len(marks) > 3 {
+		if marks := disk.RollbackMarkers(); len(marks) > 3 {
 			t.Errorf("disk %s retains markers %v, want at most 3", name, marks)
 		}
 	}

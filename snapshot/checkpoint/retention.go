@@ -2,9 +2,9 @@ package checkpoint
 
 import "vmctl/snapshot/undo"
 
-// DivergedBlockRetention preserves the diverged content of a former owner's disks when they are
+// DivergedBlockLogConfig preserves the diverged content of a former owner's disks when they are
 // reused as the replica.
-type DivergedBlockRetention struct {
+type DivergedBlockLogConfig struct {
 	Log     func(disk string) string   // path of the log of the disk's diverged blocks; empty if it has none
 	Limit   func(diskSize int64) int64 // size at which a log is abandoned; 0 for no limit
 	Abandon func(why error) error      // called before a write that cannot be logged; an error fails the write, and nil ends logging
@@ -22,7 +22,7 @@ func (r *Replica) retain() (resynced func() error, err error) {
 	}
 	for name, disk := range r.disks {
 		if path := retention.Log(name); path != "" {
-			if err := disk.RetainOverwrittenBlocks(undo.RetentionLogOptions{Path: path, Limit: retention.Limit(disk.Size()), Abandon: retention.Abandon}); err != nil {
+			if err := disk.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: path, Limit: retention.Limit(disk.Size()), Abandon: retention.Abandon}); err != nil {
 				return nil, err
 			}
 		}
@@ -33,21 +33,21 @@ func (r *Replica) retain() (resynced func() error, err error) {
 	return func() error {
 		var bytes int64
 		for _, disk := range r.disks {
-			bytes += disk.RetentionLogBytes()
+			bytes += disk.DivergedBlockLogBytes()
 		}
 		if err := retention.Resynced(bytes); err != nil {
 			return err
 		}
 		for _, disk := range r.disks {
-			disk.LimitRetentionLog(retention.Limit(disk.Size()))
+			disk.LimitDivergedBlockLog(retention.Limit(disk.Size()))
 		}
 		return nil
 	}, nil
 }
 
-// StopRetainingDivergedBlocks closes the logs that preserve the disks' diverged blocks.
-func (r *Replica) StopRetainingDivergedBlocks() {
+// StopLoggingDivergedBlocks closes the logs that preserve the disks' diverged blocks.
+func (r *Replica) StopLoggingDivergedBlocks() {
 	for _, disk := range r.disks {
-		disk.CloseRetentionLog()
+		disk.CloseDivergedBlockLog()
 	}
 }

@@ -23,15 +23,15 @@ type GuestCapture struct {
 	Since string
 	// Baseline holds the page hashes that let the next capture be incremental. Close closes
 	// Baseline unless the caller has taken it and set the field to nil.
-	Baseline *memory.SnapshotBaseline
+	Baseline *memory.SnapshotPageHashes
 }
 
 // CaptureConfig describes a one-time capture of a guest.
 type CaptureConfig struct {
 	UUID        string
 	Machine     Machine
-	CounterPath string          // path of the counter file that numbers the pauses
-	Pauses      *PauseScheduler // serializes the pauses of this node's guests
+	CounterPath string                // path of the counter file that numbers the pauses
+	Pauses      *GuestPauseSerializer // serializes the pauses of this node's guests
 	Log         *slog.Logger
 
 	RAM          string // path of the RAM file; empty to capture only the disks
@@ -52,7 +52,7 @@ type CaptureOptions struct {
 	// the guest immediately before and after the pause.
 	Around func(ctx context.Context, do func(context.Context) error) error
 	ID     string // name of the capture
-	Spool  memory.SpoolOptions
+	Spool  memory.SnapshotSpoolOptions
 }
 
 func (t CaptureOptions) around(ctx context.Context, do func(context.Context) error) error {
@@ -129,7 +129,7 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 		return result, err
 	}
 	defer image.Close()
-	spool, err := memory.NewSpool(image, p.config.Dirty, opts.Spool)
+	spool, err := memory.NewSnapshotSpool(image, p.config.Dirty, opts.Spool)
 	if err != nil {
 		return result, err
 	}
@@ -148,7 +148,7 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 
 // precopyToSpool copies the running guest's memory to the spool for as long as each pass leaves
 // fewer dirty pages.
-func precopyToSpool(ctx context.Context, spool *memory.Spool) error {
+func precopyToSpool(ctx context.Context, spool *memory.SnapshotSpool) error {
 	var c convergence
 	for changed := uint64(unknownPages); ; {
 		remaining := spool.CollectDirty()
@@ -166,7 +166,7 @@ func precopyToSpool(ctx context.Context, spool *memory.Spool) error {
 	}
 }
 
-func (p *Protector) pauseAndSpool(ctx context.Context, opts CaptureOptions, spool *memory.Spool) (captured capturedState, err error) {
+func (p *Protector) pauseAndSpool(ctx context.Context, opts CaptureOptions, spool *memory.SnapshotSpool) (captured capturedState, err error) {
 	release, err := p.lockCapture(ctx)
 	if err != nil {
 		return captured, err

@@ -40,6 +40,6 @@ func (g pausedMachine) QueryStatus(context.Context) (string, error) { return "pa
 func (g pausedMachine) StopCPUs(ctx context.Context) error {
 	return g.monitor.Execute(ctx, "stop", nil, nil)
 }
-func (g pausedMachine) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (g pausedMachine) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }

@@ -69,7 +69,7 @@ func TestStopMirrorDuringWrites(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() { ended <- agent.removeMirrors(t.Context()) }()
 		time.Sleep(100 * time.Millisecond)
-		agent.replicator.SetOutdated() // lets the write complete
+		agent.replicator.MarkReplicaOutdated() // lets the write complete
 		check(t, agent.replicator.RequestFullResync())
 		check(t, <-ended)
 		monitor.RunQEMUIO(t, "write -P 3 0 1M")

@@ -197,7 +197,7 @@ func (g *syntheticGuest) BeginPause(_ context.Context, id uint64, _ time.Duratio
 	return nil
 }
 func (g *syntheticGuest) EndPause(context.Context, uint64) (bool, error) { return false, nil }
-func (g *syntheticGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (g *syntheticGuest) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }
 

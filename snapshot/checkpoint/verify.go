@@ -20,9 +20,9 @@ func (p *Protector) VerifyDisks(ctx context.Context, progress func(mirror.Verify
 	return v, nil
 }
 
-// ResyncRepairs returns how many bytes the resync on the current link has sent, and the first ranges
+// ResyncDifferences returns how many bytes the resync on the current link has sent, and the first ranges
 // that differed.
-func (p *Protector) ResyncRepairs() (sentBytes int64, differences []mirror.DiskRange) {
+func (p *Protector) ResyncDifferences() (sentBytes int64, differences []mirror.DiskRange) {
 	if p.replicator == nil {
 		return 0, nil
 	}

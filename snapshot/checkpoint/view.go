@@ -12,30 +12,30 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// ReplicaView is a read-only view of a replica at one committed checkpoint. It lets a snapshot be
+// ReplicaPointInTimeView is a read-only view of a replica at one committed checkpoint. It lets a snapshot be
 // stored while newer checkpoints arrive. The caller must call Close.
-type ReplicaView struct {
-	replica.View
-	Disks []*undo.View // in the order of ReplicaConfig.Disks
+type ReplicaPointInTimeView struct {
+	replica.CheckpointCopy
+	Disks []*undo.PointInTimeView // in the order of ReplicaConfig.Disks
 
 	source *Replica
 	id     string
 }
 
-// ViewOptions selects what OpenView provides.
-type ViewOptions struct {
-	ID     string               // name of the snapshot, which MarkStored records
+// PointInTimeViewOptions selects what OpenView provides.
+type PointInTimeViewOptions struct {
+	ID     string               // name of the snapshot, which MarkStoredAsSnapshot records
 	Memory bool                 // include guest memory
 	Usable func(id string) bool // reports whether an earlier snapshot can be the base of incremental memory
 }
 
-// OpenView returns a read-only view of the guest at the last committed checkpoint, for storing as a
+// OpenPointInTimeView returns a read-only view of the guest at the last committed checkpoint, for storing as a
 // snapshot. The view stays valid until the replica is promoted.
-func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result ReplicaView, err error) {
+func (r *Replica) OpenPointInTimeView(ctx context.Context, opts PointInTimeViewOptions) (result ReplicaPointInTimeView, err error) {
 	result.source, result.id = r, opts.ID
 	disks := func(sequence uint64) error {
 		for _, d := range r.config.Disks {
-			view, err := r.disks[d.Name].OpenView(sequence, opts.ID)
+			view, err := r.disks[d.Name].OpenPointInTimeView(sequence, opts.ID)
 			if err != nil {
 				return fmt.Errorf("disk %s: %w", d.Name, err)
 			}
@@ -44,12 +44,12 @@ func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result Replic
 		return nil
 	}
 	if opts.Memory {
-		result.View, err = r.replica.OpenView(ctx, opts.ID, opts.Usable, disks)
+		result.CheckpointCopy, err = r.replica.OpenCheckpointCopy(ctx, opts.ID, opts.Usable, disks)
 	} else {
-		result.View, err = r.replica.OpenDiskView(ctx, disks)
+		result.CheckpointCopy, err = r.replica.OpenDiskOnlyCheckpointCopy(ctx, disks)
 	}
 	if err != nil {
-		return ReplicaView{}, errors.Join(err, result.Close())
+		return ReplicaPointInTimeView{}, errors.Join(err, result.Close())
 	}
 	return result, nil
 }
@@ -57,7 +57,7 @@ func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result Replic
 // IncrementalBaseCandidates returns the snapshots that may serve as the base of an incremental
 // snapshot, best candidate first. The blocks changed since a candidate may still turn out to be
 // unknown.
-func (s *ReplicaView) IncrementalBaseCandidates() (names []string) {
+func (s *ReplicaPointInTimeView) IncrementalBaseCandidates() (names []string) {
 	if last, known := s.LastStoredSnapshot(); known {
 		names = append(names, last)
 	}
@@ -69,9 +69,9 @@ func (s *ReplicaView) IncrementalBaseCandidates() (names []string) {
 
 // LastStoredSnapshot returns the name of the most recently stored snapshot, provided that the
 // writes since that snapshot are known for all disks.
-func (s *ReplicaView) LastStoredSnapshot() (name string, known bool) {
+func (s *ReplicaPointInTimeView) LastStoredSnapshot() (name string, known bool) {
 	for _, disk := range s.source.disks {
-		last := disk.LastSavedView()
+		last := disk.LastSavedSnapshotName()
 		if last == "" || name != "" && last != name {
 			return "", false
 		}
@@ -82,16 +82,16 @@ func (s *ReplicaView) LastStoredSnapshot() (name string, known bool) {
 
 // ChangedSince returns the ranges in which a disk may differ from the named snapshot, and reports
 // whether those ranges are known.
-func (s *ReplicaView) ChangedSince(diskIndex int, snapshotID string) (changedSpans []undo.ByteRange, ok bool) {
+func (s *ReplicaPointInTimeView) ChangedSince(diskIndex int, snapshotID string) (changedSpans []undo.ByteRange, ok bool) {
 	image, changes := s.source.config.Disks[diskIndex], s.source.config.Ledger
-	spans, known := s.source.disks[image.Name].ChangedSinceSavedView(snapshotID)
+	spans, known := s.source.disks[image.Name].ChangedSinceSavedSnapshot(snapshotID)
 	if known || changes == nil {
 		return spans, known
 	}
 	// The ledger compares the snapshot with the current image, but the view is older. Add the
 	// ranges written since the view was opened.
 	changed, known := changes.ChangedSinceSnapshot(snapshotID, image.Name)
-	later, alsoKnown := s.source.disks[image.Name].ChangedSinceLatestView(s.id)
+	later, alsoKnown := s.source.disks[image.Name].ChangedSincePointInTimeView(s.id)
 	for _, span := range later {
 		changed.Add(span.Start, span.End-span.Start)
 	}
@@ -101,30 +101,30 @@ func (s *ReplicaView) ChangedSince(diskIndex int, snapshotID string) (changedSpa
 	return spans, known && alsoKnown
 }
 
-// MarkStored records that the view has been stored as a snapshot, so that the next view can report
+// MarkStoredAsSnapshot records that the view has been stored as a snapshot, so that the next view can report
 // what has changed since.
-func (s *ReplicaView) MarkStored(ctx context.Context) error {
+func (s *ReplicaPointInTimeView) MarkStoredAsSnapshot(ctx context.Context) error {
 	err := s.track()
 	for _, disk := range s.source.disks {
-		disk.MarkViewSaved(s.id)
+		disk.MarkViewSavedAsSnapshot(s.id)
 	}
 	if s.Memory == nil {
 		return err
 	}
-	return errors.Join(err, s.source.replica.MarkStored(ctx, s.id))
+	return errors.Join(err, s.source.replica.MarkStoredAsSnapshot(ctx, s.id))
 }
 
 // track makes the ledger record the blocks changed since the view, across restarts.
-func (s *ReplicaView) track() error {
+func (s *ReplicaPointInTimeView) track() error {
 	changes := s.source.config.Ledger
 	if changes == nil {
 		return nil
 	}
-	changes.TrackSnapshot(s.id, slices.Collect(maps.Keys(s.source.disks)))
-	defer changes.UntrackSnapshot(s.id)
+	changes.TrackChangesSinceSnapshot(s.id, slices.Collect(maps.Keys(s.source.disks)))
+	defer changes.UntrackChangesSinceSnapshot(s.id)
 	earlier := ledger.ChunksByDisk{}
 	for name, disk := range s.source.disks {
-		spans, known := disk.ChangedSinceLatestView(s.id)
+		spans, known := disk.ChangedSincePointInTimeView(s.id)
 		if !known {
 			return nil
 		}
@@ -136,7 +136,7 @@ func (s *ReplicaView) track() error {
 }
 
 // Close releases the view's disks and memory.
-func (s *ReplicaView) Close() (err error) {
+func (s *ReplicaPointInTimeView) Close() (err error) {
 	for _, view := range s.Disks {
 		err = errors.Join(err, view.Close())
 	}

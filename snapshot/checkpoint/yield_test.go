@@ -6,7 +6,7 @@ import (
 )
 
 func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
-	pauses, now, budget := NewPauseScheduler(), time.Now(), OutputBufferingBudget{Latency: 25 * time.Millisecond}
+	pauses, now, budget := NewGuestPauseSerializer(), time.Now(), OutputBufferingBudget{Latency: 25 * time.Millisecond}
 	var heavy checkpointTiming
 	pauses.shouldYield(&heavy, true, now) // the same guest had small checkpoints a moment ago
 	for range 5 {

@@ -11,7 +11,7 @@ import (
 // File is an open file whose changes are reported to Files.Watch.
 type File struct {
 	*os.File
-	files Files
+	files FileSystem
 }
 
 func (f *File) Write(p []byte) (int, error) {

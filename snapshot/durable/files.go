@@ -37,13 +37,13 @@ type FileChange struct {
 // ErrTorn can be returned by Files.Watch to simulate a write that a crash cuts off halfway.
 var ErrTorn = errors.New("torn write")
 
-// Files performs file operations. The zero value is ready to use. Only tests set Watch, which is
+// FileSystem performs file operations. The zero value is ready to use. Only tests set Watch, which is
 // called before each change and fails the change by returning an error.
-type Files struct {
+type FileSystem struct {
 	Watch func(FileChange) error
 }
 
-func (f Files) notify(c FileChange) error {
+func (f FileSystem) notify(c FileChange) error {
 	if f.Watch == nil {
 		return nil
 	}
@@ -52,7 +52,7 @@ func (f Files) notify(c FileChange) error {
 
 // Open opens a file for reading and writing. With O_CREATE in flag it creates a missing file, whose
 // directory entry is durable after SyncDir.
-func (f Files) Open(path string, flag int) (*File, error) {
+func (f FileSystem) Open(path string, flag int) (*File, error) {
 	file := &File{files: f}
 	if f.Watch != nil && flag&(os.O_CREATE|os.O_TRUNC) != 0 {
 		change := FileChange{Kind: Create, Path: path, File: file}
@@ -76,7 +76,7 @@ func (f Files) Open(path string, flag int) (*File, error) {
 // callback writes. After an error it leaves nothing new behind. The content survives a power loss
 // if the callback syncs it, and the directory entry is durable after SyncDir. The caller closes the
 // returned file.
-func (f Files) WriteAtomic(path string, writeContent func(*File) error) (*File, error) {
+func (f FileSystem) WriteAtomic(path string, writeContent func(*File) error) (*File, error) {
 	temporary := path + TemporarySuffix
 	file, err := f.Open(temporary, os.O_CREATE|os.O_TRUNC)
 	if err != nil {
@@ -96,7 +96,7 @@ func (f Files) WriteAtomic(path string, writeContent func(*File) error) (*File, 
 const TemporarySuffix = ".tmp"
 
 // MakeDir durably creates a directory and any missing parents.
-func (f Files) MakeDir(path string) error {
+func (f FileSystem) MakeDir(path string) error {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		return nil
 	}
@@ -115,7 +115,7 @@ func (f Files) MakeDir(path string) error {
 }
 
 // Rename renames a file. The new name is durable after SyncDir.
-func (f Files) Rename(from, to string) error {
+func (f FileSystem) Rename(from, to string) error {
 	if err := f.notify(FileChange{Kind: Rename, Path: from, To: to}); err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func (f Files) Rename(from, to string) error {
 }
 
 // Remove removes a file.
-func (f Files) Remove(path string) error {
+func (f FileSystem) Remove(path string) error {
 	if err := f.notify(FileChange{Kind: Remove, Path: path}); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (f Files) Remove(path string) error {
 }
 
 // SyncDir makes the entries of a directory durable.
-func (f Files) SyncDir(path string) error {
+func (f FileSystem) SyncDir(path string) error {
 	if err := f.notify(FileChange{Kind: SyncDir, Path: path}); err != nil {
 		return err
 	}

@@ -71,7 +71,7 @@ func (l *Ledger) DropActivityLog() error {
 }
 
 // NewActivityLog creates an empty activity log, which crash recovery trusts only after the first
-// EndCooling call. The limit is the size, in bytes, allowed for the hot (recently written) extents.
+// EndHotExtentEviction call. The limit is the size, in bytes, allowed for the hot (recently written) extents.
 func (l *Ledger) NewActivityLog(disks []Disk, maxHotBytes int64) (*ActivityLog, error) {
 	a := &ActivityLog{
 		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, maxHotBytes/ExtentSize/8),
@@ -231,10 +231,10 @@ func (a *ActivityLog) HotBytes(idleSince time.Time) (all, idle int64) {
 // TakeNewlyHotExtents returns, for each disk, the extents that are durably marked hot but whose
 // writes QEMU's write filter still intercepts. The caller may let those writes pass. Each extent is
 // returned once per filter.
-func (a *ActivityLog) TakeNewlyHotExtents() []ChunkSet {
+func (a *ActivityLog) TakeNewlyHotExtents() []DiskChunkBitmap {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	sets := make([]ChunkSet, len(a.disks))
+	sets := make([]DiskChunkBitmap, len(a.disks))
 	for e, h := range a.hot {
 		if !h.unlocked && h.era == a.era && h.batch <= a.synced {
 			h.unlocked = true
@@ -244,12 +244,12 @@ func (a *ActivityLog) TakeNewlyHotExtents() []ChunkSet {
 	return sets
 }
 
-// BeginCooling starts to shrink the set of hot extents. It selects the extents that stay hot: the
+// BeginHotExtentEviction starts to shrink the set of hot extents. It selects the extents that stay hot: the
 // most recently used ones that were written since the given time, up to the given number of bytes.
 //
-// Before EndCooling, the caller must install a new write filter in QEMU, and wait until every write
+// Before EndHotExtentEviction, the caller must install a new write filter in QEMU, and wait until every write
 // that passed the old filter is recorded in the ledger.
-func (a *ActivityLog) BeginCooling(keepHotBytes int64, keepWrittenSince time.Time) {
+func (a *ActivityLog) BeginHotExtentEviction(keepHotBytes int64, keepWrittenSince time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.era++
@@ -264,9 +264,9 @@ func (a *ActivityLog) BeginCooling(keepHotBytes int64, keepWrittenSince time.Tim
 	}
 }
 
-// EndCooling stores the ledger, and then removes from the activity log the extents that
-// BeginCooling did not select and that were not marked hot since.
-func (a *ActivityLog) EndCooling() error {
+// EndHotExtentEviction stores the ledger, and then removes from the activity log the extents that
+// BeginHotExtentEviction did not select and that were not marked hot since.
+func (a *ActivityLog) EndHotExtentEviction() error {
 	l := a.ledger
 	err := l.update(func() bool {
 		first := l.LogID != a.id
@@ -293,6 +293,6 @@ func (a *ActivityLog) EndCooling() error {
 	return nil
 }
 
-// Close closes the log file but does not remove it, because EndGuestRun may need to read it. No
+// Close closes the log file but does not remove it, because RecordQEMUExit may need to read it. No
 // MarkHot call may be running.
 func (a *ActivityLog) Close() error { return a.file.Close() }

@@ -16,14 +16,14 @@ type snapshot struct {
 	pending bool // the snapshot is still being taken
 }
 
-// ChangedBlocks is the stored and transmitted form of a snapshot's changed blocks.
-type ChangedBlocks struct {
+// BlocksChangedSinceSnapshot is the stored and transmitted form of a snapshot's changed blocks.
+type BlocksChangedSinceSnapshot struct {
 	Snapshot string              `msgpack:"snapshot"`
 	Changed  EncodedChunksByDisk `msgpack:"changed"`
 }
 
 // addChanged adds chunks to every snapshot that tracks the disk. The caller holds mu.
-func (l *Ledger) addChanged(disk string, s ChunkSet) {
+func (l *Ledger) addChanged(disk string, s DiskChunkBitmap) {
 	for _, tracked := range l.snapshots {
 		if _, known := tracked.changed[disk]; known {
 			tracked.changed.union(disk, s)
@@ -35,10 +35,10 @@ func (l *Ledger) find(id string) int {
 	return slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return s.id == id })
 }
 
-// TrackSnapshot starts recording which blocks change after a snapshot. Call it before the
+// TrackChangesSinceSnapshot starts recording which blocks change after a snapshot. Call it before the
 // snapshot's point in time, or pass the earlier writes to CommitSnapshot. It must be followed by
-// CommitSnapshot or UntrackSnapshot.
-func (l *Ledger) TrackSnapshot(id string, disks []string) {
+// CommitSnapshot or UntrackChangesSinceSnapshot.
+func (l *Ledger) TrackChangesSinceSnapshot(id string, disks []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
@@ -46,7 +46,7 @@ func (l *Ledger) TrackSnapshot(id string, disks []string) {
 	s := &snapshot{id: id, changed: ChunksByDisk{}, pending: true}
 	for _, disk := range disks {
 		l.entry(disk)
-		s.changed[disk] = ChunkSet{}
+		s.changed[disk] = DiskChunkBitmap{}
 	}
 	l.snapshots = append(l.snapshots, s)
 }
@@ -81,8 +81,8 @@ func (l *Ledger) CommitSnapshot(id string, writesBeforeTracking ChunksByDisk) er
 	})
 }
 
-// UntrackSnapshot drops a snapshot that was not completed.
-func (l *Ledger) UntrackSnapshot(id string) {
+// UntrackChangesSinceSnapshot drops a snapshot that was not completed.
+func (l *Ledger) UntrackChangesSinceSnapshot(id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.snapshots = slices.DeleteFunc(l.snapshots, func(s *snapshot) bool { return s.id == id && s.pending })
@@ -113,14 +113,14 @@ func (l *Ledger) snapshotIDs() (ids []string) {
 
 // ChangedSinceSnapshot returns where a disk may differ from a snapshot. For a running guest the
 // caller adds QEMU's dirty bitmap.
-func (l *Ledger) ChangedSinceSnapshot(snapshotID, disk string) (changed ChunkSet, known bool) {
+func (l *Ledger) ChangedSinceSnapshot(snapshotID, disk string) (changed DiskChunkBitmap, known bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
 	l.fold()
 	i := l.find(snapshotID)
 	if i < 0 || l.Lossy {
-		return ChunkSet{}, false
+		return DiskChunkBitmap{}, false
 	}
 	changed, known = l.snapshots[i].changed[disk]
 	return changed.Clone(), known
@@ -147,7 +147,7 @@ func (l *Ledger) AddDirtyBitmaps(disks []string, written ChunksByDisk, mirrored 
 // exportChanges encodes the changed blocks of each completed snapshot for which wanted is nil or
 // returns true. The chunks in the also parameter count as changed for every snapshot. The caller
 // holds mu.
-func (l *Ledger) exportChanges(wanted func(id string) bool, also ChunksByDisk) (all []ChangedBlocks) {
+func (l *Ledger) exportChanges(wanted func(id string) bool, also ChunksByDisk) (all []BlocksChangedSinceSnapshot) {
 	for _, s := range l.snapshots {
 		if s.pending || wanted != nil && !wanted(s.id) {
 			continue
@@ -157,13 +157,13 @@ func (l *Ledger) exportChanges(wanted func(id string) bool, also ChunksByDisk) (
 			changed.union(disk, set)
 			changed.union(disk, also[disk])
 		}
-		all = append(all, ChangedBlocks{s.id, changed.encode()})
+		all = append(all, BlocksChangedSinceSnapshot{s.id, changed.encode()})
 	}
 	return all
 }
 
 // importChanges adds snapshots that are not tracked yet. The caller holds mu.
-func (l *Ledger) importChanges(all []ChangedBlocks) error {
+func (l *Ledger) importChanges(all []BlocksChangedSinceSnapshot) error {
 	for _, c := range all {
 		changed, err := c.Changed.decode()
 		if err != nil {

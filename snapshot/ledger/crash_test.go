@@ -30,7 +30,7 @@ const (
 
 func offsetOf(chunk int) int64 { return int64(chunk/2)*ExtentSize + int64(chunk%2)*7*ChunkSize }
 
-func has(s ChunkSet, chunk int) bool {
+func has(s DiskChunkBitmap, chunk int) bool {
 	return slices.Contains(chunksOf(s, modelSize), offsetOf(chunk)/ChunkSize)
 }
 
@@ -61,8 +61,8 @@ type world struct {
 
 	log       *ActivityLog
 	unlocked  map[int]bool // extents that QEMU's write filter lets writes pass to
-	bitmap    ChunkSet
-	dirty     ChunkSet
+	bitmap    DiskChunkBitmap
+	dirty     DiskChunkBitmap
 	mirrored  bool
 	linked    bool
 	lossy     bool
@@ -84,12 +84,12 @@ func (w *world) boot(h *host) {
 		h.cache, h.stable, h.left, h.undo = *h.left, *h.left, nil, nil
 	}
 	h.dir, h.simDisk = dir, durabletest.New(w.t, dir, 0, false)
-	watch := h.simDisk.Files().Watch
+	watch := h.simDisk.FileSystem().Watch
 	h.Ledger = open(Options{
 		Dir: dir, LogName: "log", Guest: "g", Boot: fmt.Sprint(h.boots), HasRun: h.hasRun, Log: slog.New(slog.DiscardHandler),
 		Path: func(disk string) string { return filepath.Join(dir, disk) },
-		Stat: func(string) ImageSeal { return ImageSeal{"file", int64(h.cache[modelChunks])} },
-		Files: durable.Files{Watch: func(c durable.FileChange) error {
+		Stat: func(string) ImageFingerprint { return ImageFingerprint{"file", int64(h.cache[modelChunks])} },
+		Files: durable.FileSystem{Watch: func(c durable.FileChange) error {
 			w.step()
 			if c.Kind == durable.Sync && filepath.Base(c.Path) == modelDisk {
 				h.stable = h.cache
@@ -169,13 +169,13 @@ func (w *world) unlock() {
 }
 
 func (w *world) cool() {
-	w.log.BeginCooling(int64(w.random.IntN(2))*modelSize, time.Time{})
+	w.log.BeginHotExtentEviction(int64(w.random.IntN(2))*modelSize, time.Time{})
 	w.maybeWrite()
-	w.unlocked, w.bitmap = map[int]bool{}, ChunkSet{}
+	w.unlocked, w.bitmap = map[int]bool{}, DiskChunkBitmap{}
 	w.maybeWrite()
 	w.unlock()
 	w.owner.SetOutOfSync(ChunksByDisk{modelDisk: w.dirty})
-	_ = w.log.EndCooling()
+	_ = w.log.EndHotExtentEviction()
 }
 
 func (w *world) closeLog() {
@@ -188,10 +188,10 @@ func (w *world) closeLog() {
 // start boots the guest and starts mirroring.
 func (w *world) start() {
 	h := w.owner
-	h.CheckImageSeals()
+	h.InvalidateModifiedImages()
 	h.hasRun = true
-	_ = h.BeginGuestRun()
-	w.bitmap = ChunkSet{}
+	_ = h.RecordQEMUStart()
+	w.bitmap = DiskChunkBitmap{}
 	w.maybeWrite()
 	w.step()
 	h.AddDirtyBitmaps([]string{modelDisk}, ChunksByDisk{modelDisk: w.bitmap}, false)
@@ -211,7 +211,7 @@ func (w *world) stop(clean bool) {
 	w.closeLog()
 	w.owner.SetOutOfSync(ChunksByDisk{modelDisk: w.dirty})
 	w.owner.SetAllWritesRecorded(true)
-	_ = w.owner.EndGuestRun(clean)
+	_ = w.owner.RecordQEMUExit(clean)
 }
 
 func (w *world) link() {
@@ -224,7 +224,7 @@ func (w *world) link() {
 	}
 	w.replica.hasRun = false
 	w.replica.SetDiskSizes(map[string]int64{modelDisk: modelSize})
-	report := w.replica.ReplicaReport()
+	report := w.replica.ReplicaResyncState()
 	match, _ := w.owner.CompareWithReplica(report, false)
 	if w.links++; match.Generation == "" {
 		w.dirty.Add(0, modelSize)
@@ -238,7 +238,7 @@ func (w *world) link() {
 		}
 	}
 	if w.step() {
-		_ = w.replica.AdmitStream(match.Generation)
+		_ = w.replica.DropGenerationIfMismatched(match.Generation)
 		w.linked, w.lossy, w.passed = true, report.Lossy, report.Snapshots
 	}
 }
@@ -252,7 +252,7 @@ func (w *world) unlink() {
 // resync compares either all dirty chunks or only the first few.
 func (w *world) resync() {
 	end := []int{modelChunks, modelChunks, w.random.IntN(modelChunks)}[w.random.IntN(3)]
-	var rest ChunkSet
+	var rest DiskChunkBitmap
 	for chunk := range modelChunks {
 		if has(w.dirty, chunk) && chunk >= end {
 			rest.Add(offsetOf(chunk), 1)
@@ -271,7 +271,7 @@ func (w *world) renew() {
 		return
 	}
 	proposal := w.owner.ProposeGeneration(generation, ChunksByDisk{modelDisk: w.dirty}, w.lossy, missing)
-	must(w.t, w.replica.ImportProposal(proposal))
+	must(w.t, w.replica.MergeProposedChangedBlocks(proposal))
 	_, _ = w.owner.FlushImages(), w.replica.FlushImages()
 	w.maybeWrite()
 	if _, _ = w.replica.AcceptGeneration(generation); w.step() {
@@ -282,7 +282,7 @@ func (w *world) renew() {
 
 func (w *world) snapshot() {
 	id := fmt.Sprint("s", len(w.snapshots))
-	w.owner.TrackSnapshot(id, []string{modelDisk})
+	w.owner.TrackChangesSinceSnapshot(id, []string{modelDisk})
 	w.snapshots[id] = w.owner.cache
 	w.maybeWrite()
 	_ = w.owner.CommitSnapshot(id, nil)
@@ -339,14 +339,14 @@ func (w *world) recover() {
 	ownerFailed, replicaFailed := w.owner.left != nil, w.replica.left != nil
 	if replicaFailed {
 		w.boot(w.replica)
-		_ = w.replica.EndGuestRun(false)
+		_ = w.replica.RecordQEMUExit(false)
 	}
 	if w.linked = false; !ownerFailed {
 		return
 	}
 	w.closeLog()
 	w.boot(w.owner)
-	_ = w.owner.EndGuestRun(false)
+	_ = w.owner.RecordQEMUExit(false)
 	if !w.replica.hasRun && w.chance.IntN(2) == 0 {
 		w.promote(true)
 	} else if !replicaFailed {

@@ -43,12 +43,12 @@ type header struct {
 }
 
 type record struct {
-	Guest       string              `msgpack:"guest"`
-	Header      header              `msgpack:"header"`
-	Disks       map[string]*entry   `msgpack:"disks"`
-	OutOfSync   EncodedChunksByDisk `msgpack:"out_of_sync"`
-	Unconfirmed EncodedChunksByDisk `msgpack:"unconfirmed"`
-	Snapshots   []ChangedBlocks     `msgpack:"snapshots"`
+	Guest       string                       `msgpack:"guest"`
+	Header      header                       `msgpack:"header"`
+	Disks       map[string]*entry            `msgpack:"disks"`
+	OutOfSync   EncodedChunksByDisk          `msgpack:"out_of_sync"`
+	Unconfirmed EncodedChunksByDisk          `msgpack:"unconfirmed"`
+	Snapshots   []BlocksChangedSinceSnapshot `msgpack:"snapshots"`
 }
 
 func (l *Ledger) path() string    { return filepath.Join(l.opts.Dir, fileName) }

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// ReplicaReport is the ledger state that a replica sends to the owner before a stream opens.
-type ReplicaReport struct {
+// ReplicaResyncState is the ledger state that a replica sends to the owner before a stream opens.
+type ReplicaResyncState struct {
 	Generation  string              `msgpack:"generation"`
 	Proposed    string              `msgpack:"proposed,omitempty"`
 	Lossy       bool                `msgpack:"lossy,omitempty"`
@@ -19,12 +19,12 @@ type ReplicaReport struct {
 	Snapshots   []string            `msgpack:"snapshots,omitempty"` // snapshots whose changed blocks the replica tracks
 }
 
-// ReplicaReport returns the replica's ledger state. Call BeginReplicaWrites and SetDiskSizes first.
-func (l *Ledger) ReplicaReport() *ReplicaReport {
+// ReplicaResyncState returns the replica's ledger state. Call BeginReplicaWrites and SetDiskSizes first.
+func (l *Ledger) ReplicaResyncState() *ReplicaResyncState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fold()
-	return &ReplicaReport{l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.outOfSync.encode(), l.unconfirmed.encode(), l.snapshotIDs()}
+	return &ReplicaResyncState{l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.outOfSync.encode(), l.unconfirmed.encode(), l.snapshotIDs()}
 }
 
 // ReplicaComparison is the result of comparing the owner's ledger with the replica's.
@@ -42,7 +42,7 @@ type ReplicaComparison struct {
 // CompareWithReplica compares the owner's ledger with a replica's report to find what a resync must
 // compare. The report is nil if the peer has no ledger. Set noLostWrites if the replica is known to
 // have lost no write.
-func (l *Ledger) CompareWithReplica(report *ReplicaReport, noLostWrites bool) (m ReplicaComparison, err error) {
+func (l *Ledger) CompareWithReplica(report *ReplicaResyncState, noLostWrites bool) (m ReplicaComparison, err error) {
 	err = l.update(func() bool {
 		m = l.match(report, noLostWrites)
 		l.next = nil
@@ -51,7 +51,7 @@ func (l *Ledger) CompareWithReplica(report *ReplicaReport, noLostWrites bool) (m
 	return m, err
 }
 
-func (l *Ledger) match(r *ReplicaReport, noLostWrites bool) (m ReplicaComparison) {
+func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaComparison) {
 	if r == nil {
 		return ReplicaComparison{Reason: "the peer runs a version without disk generations"}
 	}
@@ -96,10 +96,10 @@ func (l *Ledger) match(r *ReplicaReport, noLostWrites bool) (m ReplicaComparison
 	return m
 }
 
-// AdmitStream must be called on the replica before a replication stream writes, with the generation
+// DropGenerationIfMismatched must be called on the replica before a replication stream writes, with the generation
 // that the owner sent. If the replica does not have that generation, no ledger records the stream's
 // writes, so the replica drops its own generation.
-func (l *Ledger) AdmitStream(ownerGeneration string) error {
+func (l *Ledger) DropGenerationIfMismatched(ownerGeneration string) error {
 	return l.update(func() bool {
 		if ownerGeneration == "" || ownerGeneration != l.Generation && ownerGeneration != l.Proposed {
 			return l.dropGeneration("")
@@ -129,15 +129,15 @@ func (l *Ledger) setOutOfSync(outOfSync ChunksByDisk) {
 // Save stores the ledger.
 func (l *Ledger) Save() error { return l.save() }
 
-// GenerationProposal is the owner's request that the replica flush its images and store a new
+// DataGenerationProposal is the owner's request that the replica flush its images and store a new
 // generation ID. A later resync compares only what may have changed since that generation.
-type GenerationProposal struct {
+type DataGenerationProposal struct {
 	Generation string `msgpack:"generation"`
 	// Lost lists the chunks in which the replica may have lost acknowledged writes. It is set only
 	// if the replica reported such a loss.
 	Lost EncodedChunksByDisk `msgpack:"lost,omitempty"`
 	// Snapshots holds the changed blocks of the snapshots that the replica does not track yet.
-	Snapshots []ChangedBlocks `msgpack:"snapshots,omitempty"`
+	Snapshots []BlocksChangedSinceSnapshot `msgpack:"snapshots,omitempty"`
 }
 
 // PrepareGeneration picks the ID of the next generation and stores it in the owner's ledger next to
@@ -154,7 +154,7 @@ func (l *Ledger) PrepareGeneration() (generation string, err error) {
 //
 // outOfSync is the owner's current out-of-sync map. The flag says whether the replica reported that
 // it may have lost writes. The message includes the changed blocks of the listed snapshots.
-func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, replicaLostWrites bool, snapshotIDs []string) *GenerationProposal {
+func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, replicaLostWrites bool, snapshotIDs []string) *DataGenerationProposal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.Proposed != generation {
@@ -163,17 +163,17 @@ func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, re
 	l.fold()
 	l.next = ChunksByDisk{}
 	l.setOutOfSync(outOfSync)
-	p := &GenerationProposal{Generation: generation, Snapshots: l.exportChanges(func(id string) bool { return slices.Contains(snapshotIDs, id) }, outOfSync)}
+	p := &DataGenerationProposal{Generation: generation, Snapshots: l.exportChanges(func(id string) bool { return slices.Contains(snapshotIDs, id) }, outOfSync)}
 	if replicaLostWrites {
 		p.Lost = l.unconfirmed.encode()
 	}
 	return p
 }
 
-// ImportProposal adds the changed blocks in the owner's generation proposal to the replica's
+// MergeProposedChangedBlocks adds the changed blocks in the owner's generation proposal to the replica's
 // ledger. Call it after applying the writes that precede the proposal in the replication stream,
 // and before any later write.
-func (l *Ledger) ImportProposal(p *GenerationProposal) error {
+func (l *Ledger) MergeProposedChangedBlocks(p *DataGenerationProposal) error {
 	lost, err := p.Lost.decode()
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (l *Ledger) AcceptGeneration(generation string) (accepted bool, err error) 
 		l.fold()
 		l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason = generation, "", false, false, ""
 		for disk := range l.disks {
-			l.outOfSync[disk], l.unconfirmed[disk] = ChunkSet{}, ChunkSet{}
+			l.outOfSync[disk], l.unconfirmed[disk] = DiskChunkBitmap{}, DiskChunkBitmap{}
 		}
 		return true
 	})

@@ -31,8 +31,8 @@ type Options struct {
 	HasRun bool
 	Log    *slog.Logger
 
-	Files durable.Files
-	Stat  func(path string) ImageSeal // replaces statx in tests
+	Files durable.FileSystem
+	Stat  func(path string) ImageFingerprint // replaces statx in tests
 }
 
 // state identifies what may write to the images.
@@ -66,8 +66,8 @@ type Ledger struct {
 
 // entry is the ledger's metadata for one image.
 type entry struct {
-	Size int64     `msgpack:"size"` // size that the maps cover; everything beyond it differs
-	Seal ImageSeal `msgpack:"seal"`
+	Size int64            `msgpack:"size"` // size that the maps cover; everything beyond it differs
+	Seal ImageFingerprint `msgpack:"seal"`
 }
 
 // Open loads the ledger of this host's copy of the disks. A ledger that is missing or cannot be
@@ -223,10 +223,10 @@ func (l *Ledger) entry(disk string) *entry {
 	return l.disks[disk]
 }
 
-// BeginGuestRun durably records that QEMU is about to write. Call CheckImageSeals before QEMU opens
+// RecordQEMUStart durably records that QEMU is about to write. Call InvalidateModifiedImages before QEMU opens
 // the images.
-func (l *Ledger) BeginGuestRun() error {
-	if err := l.EndGuestRun(false); err != nil { // a failed start may have left the ledger in the running state
+func (l *Ledger) RecordQEMUStart() error {
+	if err := l.RecordQEMUExit(false); err != nil { // a failed start may have left the ledger in the running state
 		return err
 	}
 	return l.update(func() bool {
@@ -235,9 +235,9 @@ func (l *Ledger) BeginGuestRun() error {
 	})
 }
 
-// AdoptGuestRun must be called when the agent takes over a running QEMU that a previous agent
+// AdoptRunningQEMU must be called when the agent takes over a running QEMU that a previous agent
 // started. It invalidates the ledger unless the ledger recorded the start of that QEMU.
-func (l *Ledger) AdoptGuestRun() error {
+func (l *Ledger) AdoptRunningQEMU() error {
 	return l.update(func() bool {
 		if l.State == running && l.Boot == l.opts.Boot {
 			return false
@@ -249,16 +249,16 @@ func (l *Ledger) AdoptGuestRun() error {
 }
 
 // SetAllWritesRecorded declares whether every write of the running guest was recorded and no
-// further write can succeed. BeginGuestRun clears the flag.
+// further write can succeed. RecordQEMUStart clears the flag.
 func (l *Ledger) SetAllWritesRecorded(recorded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.exact = recorded
 }
 
-// EndGuestRun records that QEMU has exited, unless that is already recorded. clean means that QEMU
+// RecordQEMUExit records that QEMU has exited, unless that is already recorded. clean means that QEMU
 // completed and flushed all writes. Otherwise the activity log determines what may differ.
-func (l *Ledger) EndGuestRun(clean bool) error {
+func (l *Ledger) RecordQEMUExit(clean bool) error {
 	l.mu.Lock()
 	was, id := l.State, l.LogID
 	clean = clean && l.exact
@@ -298,7 +298,7 @@ func (l *Ledger) recover(hot ChunksByDisk) {
 	for disk := range l.disks {
 		s := hot[disk].Clone()
 		if l.mutant == ignoreActivityLog {
-			s = ChunkSet{}
+			s = DiskChunkBitmap{}
 		}
 		if l.mutant != trustOwnPageCache {
 			s.Union(l.unconfirmed[disk])
@@ -313,7 +313,7 @@ func (l *Ledger) recover(hot ChunksByDisk) {
 // write to. It reports whether an image was replaced, or was modified while nothing was allowed to
 // write to it.
 func (l *Ledger) BeginReplicaWrites() (tampered bool, err error) {
-	if err := l.EndGuestRun(false); err != nil {
+	if err := l.RecordQEMUExit(false); err != nil {
 		return false, err
 	}
 	err = l.update(func() bool {
@@ -347,9 +347,9 @@ func (l *Ledger) PromoteReplica() {
 	}
 }
 
-// SealPromotedImages stores the ledger of a promoted replica whose guest stays stopped. It records
+// FingerprintPromotedImages stores the ledger of a promoted replica whose guest stays stopped. It records
 // the images' change times, so that later changes are detected.
-func (l *Ledger) SealPromotedImages() error {
+func (l *Ledger) FingerprintPromotedImages() error {
 	return l.update(func() bool {
 		if l.State != receiving || !l.promoted {
 			return false
@@ -359,9 +359,9 @@ func (l *Ledger) SealPromotedImages() error {
 	})
 }
 
-// SavePromotion flushes the images and stores the ledger if the guest runs on a promoted replica
+// PersistReplicaPromotion flushes the images and stores the ledger if the guest runs on a promoted replica
 // but the ledger file still describes a replica.
-func (l *Ledger) SavePromotion() error {
+func (l *Ledger) PersistReplicaPromotion() error {
 	return l.update(func() bool { return l.promoted && l.State == running })
 }
 
@@ -385,16 +385,16 @@ func (l *Ledger) FlushImages() error {
 	return nil
 }
 
-// NeedsVerification reports whether either copy was shut down uncleanly since the last full
+// NeedsReplicaVerification reports whether either copy was shut down uncleanly since the last full
 // comparison.
-func (l *Ledger) NeedsVerification() bool {
+func (l *Ledger) NeedsReplicaVerification() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.Unverified
 }
 
-// MarkVerified records that the two copies were compared in full.
-func (l *Ledger) MarkVerified() error {
+// MarkReplicaVerified records that the two copies were compared in full.
+func (l *Ledger) MarkReplicaVerified() error {
 	return l.update(func() (was bool) {
 		was, l.Unverified = l.Unverified, false
 		return was

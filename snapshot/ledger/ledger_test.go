@@ -44,7 +44,7 @@ func newCopy(t *testing.T) *testCopy {
 
 func (c *testCopy) file(name string) string { return filepath.Join(c.opts.Dir, name) }
 func (c *testCopy) restart()                { c.Ledger = Open(c.opts) }
-func (c *testCopy) bind() ChunkSet          { return c.SetDiskSizes(map[string]int64{"d": c.size})["d"] }
+func (c *testCopy) bind() DiskChunkBitmap   { return c.SetDiskSizes(map[string]int64{"d": c.size})["d"] }
 
 // edit modifies the image in place and restores its mtime, as a user could.
 func (c *testCopy) edit() {
@@ -63,8 +63,8 @@ func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string
 	_, err := replica.BeginReplicaWrites()
 	must(t, err)
 	replica.bind()
-	match, err := owner.CompareWithReplica(replica.ReplicaReport(), false)
-	must(t, errors.Join(err, replica.AdmitStream(match.Generation)))
+	match, err := owner.CompareWithReplica(replica.ReplicaResyncState(), false)
+	must(t, errors.Join(err, replica.DropGenerationIfMismatched(match.Generation)))
 	if work.Union(match.Differs["d"]); match.Generation == "" {
 		work.Add(0, owner.size)
 	}
@@ -77,7 +77,7 @@ func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string
 func renew(t *testing.T, owner, replica *testCopy) {
 	t.Helper()
 	generation, err := owner.PrepareGeneration()
-	must(t, errors.Join(err, replica.ImportProposal(owner.ProposeGeneration(generation, nil, false, owner.TrackedSnapshotIDs()))))
+	must(t, errors.Join(err, replica.MergeProposedChangedBlocks(owner.ProposeGeneration(generation, nil, false, owner.TrackedSnapshotIDs()))))
 	_, err = replica.AcceptGeneration(generation)
 	must(t, errors.Join(err, owner.ConfirmGeneration(generation)))
 }
@@ -85,13 +85,13 @@ func renew(t *testing.T, owner, replica *testCopy) {
 // inSync returns a running owner with one hot extent, its replica and its activity log.
 func inSync(t *testing.T) (owner, replica *testCopy, log *ActivityLog) {
 	owner, replica = newCopy(t), newCopy(t)
-	must(t, owner.BeginGuestRun())
+	must(t, owner.RecordQEMUStart())
 	connect(t, owner, replica)
 	log, err := owner.NewActivityLog([]Disk{{"d", testSize}}, testSize)
 	must(t, err)
 	t.Cleanup(func() { log.Close() })
-	log.BeginCooling(0, time.Time{})
-	must(t, errors.Join(log.EndCooling(), log.MarkHot(0, 5<<20, 1)))
+	log.BeginHotExtentEviction(0, time.Time{})
+	must(t, errors.Join(log.EndHotExtentEviction(), log.MarkHot(0, 5<<20, 1)))
 	renew(t, owner, replica)
 	return owner, replica, log
 }
@@ -99,7 +99,7 @@ func inSync(t *testing.T) (owner, replica *testCopy, log *ActivityLog) {
 func TestResyncSizeAfterEachEvent(t *testing.T) {
 	shutDown := func(owner, replica *testCopy) {
 		owner.SetAllWritesRecorded(true)
-		must(t, errors.Join(owner.EndGuestRun(true), replica.EndReplicaWrites()))
+		must(t, errors.Join(owner.RecordQEMUExit(true), replica.EndReplicaWrites()))
 	}
 	flip := func(path string) {
 		raw, err := os.ReadFile(path)
@@ -115,11 +115,11 @@ func TestResyncSizeAfterEachEvent(t *testing.T) {
 	}{
 		{"clean stop", shutDown, 0, ""},
 		{"crash", func(_, _ *testCopy) {}, ExtentSize, ""},
-		{"exit with an unmirrored write", func(o, _ *testCopy) { must(t, o.EndGuestRun(true)) }, ExtentSize, ""},
+		{"exit with an unmirrored write", func(o, _ *testCopy) { must(t, o.RecordQEMUExit(true)) }, ExtentSize, ""},
 		{"growth", func(o, r *testCopy) { shutDown(o, r); o.size, r.size = 2*testSize, 2*testSize }, testSize, ""},
 		{"edit of the disk", func(o, r *testCopy) { shutDown(o, r); o.edit() }, testSize, "modified outside"},
 		{"edit of the replica", func(o, r *testCopy) { shutDown(o, r); r.edit() }, testSize, "on the peer, the file of disk d was modified"},
-		{"edit by vmctl", func(o, r *testCopy) { shutDown(o, r); o.edit(); must(t, o.ResealImage("d")) }, 0, ""},
+		{"edit by vmctl", func(o, r *testCopy) { shutDown(o, r); o.edit(); must(t, o.UpdateImageFingerprint("d")) }, 0, ""},
 		{"edit after a power cut", func(o, _ *testCopy) {
 			for o.opts.Boot, o.opts.Booted = "2", time.Now(); statSeal(o.file("d")).Changed < o.opts.Booted.UnixNano(); {
 				o.edit()
@@ -143,13 +143,13 @@ func TestResyncSizeAfterEachEvent(t *testing.T) {
 			renew(t, o, r)
 			must(t, errors.Join(err, os.WriteFile(r.file(fileName), old, 0o600)))
 		}, testSize, "another generation"},
-		{"stream of the release", func(_, r *testCopy) { must(t, r.AdmitStream("")) }, testSize, "version without"},
+		{"stream of the release", func(_, r *testCopy) { must(t, r.DropGenerationIfMismatched("")) }, testSize, "version without"},
 	} {
 		owner, replica, _ := inSync(t)
 		c.happen(owner, replica)
 		owner.restart()
 		replica.restart()
-		must(t, owner.EndGuestRun(false))
+		must(t, owner.RecordQEMUExit(false))
 		if bytes, reason := connect(t, owner, replica); bytes != c.bytes || !strings.Contains(reason, c.reason) || c.reason == "" && reason != "" {
 			t.Errorf("%s: %d bytes are compared, because %q; want %d, because %q", c.event, bytes, reason, c.bytes, c.reason)
 		}
@@ -158,16 +158,16 @@ func TestResyncSizeAfterEachEvent(t *testing.T) {
 
 func TestUncleanEndNeedsVerification(t *testing.T) {
 	owner, replica, _ := inSync(t)
-	if replica.restart(); owner.NeedsVerification() {
+	if replica.restart(); owner.NeedsReplicaVerification() {
 		t.Fatal("a clean pair needs a verification")
 	}
 	connect(t, owner, replica)
 	renew(t, owner, replica)
-	if owner.restart(); !owner.NeedsVerification() {
+	if owner.restart(); !owner.NeedsReplicaVerification() {
 		t.Fatal("the owner lost the record of the replica's unclean shutdown")
 	}
-	must(t, owner.MarkVerified())
-	if owner.restart(); owner.NeedsVerification() {
+	must(t, owner.MarkReplicaVerified())
+	if owner.restart(); owner.NeedsReplicaVerification() {
 		t.Error("verification is still due after MarkVerified and a restart")
 	}
 }
@@ -188,7 +188,7 @@ func TestFullDiskRemovesLedgerAndLog(t *testing.T) {
 	must(t, err)
 	defer log.Close()
 	full = true
-	must(t, errors.Join(owner.BeginGuestRun(), log.MarkHot(0, 0, 1)))
+	must(t, errors.Join(owner.RecordQEMUStart(), log.MarkHot(0, 0, 1)))
 	if left, _ := filepath.Glob(owner.file("l*")); len(left) > 0 || !errors.Is(log.Err(), syscall.ENOSPC) {
 		t.Errorf("%q are left, and the log's error is %v", left, log.Err())
 	}
@@ -211,8 +211,8 @@ func TestSequentialWriterGetsReadAhead(t *testing.T) {
 	if got, want := slices.Collect(log.TakeNewlyHotExtents()[0].ByteRanges(testSize)), []ByteRange{{ExtentSize, (3 + readAhead) * ExtentSize}}; !slices.Equal(got, want) {
 		t.Errorf("%v can be unlocked; want %v", got, want)
 	}
-	log.BeginCooling(3*ExtentSize, time.Time{})
-	must(t, log.EndCooling())
+	log.BeginHotExtentEviction(3*ExtentSize, time.Time{})
+	must(t, log.EndHotExtentEviction())
 	if hot, _ := log.HotBytes(time.Time{}); hot != 3*ExtentSize {
 		t.Errorf("%d bytes are hot after shrinking to three extents", hot)
 	}
@@ -220,7 +220,7 @@ func TestSequentialWriterGetsReadAhead(t *testing.T) {
 
 func TestChangedBlocksFollowTheReplica(t *testing.T) {
 	owner, replica, _ := inSync(t)
-	owner.TrackSnapshot("s", []string{"d"})
+	owner.TrackChangesSinceSnapshot("s", []string{"d"})
 	owner.RecordWrite("d", 0, 1)
 	must(t, owner.CommitSnapshot("s", nil))
 	renew(t, owner, replica)
@@ -255,7 +255,7 @@ func TestSealCoversReferencedFiles(t *testing.T) {
 			return []string{named.file("d")}, nil
 		}
 		image.restart()
-		image.TrackSnapshot("snapshot", []string{"d"})
+		image.TrackChangesSinceSnapshot("snapshot", []string{"d"})
 		must(t, image.CommitSnapshot("snapshot", nil))
 		c.apply(named)
 		if _, known := image.ChangedSinceSnapshot("snapshot", "d"); known == c.differs {

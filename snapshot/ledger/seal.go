@@ -6,30 +6,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ImageSeal identifies an image file and its last modification, to detect changes made outside vmctl.
-type ImageSeal struct {
+// ImageFingerprint identifies an image file and its last modification, to detect changes made outside vmctl.
+type ImageFingerprint struct {
 	File    string `msgpack:"file"`    // inode and birth time; empty if the file is missing
 	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set
 }
 
-func statSeal(path string) ImageSeal {
+func statSeal(path string) ImageFingerprint {
 	var info unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME|unix.STATX_CTIME, &info); err != nil {
-		return ImageSeal{}
+		return ImageFingerprint{}
 	}
 	if info.Mask&unix.STATX_BTIME == 0 {
 		info.Btime = unix.StatxTimestamp{}
 	}
-	return ImageSeal{fmt.Sprintf("%d %d.%09d", info.Ino, info.Btime.Sec, info.Btime.Nsec), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
+	return ImageFingerprint{fmt.Sprintf("%d %d.%09d", info.Ino, info.Btime.Sec, info.Btime.Nsec), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
 }
 
 // stat returns the combined identity and change time of all files of a disk.
-func (l *Ledger) stat(disk string) ImageSeal {
+func (l *Ledger) stat(disk string) ImageFingerprint {
 	seal := l.opts.Stat(l.opts.Path(disk))
 	data, backing := l.opts.ReferencedFiles(disk)
 	for _, path := range data {
 		other := l.opts.Stat(path)
-		seal = ImageSeal{seal.File + " " + other.File, max(seal.Changed, other.Changed)}
+		seal = ImageFingerprint{seal.File + " " + other.File, max(seal.Changed, other.Changed)}
 	}
 	for _, path := range backing { // uses mtime, since ctime changes when another guest is granted access
 		var info unix.Stat_t
@@ -47,9 +47,9 @@ func (l *Ledger) seal() {
 	}
 }
 
-// CheckImageSeals drops the metadata of each disk whose image was replaced, or was modified while
+// InvalidateModifiedImages drops the metadata of each disk whose image was replaced, or was modified while
 // nothing was allowed to write to it.
-func (l *Ledger) CheckImageSeals() {
+func (l *Ledger) InvalidateModifiedImages() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
@@ -91,10 +91,10 @@ func (l *Ledger) checkSinceBoot() {
 	}
 }
 
-// ResealImage records the current identity and change time of a disk's file, after vmctl has
-// relocated or grown the file without changing its content. Call CheckImageSeals before that
+// UpdateImageFingerprint records the current identity and change time of a disk's file, after vmctl has
+// relocated or grown the file without changing its content. Call InvalidateModifiedImages before that
 // operation.
-func (l *Ledger) ResealImage(disk string) error {
+func (l *Ledger) UpdateImageFingerprint(disk string) error {
 	return l.update(func() bool {
 		e := l.disks[disk]
 		if e != nil {

@@ -32,11 +32,11 @@ var fullRegion = func() *region {
 // ByteRange is the byte range [Start, End).
 type ByteRange struct{ Start, End int64 }
 
-// ChunkSet is a sparse set of the chunks of one disk. The zero value is empty.
-type ChunkSet struct{ regions map[int64]*region }
+// DiskChunkBitmap is a sparse set of the chunks of one disk. The zero value is empty.
+type DiskChunkBitmap struct{ regions map[int64]*region }
 
 // Add adds every chunk that overlaps the byte range.
-func (s *ChunkSet) Add(off, length int64) {
+func (s *DiskChunkBitmap) Add(off, length int64) {
 	if length <= 0 {
 		return
 	}
@@ -60,7 +60,7 @@ func (s *ChunkSet) Add(off, length int64) {
 	}
 }
 
-func (s *ChunkSet) region(index int64) *region {
+func (s *DiskChunkBitmap) region(index int64) *region {
 	r := s.regions[index]
 	if r == nil {
 		r = new(region)
@@ -70,7 +70,7 @@ func (s *ChunkSet) region(index int64) *region {
 }
 
 // Union adds all chunks of another set.
-func (s *ChunkSet) Union(other ChunkSet) {
+func (s *DiskChunkBitmap) Union(other DiskChunkBitmap) {
 	if s.regions == nil && len(other.regions) > 0 {
 		s.regions = map[int64]*region{}
 	}
@@ -86,16 +86,16 @@ func (s *ChunkSet) Union(other ChunkSet) {
 }
 
 // Clone returns an independent copy.
-func (s ChunkSet) Clone() (clone ChunkSet) {
+func (s DiskChunkBitmap) Clone() (clone DiskChunkBitmap) {
 	clone.Union(s)
 	return clone
 }
 
 // Empty reports whether the set has no chunk.
-func (s ChunkSet) Empty() bool { return len(s.regions) == 0 }
+func (s DiskChunkBitmap) Empty() bool { return len(s.regions) == 0 }
 
 // ByteRanges returns the byte ranges of the set in ascending order, truncated at size.
-func (s ChunkSet) ByteRanges(size int64) iter.Seq[ByteRange] {
+func (s DiskChunkBitmap) ByteRanges(size int64) iter.Seq[ByteRange] {
 	return func(yield func(ByteRange) bool) {
 		for first, end := range s.runs {
 			if first*ChunkSize >= size || !yield(ByteRange{first * ChunkSize, min(end*ChunkSize, size)}) {
@@ -106,7 +106,7 @@ func (s ChunkSet) ByteRanges(size int64) iter.Seq[ByteRange] {
 }
 
 // runs yields the maximal runs of chunk numbers in ascending order.
-func (s ChunkSet) runs(yield func(first, end int64) bool) {
+func (s DiskChunkBitmap) runs(yield func(first, end int64) bool) {
 	var first, end int64
 	extend := func(from, count int64) bool {
 		if from != end {
@@ -137,7 +137,7 @@ func (s ChunkSet) runs(yield func(first, end int64) bool) {
 
 // encode serializes the set as pairs of gap and run length. If that takes more than limit
 // bytes, it fills the smallest gaps, so the result may be a superset.
-func (s ChunkSet) encode(limit int) (raw []byte) {
+func (s DiskChunkBitmap) encode(limit int) (raw []byte) {
 	for fill := int64(0); ; fill = 2*fill + 1 {
 		raw = raw[:0]
 		var done, start, stop int64
@@ -162,15 +162,15 @@ func (s ChunkSet) encode(limit int) (raw []byte) {
 
 var errSet = errors.New("malformed chunk map")
 
-func decodeSet(raw []byte) (s ChunkSet, err error) {
+func decodeSet(raw []byte) (s DiskChunkBitmap, err error) {
 	for at := uint64(0); len(raw) > 0; {
 		gap, n := binary.Uvarint(raw)
 		if n <= 0 {
-			return ChunkSet{}, errSet
+			return DiskChunkBitmap{}, errSet
 		}
 		count, m := binary.Uvarint(raw[n:])
 		if m <= 0 || gap > maxChunk || count > maxChunk || at+gap+count > maxChunk {
-			return ChunkSet{}, errSet
+			return DiskChunkBitmap{}, errSet
 		}
 		s.Add(int64(at+gap)*ChunkSize, int64(count)*ChunkSize)
 		at, raw = at+gap+count, raw[n+m:]
@@ -179,7 +179,7 @@ func decodeSet(raw []byte) (s ChunkSet, err error) {
 }
 
 // ChunksByDisk holds a set of chunks for each disk, keyed by disk name.
-type ChunksByDisk map[string]ChunkSet
+type ChunksByDisk map[string]DiskChunkBitmap
 
 // Add adds a byte range of a disk.
 func (m ChunksByDisk) Add(disk string, off, length int64) {
@@ -188,7 +188,7 @@ func (m ChunksByDisk) Add(disk string, off, length int64) {
 	m[disk] = s
 }
 
-func (m ChunksByDisk) union(disk string, other ChunkSet) {
+func (m ChunksByDisk) union(disk string, other DiskChunkBitmap) {
 	s := m[disk]
 	s.Union(other)
 	m[disk] = s

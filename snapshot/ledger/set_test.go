@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func chunksOf(s ChunkSet, size int64) (chunks []int64) {
+func chunksOf(s DiskChunkBitmap, size int64) (chunks []int64) {
 	for span := range s.ByteRanges(size) {
 		for at := span.Start; at < span.End; at += ChunkSize {
 			chunks = append(chunks, at/ChunkSize)
@@ -19,12 +19,12 @@ func TestSetMatchesPlainBitmap(t *testing.T) {
 	const count = 3*regionChunks + 70
 	for seed := range uint64(100) {
 		random := rand.New(rand.NewPCG(seed, 1))
-		var s, other ChunkSet
+		var s, other DiskChunkBitmap
 		plain := make([]bool, count)
 		for i := range random.IntN(20) {
 			off := random.Int64N(count * ChunkSize)
 			length := min(1+random.Int64N(1<<random.IntN(31)), count*ChunkSize-off)
-			[]*ChunkSet{&s, &other}[i%2].Add(off, length)
+			[]*DiskChunkBitmap{&s, &other}[i%2].Add(off, length)
 			for chunk := off / ChunkSize; chunk*ChunkSize < off+length; chunk++ {
 				plain[chunk] = true
 			}
@@ -49,7 +49,7 @@ func TestSetMatchesPlainBitmap(t *testing.T) {
 }
 
 func TestLargeSetIsEncodedAsSuperset(t *testing.T) {
-	var s ChunkSet
+	var s DiskChunkBitmap
 	for chunk := int64(0); chunk < 10000; chunk++ {
 		s.Add((chunk*3+chunk/100*1000)*ChunkSize, 1)
 	}
@@ -63,7 +63,7 @@ func TestLargeSetIsEncodedAsSuperset(t *testing.T) {
 }
 
 func TestWholeDiskIsSmall(t *testing.T) {
-	var s ChunkSet
+	var s DiskChunkBitmap
 	s.Add(0, 2<<40)
 	if raw := s.encode(1 << 20); len(raw) > 8 || testing.AllocsPerRun(1, func() { s.Clone() }) > 200 {
 		t.Errorf("a 2 TiB disk encodes to %d bytes, or Clone allocates a region for every 256 MiB", len(raw))

@@ -2,12 +2,12 @@ package memory
 
 import "fmt"
 
-// Audit checks roughly the given number of bytes of the running guest's memory against their
+// CheckDirtyTracking checks roughly the given number of bytes of the running guest's memory against their
 // hashes. It reports whether it reached the end of memory, in which case the next call starts over.
 // If a page has changed that the tracker reports as clean, Audit returns ErrMissedWrite and
 // disables the tracker. Every Copier of the guest then hashes all memory, which repairs its
 // destination.
-func (c *Copier) Audit(maxBytes int64) (reachedEnd bool, err error) {
+func (c *Copier) CheckDirtyTracking(maxBytes int64) (reachedEnd bool, err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()
 	for ; maxBytes > 0; maxBytes -= blockSize {
@@ -27,8 +27,8 @@ func (c *Copier) Audit(maxBytes int64) (reachedEnd bool, err error) {
 	return false, nil
 }
 
-// RewindAudit makes the next Audit start at the first page.
-func (c *Copier) RewindAudit() { c.auditNext = 0 }
+// RestartDirtyTrackingCheck makes the next Audit start at the first page.
+func (c *Copier) RestartDirtyTrackingCheck() { c.auditNext = 0 }
 
 func (c *Copier) auditBlock(r *blockReader, block uint64) error {
 	known, suspects := c.hashes.of(block), c.pending.mask(block)&^c.pending.words[block]

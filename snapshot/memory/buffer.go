@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Buffer holds changed pages until they are sent. Copying a page again reuses its slot. The
+// DirtyPageBuffer holds changed pages until they are sent. Copying a page again reuses its slot. The
 // buffer's memory is outside the Go heap and is allocated on first use.
-type Buffer struct {
+type DirtyPageBuffer struct {
 	pages     *PageSet
 	slots     map[uint64]int // page number to offset in data; a page without a slot is all zeros
 	data      []byte
@@ -18,26 +18,26 @@ type Buffer struct {
 	allocated atomic.Int64
 }
 
-func newBuffer(image *Image) (*Buffer, error) {
+func newBuffer(image *Image) (*DirtyPageBuffer, error) {
 	data, err := unix.Mmap(-1, 0, int(image.Size()), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
 	if err != nil {
 		return nil, fmt.Errorf("reserve address space for the dirty page buffer: %w", err)
 	}
-	return &Buffer{pages: NewPageSet(image.PageCount()), slots: map[uint64]int{}, data: data}, nil
+	return &DirtyPageBuffer{pages: NewPageSet(image.PageCount()), slots: map[uint64]int{}, data: data}, nil
 }
 
 // Pages returns the set of pages in the buffer.
-func (b *Buffer) Pages() *PageSet { return b.pages }
+func (b *DirtyPageBuffer) Pages() *PageSet { return b.pages }
 
 // UsedBytes returns how many bytes the buffered pages occupy. Zero pages occupy none.
-func (b *Buffer) UsedBytes() int64 { return int64(b.used) }
+func (b *DirtyPageBuffer) UsedBytes() int64 { return int64(b.used) }
 
 // AllocatedBytes returns how many bytes of memory the buffer has allocated. It is safe for concurrent
 // use.
-func (b *Buffer) AllocatedBytes() int64 { return b.allocated.Load() }
+func (b *DirtyPageBuffer) AllocatedBytes() int64 { return b.allocated.Load() }
 
 // slot returns the slice to copy a page into, or nil for a zero page that has no slot.
-func (b *Buffer) slot(page uint64, zero bool) []byte {
+func (b *DirtyPageBuffer) slot(page uint64, zero bool) []byte {
 	offset, has := b.slots[page]
 	if !has {
 		if zero {
@@ -50,7 +50,7 @@ func (b *Buffer) slot(page uint64, zero bool) []byte {
 	return b.data[offset : offset+PageSize]
 }
 
-func (b *Buffer) page(page uint64) []byte {
+func (b *DirtyPageBuffer) page(page uint64) []byte {
 	if offset, has := b.slots[page]; has {
 		return b.data[offset : offset+PageSize]
 	}
@@ -58,7 +58,7 @@ func (b *Buffer) page(page uint64) []byte {
 }
 
 // Reset empties the buffer.
-func (b *Buffer) Reset() {
+func (b *DirtyPageBuffer) Reset() {
 	if b.used > 16<<20 { // clearing a map costs time proportional to its peak size
 		b.slots = map[uint64]int{}
 	}
@@ -69,7 +69,7 @@ func (b *Buffer) Reset() {
 
 // FreeUnused frees the memory that recent checkpoints have not used, and all unused memory above
 // limit bytes. Retaining some memory avoids page faults during the next pause.
-func (b *Buffer) FreeUnused(limit int64) {
+func (b *DirtyPageBuffer) FreeUnused(limit int64) {
 	const step = 1 << 20
 	b.warm = min(b.warm-b.warm/8, int(limit))
 	keep := (max(b.warm, b.used) + step - 1) / step * step
@@ -79,7 +79,7 @@ func (b *Buffer) FreeUnused(limit int64) {
 	}
 }
 
-func (b *Buffer) close() error {
+func (b *DirtyPageBuffer) close() error {
 	b.allocated.Store(0)
 	return unix.Munmap(b.data)
 }

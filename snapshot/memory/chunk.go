@@ -94,20 +94,20 @@ func parseChunk(chunk Chunk, pages uint64, parts []chunkRun) (_ []chunkRun, payl
 	return parts, chunk[chunkHeaderSize+int(runs)*runSize:], int(size), nil
 }
 
-// Digest is a running checksum over a sequence of chunks. Sender and receiver get the same value
+// ChunkStreamChecksum is a running checksum over a sequence of chunks. Sender and receiver get the same value
 // only if no chunk was lost, added, changed or reordered.
-type Digest struct{ hash xxhash.Digest }
+type ChunkStreamChecksum struct{ hash xxhash.Digest }
 
-// NewDigest returns an empty digest.
-func NewDigest() *Digest {
-	d := &Digest{}
+// NewChunkStreamChecksum returns an empty digest.
+func NewChunkStreamChecksum() *ChunkStreamChecksum {
+	d := &ChunkStreamChecksum{}
 	d.hash.Reset()
 	return d
 }
 
 // Add adds the next chunk. It hashes only the chunk's checksum and length, because the content is
 // verified against that checksum separately.
-func (d *Digest) Add(chunk Chunk) {
+func (d *ChunkStreamChecksum) Add(chunk Chunk) {
 	var b [12]byte
 	if len(chunk) >= 8 {
 		binary.LittleEndian.PutUint64(b[:], chunk.sum())
@@ -117,4 +117,4 @@ func (d *Digest) Add(chunk Chunk) {
 }
 
 // Sum returns the digest of the chunks added so far.
-func (d *Digest) Sum() uint64 { return d.hash.Sum64() }
+func (d *ChunkStreamChecksum) Sum() uint64 { return d.hash.Sum64() }

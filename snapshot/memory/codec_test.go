@@ -30,14 +30,14 @@ func encode(t testing.TB, c *Copier, opts EncodeOptions) ([]Chunk, EncodeSummary
 	return chunks, sum
 }
 
-func apply(t testing.TB, chunks []Chunk, to *WritableImage, pages uint64) *Digest {
+func apply(t testing.TB, chunks []Chunk, to *WritableImage, pages uint64) *ChunkStreamChecksum {
 	t.Helper()
 	d, err := NewDecoder(pages)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	digest := NewDigest()
+	digest := NewChunkStreamChecksum()
 	for _, c := range chunks {
 		digest.Add(c)
 		if err := d.Apply(c, to); err != nil {
@@ -93,7 +93,7 @@ func TestDigestSeesOrderLossAndChange(t *testing.T) {
 	catchUp(t, c)
 	chunks, sum := encode(t, c, EncodeOptions{})
 	digest := func(chunks []Chunk) uint64 {
-		d := NewDigest()
+		d := NewChunkStreamChecksum()
 		for _, c := range chunks {
 			d.Add(c)
 		}

@@ -22,7 +22,7 @@ type Copier struct {
 	log     *DirtyLog
 	cursor  *cursor
 	hashes  hashes
-	buffer  *Buffer
+	buffer  *DirtyPageBuffer
 	pending *PageSet // pages that may differ from their hashes
 	all     bool     // every page is pending
 
@@ -66,7 +66,7 @@ func newCopier(image *Image, log *DirtyLog, known hashes, from *cursor) (*Copier
 func (c *Copier) Image() *Image { return c.image }
 
 // Buffer returns the buffer of changed pages. The caller resets it after delivering them.
-func (c *Copier) Buffer() *Buffer { return c.buffer }
+func (c *Copier) Buffer() *DirtyPageBuffer { return c.buffer }
 
 // HasDirtyTracker reports whether dirty pages are found by a tracker rather than by hashing all
 // memory.

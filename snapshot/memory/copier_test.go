@@ -48,7 +48,7 @@ func (e *exactTracker) Collect(add func(first, count uint64)) error {
 func newTrackedGuest(t *testing.T, size int) (*guest, *exactTracker, *DirtyLog, *[]error) {
 	g, reasons := newGuest(t, size), &[]error{}
 	e := &exactTracker{g: g, blind: map[uint64]bool{}}
-	log := NewDirtyLog(uint64(size/PageSize), func() (Tracker, error) {
+	log := NewDirtyLog(uint64(size/PageSize), func() (DirtyPageTracker, error) {
 		e.clean, e.open = slices.Clone(g.ram), true
 		e.opened++
 		return e, nil
@@ -131,7 +131,7 @@ func TestFailedFillLosesNothing(t *testing.T) {
 }
 
 func auditAll(c *Copier) error {
-	_, err := c.Audit(math.MaxInt64)
+	_, err := c.CheckDirtyTracking(math.MaxInt64)
 	return err
 }
 
@@ -208,10 +208,10 @@ func TestSpoolsAtRandom(t *testing.T) {
 				}
 			}
 		}
-		var last *SnapshotBaseline
+		var last *SnapshotPageHashes
 		for round := range 12 {
 			work()
-			spool, err := NewSpool(g.image(t), log, SpoolOptions{Dir: t.TempDir(), SpareMemory: int64(rng.IntN(2)) * size, Baseline: last})
+			spool, err := NewSnapshotSpool(g.image(t), log, SnapshotSpoolOptions{Dir: t.TempDir(), SpareMemory: int64(rng.IntN(2)) * size, Baseline: last})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -255,7 +255,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 // restore reads content the way a repository does: in complete units, and only where there is data.
 func restore(t *testing.T, content *CapturedRAM, earlier []byte) []byte {
 	t.Helper()
-	runs, part := content.CopiedRuns()
+	runs, part := content.CopiedPageRuns()
 	now := make([]byte, len(earlier))
 	if part {
 		copy(now, earlier)
@@ -281,10 +281,10 @@ func restore(t *testing.T, content *CapturedRAM, earlier []byte) []byte {
 	return now
 }
 
-func (g *guest) snapshot(t *testing.T, since *SnapshotBaseline) (*CapturedRAM, *SnapshotBaseline) {
+func (g *guest) snapshot(t *testing.T, since *SnapshotPageHashes) (*CapturedRAM, *SnapshotPageHashes) {
 	t.Helper()
 	image := g.image(t)
-	spool, err := NewSpool(image, NewAlwaysDirtyLog(image.PageCount()), SpoolOptions{Baseline: since})
+	spool, err := NewSnapshotSpool(image, NewAlwaysDirtyLog(image.PageCount()), SnapshotSpoolOptions{Baseline: since})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -307,7 +307,7 @@ func TestBaselineKnowsWhatChanged(t *testing.T) {
 		t.Errorf("changed: %v, %v", slices.Collect(changed.Runs()), err)
 	}
 	part, _ := g.snapshot(t, baseline)
-	if runs, _ := part.CopiedRuns(); !slices.Equal(runs, want) {
+	if runs, _ := part.CopiedPageRuns(); !slices.Equal(runs, want) {
 		t.Errorf("copied: %v", runs)
 	}
 	if _, err := part.ReadAt(make([]byte, 1), PageSize); !errors.Is(err, ErrNotCopied) {
@@ -319,7 +319,7 @@ func FuzzHashList(f *testing.F) {
 	g := newGuest(f, 1<<20)
 	g.page(70)[0] = 1
 	c := g.newCopier(f, nil)
-	list, err := c.image.ListHashes(PageHashSeed(), 0)
+	list, err := c.image.ListPageHashes(PageHashSeed(), 0)
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -22,9 +22,9 @@ type Decoder struct {
 	buf          []byte
 }
 
-// DecodedRun is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no
+// DecodedPageRun is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no
 // memory.
-type DecodedRun struct {
+type DecodedPageRun struct {
 	PageRun
 	Zero bool
 }
@@ -44,7 +44,7 @@ func (d *Decoder) Close() { d.decompressor.Close() }
 
 // Check validates a chunk without writing it. A chunk that passes can fail in Apply only because of
 // the target. If visit is not nil, Check calls it for each run.
-func (d *Decoder) Check(chunk Chunk, onRun func(DecodedRun) error) error {
+func (d *Decoder) Check(chunk Chunk, onRun func(DecodedPageRun) error) error {
 	return d.CheckAndApply(chunk, onRun, nil)
 }
 
@@ -56,7 +56,7 @@ func (d *Decoder) Apply(chunk Chunk, target DecodeTarget) error {
 
 // CheckAndApply combines Check and Apply, and decodes the chunk only once. A nil target skips
 // Apply.
-func (d *Decoder) CheckAndApply(chunk Chunk, visit func(DecodedRun) error, target DecodeTarget) error {
+func (d *Decoder) CheckAndApply(chunk Chunk, visit func(DecodedPageRun) error, target DecodeTarget) error {
 	payload, err := d.decode(chunk)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func (d *Decoder) CheckAndApply(chunk Chunk, visit func(DecodedRun) error, targe
 		if visit == nil {
 			break
 		}
-		if err := visit(DecodedRun{p.PageRun, p.zero}); err != nil {
+		if err := visit(DecodedPageRun{p.PageRun, p.zero}); err != nil {
 			return err
 		}
 	}

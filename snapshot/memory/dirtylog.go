@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// Tracker reports the pages that a guest has written. uffd.DirtyPageTracker implements it.
-type Tracker interface {
+// DirtyPageTracker reports the pages that a guest has written. uffd.DirtyPageTracker implements it.
+type DirtyPageTracker interface {
 	// Collect reports the pages that may have been written since the last Collect, and resets the
 	// tracker.
 	Collect(add func(first, count uint64)) error
@@ -36,14 +36,14 @@ type DirtyTrackingStatus struct {
 // tracker runs only while a Copier exists. A DirtyLog is safe for concurrent use.
 type DirtyLog struct {
 	pages      uint64
-	open       func() (Tracker, error)
+	open       func() (DirtyPageTracker, error)
 	onFallback func(reason error)
 	tracking   atomic.Pointer[DirtyTrackingStatus]
 
 	mu      sync.Mutex
-	tracker Tracker // if nil, every page is dirty
-	failed  error   // why tracking is permanently disabled
-	retries int     // attempts to start the tracker, which fails until QEMU has cleaned up after a post-copy migration
+	tracker DirtyPageTracker // if nil, every page is dirty
+	failed  error            // why tracking is permanently disabled
+	retries int              // attempts to start the tracker, which fails until QEMU has cleaned up after a post-copy migration
 	copiers int
 	cursors map[*cursor]struct{}
 }
@@ -56,7 +56,7 @@ type cursor struct {
 
 // NewDirtyLog returns a log for an image with the given number of pages. onFallback is called once
 // if a running tracker fails, and must not call the log's methods.
-func NewDirtyLog(pages uint64, openTracker func() (Tracker, error), onFallback func(reason error)) *DirtyLog {
+func NewDirtyLog(pages uint64, openTracker func() (DirtyPageTracker, error), onFallback func(reason error)) *DirtyLog {
 	l := &DirtyLog{pages: pages, open: openTracker, onFallback: onFallback, cursors: map[*cursor]struct{}{}}
 	l.tracking.Store(&DirtyTrackingStatus{})
 	return l
@@ -64,7 +64,7 @@ func NewDirtyLog(pages uint64, openTracker func() (Tracker, error), onFallback f
 
 // NewAlwaysDirtyLog returns a log in which every page is always dirty.
 func NewAlwaysDirtyLog(pages uint64) *DirtyLog {
-	return NewDirtyLog(pages, func() (Tracker, error) { return nil, errors.New("there is no tracker") }, nil)
+	return NewDirtyLog(pages, func() (DirtyPageTracker, error) { return nil, errors.New("there is no tracker") }, nil)
 }
 
 // NewManualDirtyLog returns a log for an image whose only writer marks the pages that it writes.
@@ -139,7 +139,7 @@ func (l *DirtyLog) start() {
 	l.markAll()
 	err := l.failed
 	if err == nil {
-		var tracker Tracker
+		var tracker DirtyPageTracker
 		if tracker, err = l.open(); err == nil {
 			l.tracker = tracker
 			l.tracking.Store(&DirtyTrackingStatus{Name: tracker.Name()})

@@ -56,10 +56,10 @@ var zeroPage [PageSize]byte
 
 // Encode passes the buffer's pages to emit as chunks. Each chunk is valid only until emit returns.
 // Encode stops at the first error from emit.
-func (e *Encoder) Encode(ctx context.Context, buffer *Buffer, opts EncodeOptions, emit func(Chunk) error) (EncodeSummary, error) {
+func (e *Encoder) Encode(ctx context.Context, buffer *DirtyPageBuffer, opts EncodeOptions, emit func(Chunk) error) (EncodeSummary, error) {
 	e.pages, e.parts, e.skip = e.pages[:0], e.parts[:0], 0
 	var sum EncodeSummary
-	digest := NewDigest()
+	digest := NewChunkStreamChecksum()
 	flush := func() error {
 		if err := ctx.Err(); err != nil {
 			return err

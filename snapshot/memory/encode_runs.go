@@ -10,7 +10,7 @@ import (
 // format of Encoder.Encode. It is used to save pages before they are overwritten, so that they can
 // be restored. The runs must be in ascending order.
 func EncodePageRuns(image io.ReaderAt, runs []PageRun, emit func(Chunk) error) (sum EncodeSummary, err error) {
-	e, digest, page := &Encoder{pages: make([]byte, 0, blockSize)}, NewDigest(), make([]byte, PageSize)
+	e, digest, page := &Encoder{pages: make([]byte, 0, blockSize)}, NewChunkStreamChecksum(), make([]byte, PageSize)
 	flush := func() error {
 		chunk := e.chunk(false, false)
 		digest.Add(chunk)

@@ -136,9 +136,9 @@ const (
 // same seed for its hashes to be comparable.
 func PageHashSeed() uint64 { return hashKey }
 
-// ListHashes returns the page hashes of the next batch of blocks that have data, starting at the
+// ListPageHashes returns the page hashes of the next batch of blocks that have data, starting at the
 // given block.
-func (m *Image) ListHashes(seed, firstBlock uint64) (PageHashList, error) {
+func (m *Image) ListPageHashes(seed, firstBlock uint64) (PageHashList, error) {
 	r := newBlockReader(seed)
 	defer r.release()
 	list := PageHashList{First: firstBlock, Next: min(firstBlock, m.blocks())}

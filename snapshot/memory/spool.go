@@ -17,10 +17,10 @@ import (
 // include.
 var ErrNotCopied = errors.New("this part of the memory was not copied")
 
-// SnapshotBaseline holds the page hashes of a stored snapshot's memory, so that the next snapshot
+// SnapshotPageHashes holds the page hashes of a stored snapshot's memory, so that the next snapshot
 // can be incremental. While the guest's dirty-page tracker keeps running, it also accumulates the
 // pages dirtied since the snapshot. Its hashes are immutable, so it may be shared.
-type SnapshotBaseline struct {
+type SnapshotPageHashes struct {
 	ID     string // ID of the snapshot
 	size   int64
 	hashes hashes
@@ -29,7 +29,7 @@ type SnapshotBaseline struct {
 }
 
 // Close stops collecting dirty pages; the hashes stay valid. It does nothing on a nil receiver.
-func (b *SnapshotBaseline) Close() {
+func (b *SnapshotPageHashes) Close() {
 	if b != nil {
 		b.log.remove(b.cursor)
 	}
@@ -37,7 +37,7 @@ func (b *SnapshotBaseline) Close() {
 
 // ChangedPages returns the pages of the 64 KiB units in which image differs from the baseline. The
 // image must not be written during the call.
-func (b *SnapshotBaseline) ChangedPages(ctx context.Context, image *Image) (*PageSet, error) {
+func (b *SnapshotPageHashes) ChangedPages(ctx context.Context, image *Image) (*PageSet, error) {
 	if b.size != image.Size() {
 		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrSize)
 	}
@@ -56,7 +56,7 @@ func (b *SnapshotBaseline) ChangedPages(ctx context.Context, image *Image) (*Pag
 }
 
 // compare adds the differing units of every n-th block, starting at block first, to changed.
-func (b *SnapshotBaseline) compare(ctx context.Context, image *Image, first, n uint64, changed *PageSet) (err error) {
+func (b *SnapshotPageHashes) compare(ctx context.Context, image *Image, first, n uint64, changed *PageSet) (err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()
 	for block := uint64(0); ctx.Err() == nil; block++ {
@@ -87,30 +87,30 @@ const (
 	spoolBatch = 4 << 20
 )
 
-// SpoolOptions control where a snapshot's memory is held until the repository has read it.
-type SpoolOptions struct {
+// SnapshotSpoolOptions control where a snapshot's memory is held until the repository has read it.
+type SnapshotSpoolOptions struct {
 	Dir         string // directory for an unnamed file; if empty, the spool stays in RAM
 	SpareMemory int64  // bytes of RAM that the host can spare
 	// Baseline, if not nil, is an earlier snapshot. Only the memory that differs from it is
 	// spooled.
-	Baseline *SnapshotBaseline
+	Baseline *SnapshotPageHashes
 }
 
-// Spool copies a guest's memory into a temporary file, for a snapshot or a backup.
-type Spool struct {
+// SnapshotSpool copies a guest's memory into a temporary file, for a snapshot or a backup.
+type SnapshotSpool struct {
 	*Copier
 	file   *WritableImage
 	onDisk bool
 	baseID string
 }
 
-// NewSpool creates a spool. The caller must call Finish or Close, and keeps ownership of image.
-func NewSpool(image *Image, dirtyLog *DirtyLog, opts SpoolOptions) (s *Spool, err error) {
+// NewSnapshotSpool creates a spool. The caller must call Finish or Close, and keeps ownership of image.
+func NewSnapshotSpool(image *Image, dirtyLog *DirtyLog, opts SnapshotSpoolOptions) (s *SnapshotSpool, err error) {
 	used, err := image.AllocatedBytes()
 	if err != nil {
 		return nil, err
 	}
-	s = &Spool{onDisk: opts.Dir != "" && used > min(maxSpoolInRAM, opts.SpareMemory)}
+	s = &SnapshotSpool{onDisk: opts.Dir != "" && used > min(maxSpoolInRAM, opts.SpareMemory)}
 	file, err := s.create(opts.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("create a temporary file for the guest's memory: %w", err)
@@ -130,7 +130,7 @@ func NewSpool(image *Image, dirtyLog *DirtyLog, opts SpoolOptions) (s *Spool, er
 	return s, nil
 }
 
-func (s *Spool) create(dir string) (*os.File, error) {
+func (s *SnapshotSpool) create(dir string) (*os.File, error) {
 	if !s.onDisk {
 		fd, err := unix.MemfdCreate("spool", unix.MFD_CLOEXEC)
 		return os.NewFile(uintptr(fd), "spool"), os.NewSyscallError("memfd_create", err)
@@ -150,11 +150,11 @@ func (s *Spool) create(dir string) (*os.File, error) {
 
 // BaseSnapshotID returns the ID of the earlier snapshot on which an incremental spool builds, or ""
 // if the spool receives all memory.
-func (s *Spool) BaseSnapshotID() string { return s.baseID }
+func (s *SnapshotSpool) BaseSnapshotID() string { return s.baseID }
 
 // PreCopyPass writes all pending pages to the file. It uses one thread, to leave the CPUs to the
 // running guest.
-func (s *Spool) PreCopyPass(ctx context.Context) (CopyStats, error) {
+func (s *SnapshotSpool) PreCopyPass(ctx context.Context) (CopyStats, error) {
 	stats, err := s.CopyPendingPages(ctx, spoolBatch, 1)
 	if err == nil {
 		err = s.flush()
@@ -164,7 +164,7 @@ func (s *Spool) PreCopyPass(ctx context.Context) (CopyStats, error) {
 
 // CopyPendingPages reads all pending pages. It writes to the file only when the buffer reaches
 // limit bytes.
-func (s *Spool) CopyPendingPages(ctx context.Context, bufferLimit int64, threads int) (sum CopyStats, err error) {
+func (s *SnapshotSpool) CopyPendingPages(ctx context.Context, bufferLimit int64, threads int) (sum CopyStats, err error) {
 	for {
 		stats, err := s.FillBuffer(ctx, bufferLimit, threads)
 		if sum = sum.Plus(stats); err != nil || s.PendingPages() == 0 {
@@ -176,7 +176,7 @@ func (s *Spool) CopyPendingPages(ctx context.Context, bufferLimit int64, threads
 	}
 }
 
-func (s *Spool) flush() error {
+func (s *SnapshotSpool) flush() error {
 	if err := s.checkSpace(); err != nil {
 		return err
 	}
@@ -210,7 +210,7 @@ func (s *Spool) flush() error {
 
 // checkSpace fails if a flush would leave too little free space for the guests' disks, which share
 // the file system.
-func (s *Spool) checkSpace() error {
+func (s *SnapshotSpool) checkSpace() error {
 	var fs unix.Statfs_t
 	if !s.onDisk || unix.Fstatfs(int(s.file.file.Fd()), &fs) != nil {
 		return nil
@@ -225,14 +225,14 @@ func (s *Spool) checkSpace() error {
 
 // Finish returns the copied memory and the page hashes for the next incremental snapshot. All dirty
 // pages must have been copied while the guest was paused. The caller must close both results.
-func (s *Spool) Finish(snapshotID string) (*CapturedRAM, *SnapshotBaseline, error) {
+func (s *SnapshotSpool) Finish(snapshotID string) (*CapturedRAM, *SnapshotPageHashes, error) {
 	if err := s.flush(); err != nil {
 		return nil, nil, err
 	}
 	c, file := s.Copier, s.file
 	s.Copier = nil
 	content := &CapturedRAM{file: file, size: c.image.Size(), hashes: c.hashes, copied: c.units}
-	baseline := &SnapshotBaseline{ID: snapshotID, size: c.image.Size(), hashes: c.hashes, log: c.log, cursor: c.cursor}
+	baseline := &SnapshotPageHashes{ID: snapshotID, size: c.image.Size(), hashes: c.hashes, log: c.log, cursor: c.cursor}
 	if err := c.closeKeepingCursor(); err != nil {
 		baseline.Close()
 		return nil, nil, errors.Join(err, content.Close())
@@ -241,7 +241,7 @@ func (s *Spool) Finish(snapshotID string) (*CapturedRAM, *SnapshotBaseline, erro
 }
 
 // Close abandons a spool. After Finish it does nothing.
-func (s *Spool) Close() error {
+func (s *SnapshotSpool) Close() error {
 	if s.Copier == nil {
 		return nil
 	}
@@ -274,9 +274,9 @@ func (c *CapturedRAM) ReadAt(p []byte, off int64) (int, error) {
 	return c.file.ReadAt(p, off)
 }
 
-// CopiedRuns returns the copied pages and true if the content is incremental, and nil and false if
+// CopiedPageRuns returns the copied pages and true if the content is incremental, and nil and false if
 // it is complete.
-func (c *CapturedRAM) CopiedRuns() (runs []PageRun, incremental bool) {
+func (c *CapturedRAM) CopiedPageRuns() (runs []PageRun, incremental bool) {
 	if c.copied == nil {
 		return nil, false
 	}

@@ -49,7 +49,7 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 	must(b, err)
 	defer conn.Close()
 	openExport(b, conn, "d")
-	must(b, replica.SetMarker(1))
+	must(b, replica.SetRollbackMarker(1))
 	b.SetBytes(int64(size))
 	b.ReportAllocs()
 	b.ResetTimer()

@@ -137,10 +137,10 @@ func (r *Replicator) degrade(ctx context.Context) error {
 	return nil
 }
 
-// SetOutdated records that the replica is durably outdated, as after a successful Options.Degrade
+// MarkReplicaOutdated records that the replica is durably outdated, as after a successful Options.Degrade
 // call. It does nothing while the peer is connected, because losing that connection requires its
 // own Degrade call.
-func (r *Replicator) SetOutdated() {
+func (r *Replicator) MarkReplicaOutdated() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.link == nil && !r.outdated {

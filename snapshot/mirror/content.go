@@ -25,7 +25,7 @@ type ReplicaConsistency struct {
 }
 
 // Consistency returns the recorded consistency state, or the zero value if i is nil.
-func (i *ReplicaIdentity) Consistency() ReplicaConsistency {
+func (i *ReplicaStateFile) Consistency() ReplicaConsistency {
 	if i == nil {
 		return ReplicaConsistency{}
 	}
@@ -45,15 +45,15 @@ func (i *ReplicaIdentity) Consistency() ReplicaConsistency {
 
 // SetConsistent durably records that the disks are consistent as of the given time, and that no
 // earlier content is preserved.
-func (i *ReplicaIdentity) SetConsistent(asOf time.Time) error {
+func (i *ReplicaStateFile) SetConsistent(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
 		rec.Whole, rec.Held, rec.Until = true, 0, asOf.UnixNano()
 	})
 }
 
-// SetConsistentContentHeld durably records that an undo log preserves the consistent content from
+// SetPreResyncContentPreserved durably records that an undo log preserves the consistent content from
 // the given time, and that the disks themselves are about to become inconsistent.
-func (i *ReplicaIdentity) SetConsistentContentHeld(asOf time.Time) error {
+func (i *ReplicaStateFile) SetPreResyncContentPreserved(asOf time.Time) error {
 	return i.update(func(rec *identityRecord) {
 		rec.Whole, rec.Held = false, asOf.UnixNano()
 	})
@@ -61,7 +61,7 @@ func (i *ReplicaIdentity) SetConsistentContentHeld(asOf time.Time) error {
 
 // SetInconsistent durably records that the disks are inconsistent and that no earlier content is
 // preserved. It works on a full disk.
-func (i *ReplicaIdentity) SetInconsistent() error {
+func (i *ReplicaStateFile) SetInconsistent() error {
 	if i == nil {
 		return nil
 	}
@@ -82,7 +82,7 @@ func (i *ReplicaIdentity) SetInconsistent() error {
 
 // update applies change to the record. It rewrites the identity file if the file may be out of date
 // or the consistency state has changed.
-func (i *ReplicaIdentity) update(change func(*identityRecord)) error {
+func (i *ReplicaStateFile) update(change func(*identityRecord)) error {
 	if i == nil {
 		return nil
 	}
@@ -102,7 +102,7 @@ func (i *ReplicaIdentity) update(change func(*identityRecord)) error {
 
 // lastConsistentTime returns the time of a consistent replica's content: the recorded time or the
 // last write to an image, whichever is later.
-func (i *ReplicaIdentity) lastConsistentTime(disks map[string]*undo.Disk) (time.Time, error) {
+func (i *ReplicaStateFile) lastConsistentTime(disks map[string]*undo.Disk) (time.Time, error) {
 	last := i.Consistency().Time
 	for _, disk := range disks {
 		written, err := disk.ModTime()

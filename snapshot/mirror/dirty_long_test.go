@@ -43,7 +43,7 @@ func TestResyncSendsOnlyDirtyChunks(t *testing.T) {
 // resync.
 func TestUnknownReplicaGetsFullResync(t *testing.T) {
 	for name, change := range map[string]func(g *replicationFixture){
-		"another replica":             func(g *replicationFixture) { must(g.t, g.identity.Renew()) },
+		"another replica":             func(g *replicationFixture) { must(g.t, g.identity.RotateContentID()) },
 		"peer's host went down":       func(g *replicationFixture) { g.beginWrites(); g.openIdentity("other boot") },
 		"a replica without identity":  func(g *replicationFixture) { g.identity, g.receiver.opts.Identity = nil, nil },
 		"a mirror that connects anew": func(g *replicationFixture) { g.owner.onConnect(1)() },
@@ -97,7 +97,7 @@ func TestKilledWhileDegraded(t *testing.T) {
 		g.stop()
 		g.opts.DirtyMap.Load, g.opts.Outdated = true, true
 		g.serve()
-		if loaded, missing := g.owner.DirtyMapLoaded(); !loaded || len(missing) != 2 {
+		if loaded, missing := g.owner.ResyncBitmapLoaded(); !loaded || len(missing) != 2 {
 			t.Errorf("loaded %t, missing %v", loaded, missing)
 		}
 		g.owner.onConnect(0)()

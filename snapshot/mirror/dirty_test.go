@@ -27,7 +27,9 @@ func newDegradedRig(t *testing.T, size int, change func(*Options)) *replicationF
 }
 
 func withDirtyMap(dir string) func(*Options) {
-	return func(o *Options) { o.DirtyMap = DirtyMapOptions{Path: filepath.Join(dir, "map"), Instance: "boot qemu"} }
+	return func(o *Options) {
+		o.DirtyMap = ResyncBitmapFileOptions{Path: filepath.Join(dir, "map"), Instance: "boot qemu"}
+	}
 }
 
 // An interrupted full resync resumes where it stopped.
@@ -76,7 +78,7 @@ func TestReattachWhileOldWorkersRun(t *testing.T) {
 // beginWrites prepares the replica's identity for a stream.
 func (g *replicationFixture) beginWrites() {
 	g.t.Helper()
-	_, err := g.identity.BeginWrites()
+	_, err := g.identity.MarkDirty()
 	must(g.t, err)
 }
 
@@ -86,8 +88,8 @@ func TestIdentityChangeBeforeHello(t *testing.T) {
 		g := newDegradedRig(t, 1<<20, nil)
 		c := &connection{attachErr: make(chan error, 1)}
 		owner, peer := pipe()
-		info := ReplicaInfo{Replica: g.identity.Value(), SupportsHold: true}
-		must(t, g.identity.Renew())
+		info := ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true}
+		must(t, g.identity.RotateContentID())
 		go func() { c.attachErr <- g.owner.AttachStream(t.Context(), owner, info) }()
 		if err := g.receiver.Serve(t.Context(), peer); !errors.Is(err, errIdentityMismatch) {
 			t.Errorf("Serve: %v", err)
@@ -123,7 +125,7 @@ func TestHelloCompatibleWithPreviousRelease(t *testing.T) {
 func TestCorruptDirtyMapBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 300 << 20 // two blocks per disk
-		m := DirtyMapOptions{Path: filepath.Join(t.TempDir(), "map"), Instance: "i"}
+		m := ResyncBitmapFileOptions{Path: filepath.Join(t.TempDir(), "map"), Instance: "i"}
 		disks := []Disk{{Name: "a", Size: size}, {Name: "b", Size: size}}
 		made, _, _, err := openDirtyMap(m, "g", 1, disks)
 		must(t, err)

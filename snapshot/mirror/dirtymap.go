@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// DirtyMapOptions configure a guest's dirty map, the file that preserves the resync bitmap across
+// ResyncBitmapFileOptions configure a guest's dirty map, the file that preserves the resync bitmap across
 // agent restarts.
-type DirtyMapOptions struct {
+type ResyncBitmapFileOptions struct {
 	// Path is the map file, preferably on a tmpfs. If it is empty, the bitmap is kept only in
 	// memory.
 	Path string
@@ -56,7 +56,7 @@ type dirtyMap struct {
 // returns the bitmap words that a previous agent left for each disk, and the identity of the
 // replica that they apply to. If there is no usable file, words is nil and the new file marks
 // everything dirty.
-func openDirtyMap(o DirtyMapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMap, words [][]uint64, replica []byte, err error) {
+func openDirtyMap(o ResyncBitmapFileOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMap, words [][]uint64, replica []byte, err error) {
 	if o.Path == "" {
 		return nil, nil, nil, nil
 	}

@@ -80,7 +80,7 @@
 //
 // Resync data does not arrive in the guest's write order, so the replica is inconsistent until the
 // resync is complete. The owner sends ResyncBegin before the first chunk, and a replica that is
-// consistent at that point preserves its content in an undo log (undo.Disk.HoldContent). The owner
+// consistent at that point preserves its content in an undo log (undo.Disk.PreservePreResyncContent). The owner
 // sends ResyncEnd at the end, and the replica replies once all data is durable and the hold is
 // released. The identity file records both states and switches between them in one write.
 //

@@ -13,9 +13,9 @@ import (
 // new generation ID in their ledgers. A resync after a crash starts from the last generation.
 const generationInterval = 30 * time.Second
 
-// RequestLedgerGeneration asks both hosts to flush their disks and store a new generation ID in their
+// RequestNewDataGeneration asks both hosts to flush their disks and store a new generation ID in their
 // ledgers. It does not wait, and does nothing while the peer is disconnected.
-func (r *Replicator) RequestLedgerGeneration() {
+func (r *Replicator) RequestNewDataGeneration() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.link != nil {
@@ -23,10 +23,10 @@ func (r *Replicator) RequestLedgerGeneration() {
 	}
 }
 
-// AwaitLedgerGeneration waits for the end of the current connection's first attempt to store a common
+// AwaitFirstDataGeneration waits for the end of the current connection's first attempt to store a common
 // generation ID in both hosts' ledgers. It returns at once if the peer is disconnected or either
 // host has no ledger.
-func (r *Replicator) AwaitLedgerGeneration(ctx context.Context) {
+func (r *Replicator) AwaitFirstDataGeneration(ctx context.Context) {
 	r.mu.Lock()
 	l := r.link
 	r.mu.Unlock()
@@ -88,7 +88,7 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 	if len(snapshots) > 0 && r.opts.CheckMirrors != nil && r.opts.CheckMirrors(l.ctx) != nil {
 		return false, nil
 	}
-	r.UpdateLedger()
+	r.CopyOutOfSyncMapToLedger()
 	generation, err := diskLedger.PrepareGeneration()
 	if err != nil {
 		return false, err
@@ -118,7 +118,7 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 	return true, diskLedger.ConfirmGeneration(generation)
 }
 
-func (l *link) deliverAccepted(m GenerationAccepted) error {
+func (l *link) deliverAccepted(m DataGenerationAccepted) error {
 	select {
 	case l.accepted <- m.Generation:
 		return nil
@@ -130,7 +130,7 @@ func (l *link) deliverAccepted(m GenerationAccepted) error {
 // queueProposal handles the owner's proposal of a new ledger generation, in order with the writes
 // in the stream. acceptGenerations does the flush, so that the flush does not delay writes.
 func (s *session) queueProposal(ctx context.Context, body []byte) error {
-	p := new(ledger.GenerationProposal)
+	p := new(ledger.DataGenerationProposal)
 	if err := decode(body, p); err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (s *session) queueProposal(ctx context.Context, body []byte) error {
 	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
-	if err := s.r.apply(s.streamID, func() error { return s.r.opts.Ledger.ImportProposal(p) }); err != nil {
+	if err := s.r.apply(s.streamID, func() error { return s.r.opts.Ledger.MergeProposedChangedBlocks(p) }); err != nil {
 		return err
 	}
 	select {
@@ -161,7 +161,7 @@ func (s *session) acceptGenerations(ctx context.Context) error {
 			if err := s.r.acceptGeneration(s.streamID, p.Generation); err != nil {
 				return err
 			}
-			if err := s.stream.Send(KindGenerationAccepted, &GenerationAccepted{p.Generation}); err != nil {
+			if err := s.stream.Send(KindGenerationAccepted, &DataGenerationAccepted{p.Generation}); err != nil {
 				return fmt.Errorf("tell the owner that a generation is stored: %w", err)
 			}
 		}
@@ -206,17 +206,17 @@ func (r *Receiver) observeDisks() {
 // PrepareForStream prepares the replica for a replication stream. It returns the description of the
 // replica that the owner passes to Replicator.AttachStream.
 func (r *Receiver) PrepareForStream() (ReplicaInfo, error) {
-	if _, err := r.opts.Identity.BeginWrites(); err != nil {
+	if _, err := r.opts.Identity.MarkDirty(); err != nil {
 		return ReplicaInfo{}, err
 	}
-	peer := ReplicaInfo{Replica: r.opts.Identity.Value(), SupportsHold: true, SupportsHoles: true}
+	peer := ReplicaInfo{Replica: r.opts.Identity.ContentID(), SupportsHold: true, SupportsHoles: true}
 	if diskLedger := r.opts.Ledger; diskLedger != nil {
 		sizes := map[string]int64{}
 		for name, disk := range r.opts.Disks {
 			sizes[name] = disk.Size()
 		}
 		diskLedger.SetDiskSizes(sizes)
-		peer.Ledger = diskLedger.ReplicaReport()
+		peer.Ledger = diskLedger.ReplicaResyncState()
 	}
 	return peer, nil
 }

@@ -68,7 +68,7 @@ type replicationFixture struct {
 	owner     *Replicator
 	replicas  map[string]*undo.Disk
 	receiver  *Receiver
-	identity  *ReplicaIdentity
+	identity  *ReplicaStateFile
 	dir       string
 	opts      Options
 	cancel    context.CancelFunc
@@ -143,7 +143,7 @@ func (g *replicationFixture) openIdentity(boot string) {
 		images = append(images, filepath.Join(g.dir, name))
 	}
 	var err error
-	g.identity, err = OpenReplicaIdentity(durable.Files{}, filepath.Join(g.dir, "identity"), boot, images)
+	g.identity, err = OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(g.dir, "identity"), boot, images)
 	must(g.t, err)
 	g.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: g.replicas, Identity: g.identity}, discardLogger())
 }
@@ -158,7 +158,7 @@ func (g *replicationFixture) serve() {
 	g.mu.Unlock()
 	ctx, cancel := context.WithCancel(context.Background())
 	g.cancel = cancel
-	go func() { g.served <- owner.Serve(ctx, Listeners{}) }()
+	go func() { g.served <- owner.Serve(ctx, NBDListeners{}) }()
 }
 
 // stop shuts down the owner.
@@ -214,11 +214,11 @@ func (g *replicationFixture) attachTo(play func(peer *wire.Conn)) *connection {
 	c := &connection{attachErr: make(chan error, 1), serveErr: make(chan error, 1), attachDone: make(chan struct{})}
 	g.last = c
 	owner, peer := pipe()
-	if _, err := g.identity.BeginWrites(); err != nil {
+	if _, err := g.identity.MarkDirty(); err != nil {
 		g.t.Error(err)
 	}
 	c.owner, c.peer = owner, &mutableStream{Conn: peer}
-	link, info := g.owner, ReplicaInfo{Replica: g.identity.Value(), SupportsHold: true}
+	link, info := g.owner, ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true}
 	go func() {
 		defer close(c.attachDone)
 		c.attachErr <- link.AttachStream(context.Background(), c.owner, info)

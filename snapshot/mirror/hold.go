@@ -26,10 +26,10 @@ func (r *Receiver) isHolding() bool {
 	return r.holding
 }
 
-// RecoverHeldContent must be called at startup, before Serve. After a crash, the identity file and
+// RecoverPreResyncUndoLogs must be called at startup, before Serve. After a crash, the identity file and
 // the disks' undo logs may disagree on whether the content from before a resync is preserved. It
 // keeps that content only if the file records it and every disk has a usable log.
-func (r *Receiver) RecoverHeldContent() error {
+func (r *Receiver) RecoverPreResyncUndoLogs() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
 	r.mu.Lock()
@@ -38,7 +38,7 @@ func (r *Receiver) RecoverHeldContent() error {
 		return r.releaseHolds()
 	}
 	for name, disk := range r.opts.Disks {
-		if err := disk.CheckHeldContent(); err != nil {
+		if err := disk.CheckPreResyncContent(); err != nil {
 			r.recordEvent("the last consistent state of the replica of %s cannot be restored (disk %s: %v); its disks are inconsistent until the resync is complete", r.opts.Guest, name, err)
 			return r.dropHold()
 		}
@@ -66,7 +66,7 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 	content := r.opts.Identity.Consistency()
 	switch {
 	case r.holding: // the last consistent content is already preserved
-		return r.opts.Identity.SetConsistentContentHeld(content.Time)
+		return r.opts.Identity.SetPreResyncContentPreserved(content.Time)
 	case !keep || !content.Consistent:
 		return r.opts.Identity.SetInconsistent()
 	}
@@ -85,11 +85,11 @@ func (r *Receiver) holdAll() error {
 		return err
 	}
 	for name, disk := range r.opts.Disks {
-		if err := disk.HoldContent(); err != nil {
+		if err := disk.PreservePreResyncContent(); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
-	if err := r.opts.Identity.SetConsistentContentHeld(last); err != nil {
+	if err := r.opts.Identity.SetPreResyncContentPreserved(last); err != nil {
 		return err
 	}
 	r.holding = true
@@ -109,7 +109,7 @@ func (r *Receiver) dropHold() error {
 
 func (r *Receiver) releaseHolds() (err error) {
 	for _, disk := range r.opts.Disks {
-		err = errors.Join(err, disk.ReleaseHeldContent())
+		err = errors.Join(err, disk.DropPreResyncContent())
 	}
 	return err
 }
@@ -119,7 +119,7 @@ func (r *Receiver) releaseHolds() (err error) {
 func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 	err := r.apply(streamID, func() error {
 		for _, c := range batch {
-			if err := c.disk.LogBeforeWrite(c.off, c.length); err != nil {
+			if err := c.disk.PreserveBlocksBeforeWrite(c.off, c.length); err != nil {
 				return err
 			}
 		}
@@ -130,7 +130,7 @@ func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 	}
 	for _, disk := range disksOf(batch) {
 		if err == nil {
-			err = disk.SyncHeldContent()
+			err = disk.SyncPreservedBlocks()
 		}
 	}
 	if err == nil && r.holdBytes() > r.holdLimit() {
@@ -147,7 +147,7 @@ func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
 
 func (r *Receiver) holdBytes() (sum int64) {
 	for _, disk := range r.opts.Disks {
-		sum += disk.HeldContentBytes()
+		sum += disk.PreResyncLogBytes()
 	}
 	return sum
 }
@@ -232,13 +232,13 @@ func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool,
 	return true, r.releaseHolds()
 }
 
-// RestoreHeldContent rolls the disks back to the consistent content that was preserved when a
+// RestorePreResyncContent rolls the disks back to the consistent content that was preserved when a
 // resync started, and returns the time of that content. If no usable content is preserved, it
 // leaves the disks unchanged and returns the zero Time. Call it after Stop.
 //
 // An interrupted call must be repeated. That is safe, because the preserved content is discarded
 // only after the rollback is durable.
-func (r *Receiver) RestoreHeldContent() (asOf time.Time, err error) {
+func (r *Receiver) RestorePreResyncContent() (asOf time.Time, err error) {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
 	r.mu.Lock()
@@ -248,7 +248,7 @@ func (r *Receiver) RestoreHeldContent() (asOf time.Time, err error) {
 	}
 	asOf = r.opts.Identity.Consistency().Time
 	for name, disk := range r.opts.Disks { // restore all disks or none
-		if err := disk.VerifyHeldContent(); errors.Is(err, undo.ErrDamaged) {
+		if err := disk.VerifyPreResyncContent(); errors.Is(err, undo.ErrDamaged) {
 			r.recordEvent("the last consistent state of the replica of %s cannot be restored; its disks are left unchanged and inconsistent: disk %s: %v", r.opts.Guest, name, err)
 			return time.Time{}, r.dropHold()
 		} else if err != nil {
@@ -261,16 +261,16 @@ func (r *Receiver) RestoreHeldContent() (asOf time.Time, err error) {
 		}
 	}
 	for name, disk := range r.opts.Disks {
-		if err := disk.RestoreHeldContent(); err != nil {
+		if err := disk.RestorePreResyncContent(); err != nil {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
 	return asOf, r.dropHold()
 }
 
-// DropHeldContent discards the content that was preserved when a resync started, if any. Call it
+// DropPreResyncContent discards the content that was preserved when a resync started, if any. Call it
 // before the disks are put to another use.
-func (r *Receiver) DropHeldContent() error {
+func (r *Receiver) DropPreResyncContent() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
 	r.mu.Lock()

@@ -19,7 +19,7 @@ import (
 type holdFixture struct {
 	*Receiver
 	disk     *undo.Disk
-	identity *ReplicaIdentity
+	identity *ReplicaStateFile
 	fail     func(durable.FileChange) error // injects faults, if set
 
 	mu     sync.Mutex
@@ -29,17 +29,17 @@ type holdFixture struct {
 func newHoldFixture(t *testing.T, limit int64) *holdFixture {
 	t.Helper()
 	h, dir := &holdFixture{}, t.TempDir()
-	files := durable.Files{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
 		if h.fail != nil {
 			return h.fail(c)
 		}
 		return nil
 	}}
 	var err error
-	h.disk, err = undo.OpenWithFiles(files, filepath.Join(dir, "d"), replicaSize)
+	h.disk, err = undo.OpenWithFileSystem(files, filepath.Join(dir, "d"), replicaSize)
 	must(t, err)
 	t.Cleanup(func() { h.disk.Close() })
-	h.identity, err = OpenReplicaIdentity(files, filepath.Join(dir, "identity"), "1", []string{filepath.Join(dir, "d")})
+	h.identity, err = OpenReplicaStateFile(files, filepath.Join(dir, "identity"), "1", []string{filepath.Join(dir, "d")})
 	must(t, err)
 	h.Receiver = NewReceiver(ReceiverOptions{
 		Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": h.disk}, Identity: h.identity, HoldLimit: limit,
@@ -145,7 +145,7 @@ func TestHoldOfAReplica(t *testing.T) {
 			}
 			h.runSession(t, c.last...)
 			h.Stop()
-			of, err := h.RestoreHeldContent()
+			of, err := h.RestorePreResyncContent()
 			must(t, err)
 			if got := h.firstByte(t); got != c.want {
 				t.Errorf("the disk has %d, want %d", got, c.want)
@@ -248,7 +248,7 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 		}
 	}
 	h.Stop()
-	_, err := h.RestoreHeldContent()
+	_, err := h.RestorePreResyncContent()
 	must(t, err)
 	if h.firstByte(t) != 1 {
 		t.Error("the disk differs from the held content")
@@ -298,7 +298,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 	close(block)
 	wait("the resync")
 	must(t, g.checkEqual())
-	if g.replicas["d0"].HasHeldContent() {
+	if g.replicas["d0"].HasPreResyncContent() {
 		t.Error("content is still held after the resync")
 	}
 	c.cut()
@@ -352,8 +352,8 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 		keep   bool
 	}{
 		"the replica counts":                    {func(*Replicator) {}, false},
-		"the replica is outdated":               {(*Replicator).SetOutdated, true},
-		"outdated, and writes went past a disk": {func(r *Replicator) { r.SetOutdated(); _ = r.RequestFullResync() }, false},
+		"the replica is outdated":               {(*Replicator).MarkReplicaOutdated, true},
+		"outdated, and writes went past a disk": {func(r *Replicator) { r.MarkReplicaOutdated(); _ = r.RequestFullResync() }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newRig(t, 4*chunkSize, nil)

@@ -17,18 +17,18 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// ReplicaIdentity is a random ID for the content of a replica. While the ID is unchanged, only the
+// ReplicaStateFile is a random ID for the content of a replica. While the ID is unchanged, only the
 // replication streams that were admitted under that ID have modified the disks. The ID is stored in
-// a file next to the replica. Renew replaces the ID, and so does OpenReplicaIdentity in two cases:
+// a file next to the replica. Renew replaces the ID, and so does OpenReplicaStateFile in two cases:
 //   - The host has rebooted and the replica was not marked clean (see MarkClean), so applied writes
 //     may have been lost.
 //   - An image was replaced by another file.
 //
 // The same file records whether the disks are consistent, which they are not during a resync, and
 // whether an undo log preserves an earlier consistent content.
-type ReplicaIdentity struct {
+type ReplicaStateFile struct {
 	path       string
-	files      durable.Files
+	files      durable.FileSystem
 	mu         sync.Mutex
 	rec        identityRecord
 	closed     bool // the file may have been opened again, so this value must not write it
@@ -52,11 +52,11 @@ type identityRecord struct {
 	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
 }
 
-// OpenReplicaIdentity opens the identity file of a replica at path. The file must not be open
+// OpenReplicaStateFile opens the identity file of a replica at path. The file must not be open
 // elsewhere. The other arguments are the host's current boot ID and the paths of the replica's disk
 // images.
-func OpenReplicaIdentity(files durable.Files, path, bootID string, imagePaths []string) (*ReplicaIdentity, error) {
-	i := &ReplicaIdentity{path: path, files: files}
+func OpenReplicaStateFile(files durable.FileSystem, path, bootID string, imagePaths []string) (*ReplicaStateFile, error) {
+	i := &ReplicaStateFile{path: path, files: files}
 	var inodes []uint64
 	var written int64
 	for _, image := range imagePaths {
@@ -82,7 +82,7 @@ func OpenReplicaIdentity(files durable.Files, path, bootID string, imagePaths []
 			i.rec.unflushed = max(previous.Until, written)
 		}
 	}
-	// Do not write the file until BeginWrites, so that opening the replica and a failover work on a
+	// Do not write the file until MarkDirty, so that opening the replica and a failover work on a
 	// full disk.
 	i.rec.Boot, i.rec.Images, i.stale = bootID, inodes, true
 	return i, nil
@@ -94,8 +94,8 @@ func newID() []byte {
 	return id
 }
 
-// Value returns the identity, or nil if it has not been stored yet. BeginWrites stores it.
-func (i *ReplicaIdentity) Value() []byte {
+// ContentID returns the identity, or nil if it has not been stored yet. MarkDirty stores it.
+func (i *ReplicaStateFile) ContentID() []byte {
 	if i == nil {
 		return nil
 	}
@@ -107,20 +107,20 @@ func (i *ReplicaIdentity) Value() []byte {
 	return slices.Clone(i.rec.ID)
 }
 
-// Renew replaces the identity because the content has changed in an unknown way. An error means
+// RotateContentID replaces the identity because the content has changed in an unknown way. An error means
 // that the next agent may still load the old identity.
-func (i *ReplicaIdentity) Renew() error {
+func (i *ReplicaStateFile) RotateContentID() error {
 	if i == nil {
 		return nil
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.rec.ID, i.rec.Rests, i.rec.Whole = newID(), false, false
-	return i.writeOrRemove() // on a full disk there is no file until BeginWrites
+	return i.writeOrRemove() // on a full disk there is no file until MarkDirty
 }
 
 // writeOrRemove replaces the file, or removes it if the write fails.
-func (i *ReplicaIdentity) writeOrRemove() error {
+func (i *ReplicaStateFile) writeOrRemove() error {
 	err := i.write()
 	if err == nil || i.closed {
 		return err
@@ -131,10 +131,10 @@ func (i *ReplicaIdentity) writeOrRemove() error {
 	return nil
 }
 
-// RenewWithoutSync replaces the identity when the disks stop being a replica. Unlike Renew, it does
+// RotateContentIDWithoutSync replaces the identity when the disks stop being a replica. Unlike Renew, it does
 // not wait for a sync. That is safe: only a reboot of this host could bring the old identity back,
 // and the former owners that know the old identity are fenced.
-func (i *ReplicaIdentity) RenewWithoutSync() error {
+func (i *ReplicaStateFile) RotateContentIDWithoutSync() error {
 	if i == nil {
 		return nil
 	}
@@ -150,9 +150,9 @@ func (i *ReplicaIdentity) RenewWithoutSync() error {
 	return nil
 }
 
-// BeginWrites durably records that the replica may have unflushed writes, and returns a token for
+// MarkDirty durably records that the replica may have unflushed writes, and returns a token for
 // the next MarkClean. Call it before a replication stream writes anything.
-func (i *ReplicaIdentity) BeginWrites() (token uint64, err error) {
+func (i *ReplicaStateFile) MarkDirty() (token uint64, err error) {
 	if i == nil {
 		return 0, nil
 	}
@@ -176,8 +176,8 @@ func (i *ReplicaIdentity) BeginWrites() (token uint64, err error) {
 	return i.writeToken, i.write()
 }
 
-// lastToken returns the token of the latest BeginWrites.
-func (i *ReplicaIdentity) lastToken() uint64 {
+// lastToken returns the token of the latest MarkDirty.
+func (i *ReplicaStateFile) lastToken() uint64 {
 	if i == nil {
 		return 0
 	}
@@ -188,8 +188,8 @@ func (i *ReplicaIdentity) lastToken() uint64 {
 
 // MarkClean records that all writes are durable and that no stream is writing. asOf is the last
 // time at which a consistent replica matched the guest's disks. MarkClean does nothing unless token
-// comes from the latest BeginWrites, because a newer stream may be writing.
-func (i *ReplicaIdentity) MarkClean(token uint64, asOf time.Time) error {
+// comes from the latest MarkDirty, because a newer stream may be writing.
+func (i *ReplicaStateFile) MarkClean(token uint64, asOf time.Time) error {
 	if i == nil {
 		return nil
 	}
@@ -211,7 +211,7 @@ func (i *ReplicaIdentity) MarkClean(token uint64, asOf time.Time) error {
 }
 
 // close stops all writes to the identity file, so that the file may be opened again.
-func (i *ReplicaIdentity) close() {
+func (i *ReplicaStateFile) close() {
 	if i != nil {
 		i.mu.Lock()
 		defer i.mu.Unlock()
@@ -222,7 +222,7 @@ func (i *ReplicaIdentity) close() {
 var errIdentityClosed = errors.New("the identity of a replica is closed")
 
 // write replaces the file durably.
-func (i *ReplicaIdentity) write() error {
+func (i *ReplicaStateFile) write() error {
 	if i.closed {
 		return errIdentityClosed
 	}
@@ -230,14 +230,14 @@ func (i *ReplicaIdentity) write() error {
 	if err == nil {
 		err = replaceFile(i.files, i.path, raw)
 	}
-	i.stale = err != nil // the file's state is unknown; BeginWrites rewrites it
+	i.stale = err != nil // the file's state is unknown; MarkDirty rewrites it
 	if err != nil {
 		return fmt.Errorf("store the identity of a replica: %w", err)
 	}
 	return nil
 }
 
-func replaceFile(files durable.Files, path string, content []byte) error {
+func replaceFile(files durable.FileSystem, path string, content []byte) error {
 	file, err := files.WriteAtomic(path, func(file *durable.File) error {
 		if _, err := file.Write(content); err != nil {
 			return err

@@ -13,36 +13,36 @@ import (
 // The identity survives a reboot only if the replica was marked clean and no stream could have
 // written since.
 func TestIdentityAcrossReboot(t *testing.T) {
-	wake := func(t *testing.T, i *ReplicaIdentity) uint64 {
+	wake := func(t *testing.T, i *ReplicaStateFile) uint64 {
 		t.Helper()
-		token, err := i.BeginWrites()
+		token, err := i.MarkDirty()
 		must(t, err)
 		return token
 	}
 	for name, c := range map[string]struct {
-		live func(t *testing.T, i *ReplicaIdentity)
+		live func(t *testing.T, i *ReplicaStateFile)
 		same bool
 	}{
-		"nothing":      {func(*testing.T, *ReplicaIdentity) {}, false},
-		"rests":        {func(t *testing.T, i *ReplicaIdentity) { must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
-		"writes again": {func(t *testing.T, i *ReplicaIdentity) { must(t, i.MarkClean(wake(t, i), time.Now())); wake(t, i) }, false},
-		"another stream writes": {func(t *testing.T, i *ReplicaIdentity) {
+		"nothing":      {func(*testing.T, *ReplicaStateFile) {}, false},
+		"rests":        {func(t *testing.T, i *ReplicaStateFile) { must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
+		"writes again": {func(t *testing.T, i *ReplicaStateFile) { must(t, i.MarkClean(wake(t, i), time.Now())); wake(t, i) }, false},
+		"another stream writes": {func(t *testing.T, i *ReplicaStateFile) {
 			old := wake(t, i)
 			wake(t, i)
 			must(t, i.MarkClean(old, time.Now()))
 		}, false},
-		"and that one rests": {func(t *testing.T, i *ReplicaIdentity) { wake(t, i); must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
-		"becomes another replica": {func(t *testing.T, i *ReplicaIdentity) {
+		"and that one rests": {func(t *testing.T, i *ReplicaStateFile) { wake(t, i); must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
+		"becomes another replica": {func(t *testing.T, i *ReplicaStateFile) {
 			token := wake(t, i)
-			must(t, i.Renew())
+			must(t, i.RotateContentID())
 			must(t, i.MarkClean(token, time.Now()))
 		}, false},
-		"is taken over": {func(t *testing.T, i *ReplicaIdentity) {
+		"is taken over": {func(t *testing.T, i *ReplicaStateFile) {
 			token := wake(t, i)
-			must(t, i.RenewWithoutSync())
+			must(t, i.RotateContentIDWithoutSync())
 			must(t, i.MarkClean(token, time.Now()))
 		}, false},
-		"its file is damaged": {func(t *testing.T, i *ReplicaIdentity) {
+		"its file is damaged": {func(t *testing.T, i *ReplicaStateFile) {
 			must(t, i.MarkClean(wake(t, i), time.Now()))
 			must(t, os.Truncate(i.path, 20))
 		}, false},
@@ -51,24 +51,24 @@ func TestIdentityAcrossReboot(t *testing.T) {
 			dir := t.TempDir()
 			image, path := filepath.Join(dir, "image"), filepath.Join(dir, "identity")
 			must(t, os.WriteFile(image, nil, 0o600))
-			before, err := OpenReplicaIdentity(durable.Files{}, path, "1", []string{image})
+			before, err := OpenReplicaStateFile(durable.FileSystem{}, path, "1", []string{image})
 			must(t, err)
 			wake(t, before)
-			id := before.Value()
+			id := before.ContentID()
 			c.live(t, before)
-			after, err := OpenReplicaIdentity(durable.Files{}, path, "2", []string{image})
+			after, err := OpenReplicaStateFile(durable.FileSystem{}, path, "2", []string{image})
 			must(t, err)
-			if after.Value() != nil {
+			if after.ContentID() != nil {
 				t.Error("the identity was exposed before it was persisted")
 			}
 			wake(t, after)
-			if same := bytes.Equal(after.Value(), id); same != c.same || len(after.Value()) == 0 {
+			if same := bytes.Equal(after.ContentID(), id); same != c.same || len(after.ContentID()) == 0 {
 				t.Errorf("identity unchanged: %t", same)
 			}
-			again, err := OpenReplicaIdentity(durable.Files{}, path, "3", []string{image})
+			again, err := OpenReplicaStateFile(durable.FileSystem{}, path, "3", []string{image})
 			must(t, err)
 			wake(t, again)
-			if bytes.Equal(again.Value(), after.Value()) {
+			if bytes.Equal(again.ContentID(), after.ContentID()) {
 				t.Error("the identity survived an unclean shutdown in the second boot")
 			}
 		})
@@ -79,25 +79,25 @@ func TestIdentityAcrossReboot(t *testing.T) {
 func TestIdentityOnAFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "identity")
-	i, err := OpenReplicaIdentity(durable.Files{}, path, "1", nil)
+	i, err := OpenReplicaStateFile(durable.FileSystem{}, path, "1", nil)
 	must(t, err)
-	token, err := i.BeginWrites()
+	token, err := i.MarkDirty()
 	must(t, err)
 	must(t, i.MarkClean(token, time.Now()))
-	id := i.Value()
+	id := i.ContentID()
 	must(t, os.Mkdir(path+".tmp", 0o700)) // makes writing the file fail
-	i, err = OpenReplicaIdentity(durable.Files{}, path, "2", nil)
+	i, err = OpenReplicaStateFile(durable.FileSystem{}, path, "2", nil)
 	must(t, err)
-	if _, err := i.BeginWrites(); err == nil || i.Value() != nil {
-		t.Errorf("BeginWrites on a full disk: identity %x, error %v", i.Value(), err)
+	if _, err := i.MarkDirty(); err == nil || i.ContentID() != nil {
+		t.Errorf("BeginWrites on a full disk: identity %x, error %v", i.ContentID(), err)
 	}
-	must(t, i.Renew())
+	must(t, i.RotateContentID())
 	must(t, os.Remove(path+".tmp"))
-	i, err = OpenReplicaIdentity(durable.Files{}, path, "2", nil) // the agent was killed
+	i, err = OpenReplicaStateFile(durable.FileSystem{}, path, "2", nil) // the agent was killed
 	must(t, err)
-	_, err = i.BeginWrites()
+	_, err = i.MarkDirty()
 	must(t, err)
-	if bytes.Equal(i.Value(), id) {
+	if bytes.Equal(i.ContentID(), id) {
 		t.Error("the replica still has its old identity")
 	}
 }

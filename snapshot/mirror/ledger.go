@@ -37,7 +37,7 @@ func (r *Replicator) outOfSync() ledger.ChunksByDisk {
 		if r.bitmap.dirtyBytes == 0 {
 			break
 		}
-		var s ledger.ChunkSet
+		var s ledger.DiskChunkBitmap
 		var from, to int64 // the current run of chunks, not yet added
 		for n, word := range d.dirty {
 			for word != 0 {
@@ -75,8 +75,8 @@ func (r *Replicator) dropGeneration(reason string) error {
 	return r.opts.Ledger.DropGeneration(reason)
 }
 
-// UpdateLedger copies the current out-of-sync map to the ledger. It does no I/O.
-func (r *Replicator) UpdateLedger() {
+// CopyOutOfSyncMapToLedger copies the current out-of-sync map to the ledger. It does no I/O.
+func (r *Replicator) CopyOutOfSyncMapToLedger() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.opts.Ledger.SetOutOfSync(r.outOfSync())

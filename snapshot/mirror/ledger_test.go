@@ -51,7 +51,7 @@ func (p *pair) startPeer(boot string) {
 // first byte of each chunk listed in early.
 func (p *pair) startGuest(early []int64) {
 	p.ownerLedger = openLedger(p.ownerDir, "boot")
-	must(p.t, p.ownerLedger.BeginGuestRun())
+	must(p.t, p.ownerLedger.RecordQEMUStart())
 	p.opts.Ledger, p.opts.Outdated = p.ownerLedger, true
 	p.serve()
 	bitmaps := ledger.ChunksByDisk{"d0": {}, "d1": {}}
@@ -65,7 +65,7 @@ func (p *pair) startGuest(early []int64) {
 
 func (p *pair) stopGuest(clean bool) {
 	p.stop()
-	must(p.t, p.ownerLedger.EndGuestRun(clean))
+	must(p.t, p.ownerLedger.RecordQEMUExit(clean))
 }
 
 func (p *pair) writeChunk(chunk int64) {

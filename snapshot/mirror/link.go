@@ -88,9 +88,9 @@ type link struct {
 type ReplicaInfo struct {
 	Replica       []byte // the replica's identity
 	SupportsHold  bool   // the peer accepts the messages that start and end a resync
-	SupportsHoles bool   // the peer answers HoleRequest
+	SupportsHoles bool   // the peer answers HoleMapRequest
 	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindGenerationProposal.
-	Ledger *ledger.ReplicaReport
+	Ledger *ledger.ReplicaResyncState
 }
 
 // AttachStream replicates over stream until the stream fails, ctx is canceled or a newer stream is
@@ -98,7 +98,7 @@ type ReplicaInfo struct {
 // starts immediately, so call AttachStream only when the mirror jobs of all disks are running.
 func (r *Replicator) AttachStream(ctx context.Context, stream Stream, peer ReplicaInfo) error {
 	if r.opts.Ledger != nil { // save now, or install may flush the images while it blocks guest writes
-		if err := r.opts.Ledger.SavePromotion(); err != nil {
+		if err := r.opts.Ledger.PersistReplicaPromotion(); err != nil {
 			stream.Close()
 			return err
 		}
@@ -230,7 +230,7 @@ func (r *Replicator) failPending(l *link) {
 }
 
 // phase returns the link's replication phase. r.mu must be held.
-func (l *link) phase() Phase {
+func (l *link) phase() ReplicaSyncPhase {
 	if l.ready && l.r.bitmap.isClean() && !l.mismatch {
 		return InSync
 	}

@@ -25,7 +25,7 @@ const (
 	KindResyncEnd   // from the owner: a resync ends; echoed by the peer
 	KindHoleRequest
 	KindHoleReply
-	KindGenerationProposal // from the owner: a ledger.GenerationProposal
+	KindGenerationProposal // from the owner: a ledger.DataGenerationProposal
 	KindGenerationAccepted // the reply to KindGenerationProposal
 )
 
@@ -108,24 +108,24 @@ type HashReply struct {
 	Sums []byte
 }
 
-// HoleRequest asks which parts of a range are holes. It shares its ID sequence with HashRequest.
-type HoleRequest struct {
+// HoleMapRequest asks which parts of a range are holes. It shares its ID sequence with HashRequest.
+type HoleMapRequest struct {
 	Disk   uint32
 	ID     uint64
 	Offset int64
 	Length int64
 }
 
-// HoleReply lists the start and end offset of each hole in ascending order. The list may be
+// HoleMapReply lists the start and end offset of each hole in ascending order. The list may be
 // incomplete.
-type HoleReply struct {
+type HoleMapReply struct {
 	ID    uint64
 	Holes []int64
 }
 
-// GenerationAccepted is the replica's reply to the proposal of a new ledger generation. The replica
+// DataGenerationAccepted is the replica's reply to the proposal of a new ledger generation. The replica
 // has flushed all earlier writes and stored the generation.
-type GenerationAccepted struct {
+type DataGenerationAccepted struct {
 	Generation string
 }
 

@@ -18,7 +18,7 @@ func TestQemuLinkCutAndReattached(t *testing.T) {
 	p.writeRandom(random, 40)
 	p.waitInSync() // discarded ranges are resynced
 	p.mustBeSame()
-	must(t, p.owner.QueueMarker(t.Context(), 1))
+	must(t, p.owner.QueueRollbackMarker(t.Context(), 1))
 	must(t, p.receiver.WaitForMarker(t.Context(), 1))
 	atMark, err := os.ReadFile(p.image)
 	must(t, err)

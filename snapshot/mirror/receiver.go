@@ -36,7 +36,7 @@ type ReceiverOptions struct {
 	Epoch         uint64                // lowest epoch accepted from an owner
 	Disks         map[string]*undo.Disk // all disks of the guest by name; the caller closes them
 	FlushInterval time.Duration         // longest time that a write stays unflushed (default 1 s)
-	Identity      *ReplicaIdentity      // if nil, every owner does a full resync
+	Identity      *ReplicaStateFile     // if nil, every owner does a full resync
 	Ledger        *ledger.Ledger        // optional; requires Identity
 	HoldLimit     int64                 // size limit of the undo logs of a resync, in bytes (default: 1/4 of the disks)
 	// OwnerSilentSince, if set, returns when the owner's node last became unreachable, or the zero
@@ -47,7 +47,7 @@ type ReceiverOptions struct {
 	OwnerLastSeen func() time.Time
 	// OnResynced, if set, is called once, when the first resync completes. It is for a former
 	// owner's disks, whose overwritten blocks must be durable in a log before each write (see
-	// undo.RetentionLogOptions). Until the call, writes are applied in batches that share a sync of
+	// undo.DivergedBlockLogOptions). Until the call, writes are applied in batches that share a sync of
 	// that log.
 	OnResynced func() error
 	// OnEvent, if set, receives events for the operator, with their event kind.
@@ -161,7 +161,7 @@ func (r *Receiver) invalidateContent(err error) error {
 	if r.opts.Ledger != nil {
 		err = errors.Join(err, r.opts.Ledger.Invalidate("the replica could not be flushed"))
 	}
-	return errors.Join(err, r.opts.Identity.Renew())
+	return errors.Join(err, r.opts.Identity.RotateContentID())
 }
 
 // markClean flushes the disks after a stream has ended and marks the replica clean, so that its
@@ -252,14 +252,14 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 		return nil, 0, 0, errStopped
 	case hello.Epoch < r.epoch:
 		return nil, 0, 0, fmt.Errorf("owner has epoch %d, replica has %d: %w", hello.Epoch, r.epoch, errStaleEpoch)
-	case len(hello.Replica) > 0 && !bytes.Equal(hello.Replica, r.opts.Identity.Value()):
+	case len(hello.Replica) > 0 && !bytes.Equal(hello.Replica, r.opts.Identity.ContentID()):
 		return nil, 0, 0, errIdentityMismatch
 	}
-	if token, err = r.opts.Identity.BeginWrites(); err != nil {
+	if token, err = r.opts.Identity.MarkDirty(); err != nil {
 		return nil, 0, 0, err
 	}
 	if r.opts.Ledger != nil {
-		if err := r.opts.Ledger.AdmitStream(hello.Generation); err != nil {
+		if err := r.opts.Ledger.DropGenerationIfMismatched(hello.Generation); err != nil {
 			return nil, 0, 0, err
 		}
 	}
@@ -303,7 +303,7 @@ func (r *Receiver) apply(streamID uint64, change func() error) error {
 // setMark sets a marker on all disks. r.mu must be held.
 func (r *Receiver) setMark(sequence uint64) error {
 	for name, disk := range r.opts.Disks {
-		if err := disk.SetMarker(sequence); err != nil {
+		if err := disk.SetRollbackMarker(sequence); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}

@@ -52,7 +52,7 @@ type Options struct {
 	Epoch uint64
 	Disks []Disk
 
-	DirtyMap DirtyMapOptions // preserves the resync bitmap across agent restarts
+	DirtyMap ResyncBitmapFileOptions // preserves the resync bitmap across agent restarts
 	// Ledger, if set, preserves the out-of-sync map across restarts of QEMU and of both hosts.
 	Ledger *ledger.Ledger
 	// OnWrite, if set, is called for each guest write before the write is acknowledged.
@@ -81,19 +81,19 @@ type Options struct {
 	OnChange func(State)
 }
 
-// Phase is the replication state of the replica.
-type Phase string
+// ReplicaSyncPhase is the replication state of the replica.
+type ReplicaSyncPhase string
 
 // The replication phases.
 const (
-	Detached Phase = "detached" // no link
-	Resync   Phase = "resync"   // a resync is running; guest writes are forwarded meanwhile
-	InSync   Phase = "insync"   // the peer has every acknowledged write
+	Detached ReplicaSyncPhase = "detached" // no link
+	Resync   ReplicaSyncPhase = "resync"   // a resync is running; guest writes are forwarded meanwhile
+	InSync   ReplicaSyncPhase = "insync"   // the peer has every acknowledged write
 )
 
 // State is a snapshot of a Replicator's status.
 type State struct {
-	Phase    Phase
+	Phase    ReplicaSyncPhase
 	Outdated bool      // the replica is durably outdated, so writes do not wait for a link
 	Compared int64     // bytes that the current resync has compared
 	Total    int64     // bytes that the resync covers; without a link, the size of all disks
@@ -279,11 +279,11 @@ func (r *Replicator) state() State {
 	return s
 }
 
-// QueueMarker queues a rollback marker with this sequence number after every write acknowledged so
+// QueueRollbackMarker queues a rollback marker with this sequence number after every write acknowledged so
 // far. The peer can later roll all disks back to the marker. Call it while the guest is paused and
 // its I/O is drained. It does not wait for the peer, and returns ErrNotInSync if the replica is not
 // in sync.
-func (r *Replicator) QueueMarker(_ context.Context, sequence uint64) error {
+func (r *Replicator) QueueRollbackMarker(_ context.Context, sequence uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	l := r.link

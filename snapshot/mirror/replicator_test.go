@@ -12,7 +12,7 @@ import (
 )
 
 // expectPhase waits until all goroutines are blocked, then checks the phase and returns the state.
-func expectPhase(g *replicationFixture, phase Phase) State {
+func expectPhase(g *replicationFixture, phase ReplicaSyncPhase) State {
 	g.t.Helper()
 	synctest.Wait()
 	s := g.owner.State()
@@ -26,7 +26,7 @@ func TestInitialSyncThenForwarding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var states []State
 		g := newRig(t, 3<<20+700, func(o *Options) { o.OnChange = func(s State) { states = append(states, s) } })
-		if err := g.owner.QueueMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
+		if err := g.owner.QueueRollbackMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 			t.Errorf("mark without a link: %v", err)
 		}
 		c := g.attach()
@@ -170,7 +170,7 @@ func TestMarkersAreConsistentAcrossDisks(t *testing.T) {
 		for mark := range uint64(3) {
 			must(t, g.write(0, bytes.Repeat([]byte{byte(mark) + 1}, 5000), int64(mark)*100))
 			must(t, g.write(1, bytes.Repeat([]byte{byte(mark) + 9}, 5000), int64(mark)*200))
-			must(t, g.owner.QueueMarker(t.Context(), mark))
+			must(t, g.owner.QueueRollbackMarker(t.Context(), mark))
 			must(t, g.receiver.WaitForMarker(t.Context(), mark))
 			copies = append(copies, bytes.Clone(g.live[0].bytes), bytes.Clone(g.live[1].bytes))
 		}
@@ -211,13 +211,13 @@ func TestTrimIsComparedAfterwards(t *testing.T) {
 		g.live[0].set(make([]byte, 10000), 1<<20) // the result of the TRIM in QEMU's drivers
 		must(t, (&device{g.owner, 0}).Discard(1<<20-500, 12000, false))
 		expectPhase(g, Resync)
-		if err := g.owner.QueueMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
+		if err := g.owner.QueueRollbackMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 			t.Errorf("mark before the trimmed range was compared: %v", err)
 		}
 		close(hold)
 		expectPhase(g, InSync)
 		must(t, g.checkEqual())
-		must(t, g.owner.QueueMarker(t.Context(), 1))
+		must(t, g.owner.QueueRollbackMarker(t.Context(), 1))
 		if _, synced := g.counts(); synced != 1 {
 			t.Errorf("InSync called %d times", synced)
 		}

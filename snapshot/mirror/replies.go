@@ -36,13 +36,13 @@ func (l *link) handleMessage(kind wire.FrameKind, body []byte) error {
 		}
 		return l.deliverHashes(reply)
 	case KindHoleReply:
-		var reply HoleReply
+		var reply HoleMapReply
 		if err := decode(body, &reply); err != nil {
 			return err
 		}
 		return l.deliverHoles(reply)
 	case KindGenerationAccepted:
-		var m GenerationAccepted
+		var m DataGenerationAccepted
 		if err := decode(body, &m); err != nil {
 			return err
 		}

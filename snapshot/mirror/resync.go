@@ -25,12 +25,12 @@ type batch struct {
 	touched []span // ranges of guest writes forwarded since the comparison began
 }
 
-// peerRequest is an outstanding HashRequest or HoleRequest.
+// peerRequest is an outstanding HashRequest or HoleMapRequest.
 type peerRequest struct {
 	since  time.Time
 	chunks int
 	sums   []undo.ContentHash
-	holes  []int64 // the reply, if this is a HoleRequest; chunks is 0 then
+	holes  []int64 // the reply, if this is a HoleMapRequest; chunks is 0 then
 	done   chan struct{}
 }
 

@@ -98,7 +98,7 @@ func TestInlineSendKeepsStreamOrder(t *testing.T) {
 		if s := g.owner.State(); s.Waiting != 5 {
 			t.Errorf("%d writes wait, want 5", s.Waiting)
 		}
-		must(t, g.owner.QueueMarker(t.Context(), 9))
+		must(t, g.owner.QueueRollbackMarker(t.Context(), 9))
 		close(stream.gate)
 		for _, end := range ends {
 			must(t, <-end)

@@ -12,14 +12,14 @@ import (
 	"vmctl/snapshot/nbd"
 )
 
-// Listeners holds the bound NBD sockets of a Replicator by path.
-type Listeners map[string]net.Listener
+// NBDListeners holds the bound NBD sockets of a Replicator by path.
+type NBDListeners map[string]net.Listener
 
 // Listen binds the disks' sockets, replacing stale ones from a previous agent. QEMU can connect
 // once Listen returns, and Serve answers. An agent that adopts a guest must listen before it uses
 // QMP, because QEMU may hang until the socket is back.
-func (r *Replicator) Listen() (Listeners, error) {
-	listeners := Listeners{}
+func (r *Replicator) Listen() (NBDListeners, error) {
+	listeners := NBDListeners{}
 	for _, d := range r.opts.Disks {
 		if listeners[d.Socket] != nil {
 			continue
@@ -50,7 +50,7 @@ func ListenUnix(path string) (net.Listener, error) {
 }
 
 // Close closes the sockets. It is needed only if Serve is not called.
-func (l Listeners) Close() {
+func (l NBDListeners) Close() {
 	for _, listener := range l {
 		listener.Close()
 	}
@@ -59,7 +59,7 @@ func (l Listeners) Close() {
 // Serve serves QEMU's mirrors and runs the callbacks until ctx is canceled. It then ends the link
 // and leaves in-flight writes unanswered, so that QEMU resends them to the next agent. Serve
 // returns when shutdown is complete, and may be called only once.
-func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
+func (r *Replicator) Serve(ctx context.Context, listeners NBDListeners) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := context.AfterFunc(ctx, r.close)
@@ -105,7 +105,7 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 // onConnect returns the function to call when a QEMU mirror job connects to a disk's NBD export.
 // The writes between two connections are unknown, so an unexpected connection triggers a full
 // resync. If a previous agent's resync bitmap was loaded, each of its jobs is expected to reconnect
-// once. The agent must check that those jobs are healthy; see DirtyMapLoaded.
+// once. The agent must check that those jobs are healthy; see ResyncBitmapLoaded.
 func (r *Replicator) onConnect(disk int) func() {
 	return func() {
 		r.log.Info("mirror connected", "disk", r.opts.Disks[disk].Name)
@@ -122,11 +122,11 @@ func (r *Replicator) onConnect(disk int) func() {
 	}
 }
 
-// DirtyMapLoaded reports whether the resync bitmap was loaded from a previous agent's file, and
+// ResyncBitmapLoaded reports whether the resync bitmap was loaded from a previous agent's file, and
 // returns the disks whose mirror jobs have not reconnected yet. The bitmap is valid only if those
 // jobs are still healthy. The caller must check the jobs, and request a full resync if one has
 // failed.
-func (r *Replicator) DirtyMapLoaded() (loaded bool, unconnectedDisks []string) {
+func (r *Replicator) ResyncBitmapLoaded() (loaded bool, unconnectedDisks []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, d := range r.opts.Disks {

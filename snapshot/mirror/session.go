@@ -21,16 +21,16 @@ type session struct {
 	stream             Stream
 	disks              []*undo.Disk
 	streamID           uint64
-	writeToken         uint64 // result of ReplicaIdentity.BeginWrites when the stream was admitted
+	writeToken         uint64 // result of ReplicaIdentity.MarkDirty when the stream was admitted
 	lastID             uint64
 	applied            atomic.Uint64 // ID of the last frame applied to the disks
 	wake               chan struct{} // wakes ackLoop
 	ackMu              sync.Mutex    // held while an ack is sent, so that IDs ascend
 	lastAcked          uint64        // ID of the last ack sent
 	hashes             chan HashRequest
-	holes              chan HoleRequest
+	holes              chan HoleMapRequest
 	consistentRequests chan consistentRequest
-	proposals          chan *ledger.GenerationProposal
+	proposals          chan *ledger.DataGenerationProposal
 	backlog            backlog     // writes that wait until the data they overwrite is durable in an undo log
 	syncing            atomic.Bool // frames are waiting for a sync
 }
@@ -42,7 +42,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), consistentRequests: make(chan consistentRequest, 4),
-		holes: make(chan HoleRequest, 4), proposals: make(chan *ledger.GenerationProposal, 1)}
+		holes: make(chan HoleMapRequest, 4), proposals: make(chan *ledger.DataGenerationProposal, 1)}
 	s.backlog.init()
 	hello, err := receiveHello(stream)
 	if err == nil {

@@ -25,7 +25,7 @@ func TestCurrentUntil(t *testing.T) {
 		"nothing was ever received": {silent: 7 * time.Second, frame: 1e6 * time.Second, want: 7 * time.Second},
 	} {
 		ended := time.Now()
-		identity, err := OpenReplicaIdentity(durable.Files{}, filepath.Join(t.TempDir(), "identity"), "boot", nil)
+		identity, err := OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(t.TempDir(), "identity"), "boot", nil)
 		must(t, err)
 		must(t, identity.SetConsistent(ended.Add(-time.Hour)))
 		r := NewReceiver(ReceiverOptions{Guest: "g", Identity: identity, OwnerSilentSince: func() time.Time {
@@ -35,7 +35,7 @@ func TestCurrentUntil(t *testing.T) {
 			return ended.Add(-c.silent)
 		}}, discardLogger())
 		r.lastFrame.Store(ended.Add(-c.frame).UnixNano())
-		token, err := identity.BeginWrites()
+		token, err := identity.MarkDirty()
 		must(t, err)
 		must(t, r.markClean(token))
 		if got := ended.Sub(r.Consistency().Time); (got - c.want).Abs() > time.Second {
@@ -59,7 +59,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 			image, path := filepath.Join(dir, "d"), filepath.Join(dir, "identity")
 			disk, err := undo.Open(image, replicaSize)
 			must(t, err)
-			identity, err := OpenReplicaIdentity(durable.Files{}, path, "1", []string{image})
+			identity, err := OpenReplicaStateFile(durable.FileSystem{}, path, "1", []string{image})
 			must(t, err)
 			must(t, identity.SetConsistent(time.Now()))
 			synctest.Test(t, func(t *testing.T) {
@@ -83,7 +83,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 				must(t, owner.Send(KindWrite, &Write{ID: 1, Data: []byte("written")}))
 				time.Sleep(c.gone)
 				synctest.Wait()
-				after, err := OpenReplicaIdentity(durable.Files{}, path, "2", []string{image})
+				after, err := OpenReplicaStateFile(durable.FileSystem{}, path, "2", []string{image})
 				must(t, err)
 				got := after.Consistency()
 				if got.Consistent != c.want.Consistent || got.Unflushed != c.want.Unflushed || got.Time.IsZero() {

@@ -12,8 +12,8 @@ import (
 // found meanwhile are ignored.
 
 const (
-	holeWindow = 1 << 30 // bytes covered by one HoleRequest
-	maxHoles   = 4096    // per HoleReply
+	holeWindow = 1 << 30 // bytes covered by one HoleMapRequest
+	maxHoles   = 4096    // per HoleMapReply
 	// minHoleScanBytes is how many dirty bytes a range of holeWindow bytes must contain for a hole
 	// lookup to be worthwhile.
 	minHoleScanBytes = 4 << 20
@@ -102,7 +102,7 @@ func (l *link) requestHoles(ctx context.Context, disk int, window span) (holes [
 	l.r.mu.Lock()
 	l.lastRequestID++
 	l.requests[l.lastRequestID] = call
-	l.push(frame{KindHoleRequest, &HoleRequest{Disk: uint32(disk), ID: l.lastRequestID, Offset: window.from, Length: window.to - window.from}})
+	l.push(frame{KindHoleRequest, &HoleMapRequest{Disk: uint32(disk), ID: l.lastRequestID, Offset: window.from, Length: window.to - window.from}})
 	l.r.mu.Unlock()
 	select {
 	case <-call.done:
@@ -115,7 +115,7 @@ func (l *link) requestHoles(ctx context.Context, disk int, window span) (holes [
 	return holes
 }
 
-func (l *link) deliverHoles(reply HoleReply) error {
+func (l *link) deliverHoles(reply HoleMapReply) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	call := l.requests[reply.ID]
@@ -129,7 +129,7 @@ func (l *link) deliverHoles(reply HoleReply) error {
 }
 
 func (s *session) queueHoles(ctx context.Context, body []byte) error {
-	var m HoleRequest
+	var m HoleMapRequest
 	if err := decode(body, &m); err != nil {
 		return err
 	}
@@ -144,12 +144,12 @@ func (s *session) queueHoles(ctx context.Context, body []byte) error {
 	}
 }
 
-func (s *session) answerHoles(m HoleRequest) error {
+func (s *session) answerHoles(m HoleMapRequest) error {
 	holes, err := s.disks[m.Disk].Holes(m.Offset, m.Length, maxHoles)
 	if err != nil {
 		return err
 	}
-	reply := HoleReply{ID: m.ID}
+	reply := HoleMapReply{ID: m.ID}
 	for _, hole := range holes {
 		reply.Holes = append(reply.Holes, hole.Start, hole.End)
 	}

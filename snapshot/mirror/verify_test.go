@@ -51,7 +51,7 @@ func TestVerifyEqual(t *testing.T) {
 	v, err := g.owner.Verify(t.Context(), func(v VerifyResult) {
 		progress = append(progress, v.Compared)
 		sequence++
-		must(t, g.owner.QueueMarker(t.Context(), sequence))
+		must(t, g.owner.QueueRollbackMarker(t.Context(), sequence))
 	})
 	must(t, err)
 	if len(v.Differs) != 0 || v.Unsettled != 0 || v.Compared != 2*verifySize || v.Total != v.Compared {
@@ -80,7 +80,7 @@ func TestVerifyDiffers(t *testing.T) {
 			t.Errorf("the dirty map covers %d bytes, want both differing ranges", s.Dirty)
 		}
 		repairedEarly.Store(g.checkEqual() == nil)
-		marked.Store(g.owner.QueueMarker(ctx, 1) == nil)
+		marked.Store(g.owner.QueueRollbackMarker(ctx, 1) == nil)
 		return nil
 	}
 	g.mu.Unlock()
@@ -139,7 +139,7 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 	}()
 	<-refused
 	<-refused
-	if err := g.owner.QueueMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
+	if err := g.owner.QueueRollbackMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 		t.Errorf("marker on a differing replica: got %v, want ErrNotInSync", err)
 	}
 	if g.checkEqual() == nil {

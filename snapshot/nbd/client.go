@@ -54,9 +54,9 @@ func Dial(ctx context.Context, socketPath, exportName string) (*Client, error) {
 	return dial(ctx, socketPath, exportName, baseAllocation)
 }
 
-// DialBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then reports
+// DialWithDirtyBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then reports
 // clean ranges as Zero.
-func DialBitmap(ctx context.Context, socketPath, exportName, bitmapName string) (*Client, error) {
+func DialWithDirtyBitmap(ctx context.Context, socketPath, exportName, bitmapName string) (*Client, error) {
 	c, err := dial(ctx, socketPath, exportName, "qemu:dirty-bitmap:"+bitmapName)
 	if err == nil && !c.hasMeta {
 		err = errors.Join(fmt.Errorf("nbd export %q has no bitmap %q: %w", exportName, bitmapName, ErrNotSupported), c.Close())

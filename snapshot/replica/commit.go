@@ -84,7 +84,7 @@ func (r *Replica) stage(ctx context.Context, b beginMessage) (*staged, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &staged{files: r.files, begin: b, loads: r.loads, spareMemory: r.cfg.SpareMemory, decoder: decoder, digest: memory.NewDigest()}
+	s := &staged{files: r.files, begin: b, loads: r.loads, spareMemory: r.cfg.SpareMemory, decoder: decoder, digest: memory.NewChunkStreamChecksum()}
 	if b.Base == 0 {
 		if s.ram, err = r.imageFile(b); err == nil {
 			s.path = s.ram.path
@@ -112,7 +112,7 @@ func (r *Replica) mergeAbandonedMarkers(b beginMessage) {
 	if c == nil || c.Begin.Epoch != b.Epoch {
 		return
 	}
-	if err := r.cfg.Disks.MergeMarkers(c.Begin.Sequence, b.Sequence); err != nil {
+	if err := r.cfg.Disks.MergeRollbackMarkers(c.Begin.Sequence, b.Sequence); err != nil {
 		r.cfg.Log.Warn("cannot shorten the disks' undo log", "guest", r.cfg.Name, "error", err)
 	}
 }
@@ -154,7 +154,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, commit
 	}
 	wait, cancel := context.WithTimeout(ctx, r.cfg.MarkerTimeout)
 	defer cancel()
-	if err := r.cfg.Disks.WaitForMarker(wait, s.begin.Sequence); err != nil {
+	if err := r.cfg.Disks.WaitForRollbackMarker(wait, s.begin.Sequence); err != nil {
 		return fmt.Errorf("wait for disk marker %d: %w: %w", s.begin.Sequence, errMarker, err)
 	}
 	if err := r.acquire(ctx); err != nil {

@@ -40,7 +40,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 		}
 	}
 	src.disks.writeMarker(t, first+10) // recreate the merged marker
-	end := &endMessage{Epoch: 3, Sequence: first + 10, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
+	end := &endMessage{Epoch: 3, Sequence: first + 10, Checksum: memory.NewChunkStreamChecksum().Sum(), BlobSum: emptySum}
 	if err := r.commit(t.Context(), early, end, nil); !errors.Is(err, errSequenceUsed) {
 		t.Errorf("commit of a superseded checkpoint: got %v, want errSequenceUsed", err)
 	}

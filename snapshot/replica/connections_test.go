@@ -14,7 +14,7 @@ func TestConnections(t *testing.T) {
 			t.Fatal("the replica does not advertise support for connection lists")
 		}
 		src.sender.peerAcceptsConnections = accepts
-		if err := src.sender.SendGuestConnections(t.Context(), []byte(text)); err != nil {
+		if err := src.sender.SendGuestNetworkConnections(t.Context(), []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 		src.sender.peerAcceptsConnections = true

@@ -109,7 +109,7 @@ func promoteTwice(t *testing.T, at int) bool {
 	r := mustOpen(t, withCrashInjector(cfg, crash))
 	c, err := r.Promote(context.Background(), 7)
 	if err == nil {
-		_, err = r.Activate(context.Background())
+		_, err = r.ActivatePromotedCheckpoint(context.Background())
 	}
 	fenced := mustFloor(t, r)
 	if r.Close() != nil || fenced != 7 {

@@ -15,7 +15,7 @@ import (
 // package durable.
 type files struct {
 	hook    func(change, path string) error
-	durable durable.Files
+	durable durable.FileSystem
 }
 
 // errTorn, when returned by the hook, makes a write stop halfway.

@@ -42,7 +42,7 @@ func (d testDisks) markerPath(n uint64) string {
 }
 func (d testDisks) disk() string { return filepath.Join(d.dir, "disk") }
 
-func (d testDisks) WaitForMarker(ctx context.Context, n uint64) error {
+func (d testDisks) WaitForRollbackMarker(ctx context.Context, n uint64) error {
 	if d.wait != nil {
 		if err := d.wait(ctx); err != nil {
 			return err
@@ -81,7 +81,7 @@ func (d testDisks) DropMarkers(before uint64) error {
 	return err
 }
 
-func (d testDisks) MergeMarkers(keep, before uint64) error {
+func (d testDisks) MergeRollbackMarkers(keep, before uint64) error {
 	marks, err := filepath.Glob(filepath.Join(d.dir, "mark-*"))
 	for i, m := range marks {
 		if i < len(marks)-1 && m > d.markerPath(keep) && m < d.markerPath(before) {
@@ -105,7 +105,7 @@ func (d testDisks) writeMarker(t testing.TB, n uint64) {
 // TestMain puts the test directories on tmpfs. A replica's RAM belongs there, and the thousands of
 // fsyncs in the crash tests cost nothing.
 func TestMain(m *testing.M) {
-	os.Exit(shmtest.Main(m))
+	os.Exit(shmtest.RunTestsOnTmpfs(m))
 }
 
 const guestName = "8f14e45f-ceea-467f-9538-6d1a1f0f1a11"
@@ -403,7 +403,7 @@ func activate(t testing.TB, r *Replica, c Checkpoint) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, err := r.Activate(context.Background())
+	path, err := r.ActivatePromotedCheckpoint(context.Background())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,7 @@ var ErrCompareUnavailable = errors.New("the replica's memory is being replaced")
 
 // adopt reuses the RAM that the replica received from a previous agent. The next checkpoint is then
 // a delta of the differing pages instead of a full image.
-func (s *Sender) adopt(ctx context.Context, ready ReadyMessage) error {
+func (s *Sender) adopt(ctx context.Context, ready ReceiverHandshake) error {
 	for first, last := uint64(0), false; !last; {
 		answer, err := s.listHashes(ctx, first)
 		if err == nil && (answer.Sequence != ready.Sequence || answer.Root != ready.Root) {
@@ -131,6 +131,6 @@ func (r *Replica) listHashes(ctx context.Context, req listHashesMessage) (answer
 	}
 	defer image.Close()
 	answer.Sequence, answer.Root = c.Begin.Sequence, c.Begin.Root
-	answer.List, err = image.ListHashes(req.Key, req.First)
+	answer.List, err = image.ListPageHashes(req.Key, req.First)
 	return answer, err
 }

@@ -33,9 +33,9 @@ type Stream interface {
 	Close() error
 }
 
-// ReadyMessage is the receiver's first message. It describes the replica's state and capabilities.
+// ReceiverHandshake is the receiver's first message. It describes the replica's state and capabilities.
 // Older releases omit the omitempty fields.
-type ReadyMessage struct {
+type ReceiverHandshake struct {
 	Floor    uint64 `msgpack:"floor"`    // lower epochs are refused
 	Epoch    uint64 `msgpack:"epoch"`    // epoch of the committed checkpoint; 0 if there is none
 	Sequence uint64 `msgpack:"sequence"` // sequence of the committed checkpoint
@@ -145,7 +145,7 @@ type endMessage struct {
 	Chunks   uint64 `msgpack:"chunks"`
 	Pages    uint64 `msgpack:"pages"`
 	Zeros    uint64 `msgpack:"zeros"`
-	Checksum uint64 `msgpack:"checksum"` // memory.Digest over the chunks
+	Checksum uint64 `msgpack:"checksum"` // memory.ChunkStreamChecksum over the chunks
 	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 of the uncompressed device state
 	// Packed means that the device state was sent compressed. It may be set only if the receiver
 	// has announced Unpacks.

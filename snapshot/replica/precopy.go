@@ -13,10 +13,10 @@ import (
 // committed alone. The next checkpoint on the same stream continues in the same staging file, and
 // its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
-// CheckPeerMemory checks that the peer has enough memory for a full image, before the first page is
+// CheckPeerHasRoomForRAM checks that the peer has enough memory for a full image, before the first page is
 // copied. The flag tells whether the replica is durably outdated, in which case the peer may
 // discard its current image to make space.
-func (s *Sender) CheckPeerMemory(ctx context.Context, replicaOutdated bool) (err error) {
+func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated bool) (err error) {
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
 	}
@@ -49,8 +49,8 @@ func (s *Sender) CheckPeerMemory(ctx context.Context, replicaOutdated bool) (err
 	return s.withStream(ctx, func() error { return s.offerEmptyImage(b) })
 }
 
-// IsNextFullImage reports whether the next checkpoint is a full image.
-func (s *Sender) IsNextFullImage() bool { return s.root == 0 }
+// IsNextCheckpointFull reports whether the next checkpoint is a full image.
+func (s *Sender) IsNextCheckpointFull() bool { return s.root == 0 }
 
 // CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. Release
 // 74ae0454 accepts pre-copy data only for a full image, and only slightly more than one pass of it.

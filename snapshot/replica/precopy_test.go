@@ -10,7 +10,7 @@ import (
 // precopy sends the memory block by block while the guest keeps writing to it.
 func (s *source) precopy() error {
 	s.dirtyPages(4 * ramPages)
-	if err := s.sender.CheckPeerMemory(s.t.Context(), true); err != nil {
+	if err := s.sender.CheckPeerHasRoomForRAM(s.t.Context(), true); err != nil {
 		return err
 	}
 	for s.copy.CollectDirty(); s.copy.PendingPages() > 0; s.dirtyPages(s.churn) {
@@ -59,7 +59,7 @@ func TestPrecopy(t *testing.T) {
 		if seed%2 == 1 {
 			src.churn = 5
 			src.pause()
-			if err := src.sender.SendGuestConnections(t.Context(), []byte("open")); err != nil {
+			if err := src.sender.SendGuestNetworkConnections(t.Context(), []byte("open")); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -185,7 +185,7 @@ func TestEndlessPrecopy(t *testing.T) {
 	src, r := newSource(t, 1, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)
 	src.attach(r)
 	src.mustCheckpoint()
-	for !src.sender.IsNextFullImage() {
+	for !src.sender.IsNextCheckpointFull() {
 		src.dirtyPages(ramPages)
 		src.fill(ramBytes)
 		if err := src.sender.SendPreCopy(t.Context(), OutgoingCheckpoint{}); err != nil {

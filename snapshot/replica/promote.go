@@ -131,12 +131,12 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	return c, ram.Close()
 }
 
-// Activate must be called after Promote, immediately before the guest runs. It rolls the disks back
+// ActivatePromotedCheckpoint must be called after Promote, immediately before the guest runs. It rolls the disks back
 // to the checkpoint and releases them, so a process that has the disks open must not have read them
 // yet. It renames the RAM file to RAMDir/Name.ram, the name for a running guest, and returns that
 // path. A QEMU that has the file open is unaffected. The RAM then no longer holds the checkpoint,
 // and no later Promote offers it.
-func (r *Replica) Activate(ctx context.Context) (ramPath string, _ error) {
+func (r *Replica) ActivatePromotedCheckpoint(ctx context.Context) (ramPath string, _ error) {
 	if err := r.acquire(ctx); err != nil {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)
 	}

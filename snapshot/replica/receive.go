@@ -76,15 +76,15 @@ func (in *receiver) run(ctx context.Context) error {
 	}
 }
 
-func (r *Replica) ready(ctx context.Context) (ReadyMessage, error) {
+func (r *Replica) ready(ctx context.Context) (ReceiverHandshake, error) {
 	if err := r.acquire(ctx); err != nil {
-		return ReadyMessage{}, err
+		return ReceiverHandshake{}, err
 	}
 	defer r.release()
 	if err := r.recoverIfBroken(); err != nil {
-		return ReadyMessage{}, err
+		return ReceiverHandshake{}, err
 	}
-	ready := ReadyMessage{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true}
+	ready := ReceiverHandshake{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true}
 	observe := func(epoch, sequence uint64) {
 		if (beginMessage{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence

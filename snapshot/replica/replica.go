@@ -23,8 +23,8 @@ import (
 // Disks is the set of a guest's replica disks on this host. Rollback and Close may be called again
 // after a crash or failure, and must then succeed.
 type Disks interface {
-	// WaitForMarker waits until every disk has reached the marker of a checkpoint.
-	WaitForMarker(ctx context.Context, sequence uint64) error
+	// WaitForRollbackMarker waits until every disk has reached the marker of a checkpoint.
+	WaitForRollbackMarker(ctx context.Context, sequence uint64) error
 	// Sync makes the data and the undo logs durable.
 	Sync() error
 	// Rollback refuses further writes, makes the undo logs durable and calls ready. If ready
@@ -34,10 +34,10 @@ type Disks interface {
 	// DropMarkers discards the undo data for all markers with a sequence number less than the
 	// argument before.
 	DropMarkers(before uint64) error
-	// MergeMarkers removes the markers of abandoned checkpoints whose sequence numbers lie between
+	// MergeRollbackMarkers removes the markers of abandoned checkpoints whose sequence numbers lie between
 	// the two arguments. The disks can still be rolled back to the marker keep. The newest marker
 	// may remain.
-	MergeMarkers(keep, before uint64) error
+	MergeRollbackMarkers(keep, before uint64) error
 	// Close releases the images so that another program can write to them.
 	Close() error
 }
@@ -47,17 +47,17 @@ const defaultMarkerTimeout = 5 * time.Second
 
 // Config describes a replica and where it is stored.
 type Config struct {
-	Dir           string        // persistent directory of this replica; created if missing
-	RAMDir        string        // tmpfs directory; may be shared with other guests
-	Name          string        // the guest's UUID, used as the prefix of its files in RAMDir
-	Disks         Disks         // nil for a guest without disks; the caller must close them, unless Activate has done so
-	DiskPaths     []string      // images behind Disks, which Promote returns
-	MaxRAM        func() int64  // checkpoints with more bytes of RAM are refused; nil for no limit
-	SpareMemory   func() int64  // bytes still available in RAMDir; nil if unknown
-	MarkerTimeout time.Duration // 0 means defaultMarkerTimeout
-	BootID        string        // empty to read it from the kernel
-	Log           *slog.Logger  // nil disables logging
-	Files         durable.Files // performs the file operations
+	Dir           string             // persistent directory of this replica; created if missing
+	RAMDir        string             // tmpfs directory; may be shared with other guests
+	Name          string             // the guest's UUID, used as the prefix of its files in RAMDir
+	Disks         Disks              // nil for a guest without disks; the caller must close them, unless Activate has done so
+	DiskPaths     []string           // images behind Disks, which Promote returns
+	MaxRAM        func() int64       // checkpoints with more bytes of RAM are refused; nil for no limit
+	SpareMemory   func() int64       // bytes still available in RAMDir; nil if unknown
+	MarkerTimeout time.Duration      // 0 means defaultMarkerTimeout
+	BootID        string             // empty to read it from the kernel
+	Log           *slog.Logger       // nil disables logging
+	Files         durable.FileSystem // performs the file operations
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	OnEvent func(kind, text string)
 

@@ -232,7 +232,7 @@ func TestActivateConsumesTheCheckpoint(t *testing.T) {
 	r := mustOpen(t, cfg)
 	src.attach(r)
 	src.mustCheckpoint()
-	if _, err := r.Activate(t.Context()); err == nil {
+	if _, err := r.ActivatePromotedCheckpoint(t.Context()); err == nil {
 		t.Fatal("Activate succeeded without Promote")
 	}
 	if _, err := r.Promote(t.Context(), 3); !errors.Is(err, errStaleEpoch) {
@@ -243,7 +243,7 @@ func TestActivateConsumesTheCheckpoint(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	path, err := r.Activate(t.Context())
+	path, err := r.ActivatePromotedCheckpoint(t.Context())
 	if err != nil || path != filepath.Join(cfg.RAMDir, guestName+".ram") {
 		t.Fatalf("activate: %q, %v", path, err)
 	}

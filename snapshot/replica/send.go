@@ -35,14 +35,16 @@ func (s *Sender) withIdleTimeout(ctx context.Context) (_ context.Context, end fu
 type transfer struct {
 	memory.EncodeSummary
 	begin        beginMessage
-	digest       *memory.Digest
+	digest       *memory.ChunkStreamChecksum
 	bulk         bool          // the transfer yields to other guests' deltas
 	urgent       bool          // the guest is paused for the transfer, so the rate limit does not apply
 	took, waited time.Duration // duration and rate-limit wait of pre-copy
 	idleSince    time.Time     // when the last batch of pre-copy data was sent
 }
 
-func newTransfer(b beginMessage) *transfer { return &transfer{begin: b, digest: memory.NewDigest()} }
+func newTransfer(b beginMessage) *transfer {
+	return &transfer{begin: b, digest: memory.NewChunkStreamChecksum()}
+}
 
 // header returns a checkpoint header with the fields that a checkpoint shares with its pre-copy
 // data.
@@ -108,8 +110,8 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 	return sent, err
 }
 
-// SendGuestConnections sends the guest's open connections to the peer. Call it between checkpoints.
-func (s *Sender) SendGuestConnections(ctx context.Context, connections []byte) error {
+// SendGuestNetworkConnections sends the guest's open connections to the peer. Call it between checkpoints.
+func (s *Sender) SendGuestNetworkConnections(ctx context.Context, connections []byte) error {
 	if s.stream == nil || !s.peerAcceptsConnections {
 		return nil
 	}

@@ -123,12 +123,12 @@ func NewSender(cfg SenderConfig) (*Sender, error) {
 }
 
 // Attach switches the Sender to a new stream and reads the replica's state.
-func (s *Sender) Attach(ctx context.Context, stream Stream) (ReadyMessage, error) {
+func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, error) {
 	s.detach()
 	s.stream = stream
 	greeting, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
-	var ready ReadyMessage
+	var ready ReceiverHandshake
 	if err := s.withStream(greeting, func() error {
 		kind, body, err := stream.Receive()
 		if err != nil {
@@ -139,7 +139,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReadyMessage, error
 		}
 		return wire.Decode(body, &ready)
 	}); err != nil {
-		return ReadyMessage{}, fmt.Errorf("attach to the replica: %w", err)
+		return ReceiverHandshake{}, fmt.Errorf("attach to the replica: %w", err)
 	}
 	if ready.Floor > s.cfg.Epoch || ready.Epoch > s.cfg.Epoch {
 		s.detach()
@@ -158,7 +158,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReadyMessage, error
 
 // reconcile determines whether the last checkpoint was committed and whether the replica still
 // holds the base for the next delta.
-func (s *Sender) reconcile(ready ReadyMessage) {
+func (s *Sender) reconcile(ready ReceiverHandshake) {
 	same := ready.Epoch == s.cfg.Epoch && ready.Memory
 	if ready.Newest == s.cfg.Epoch {
 		s.peerHighest = max(s.peerHighest, ready.Highest)

@@ -32,7 +32,7 @@ func replicaWithSpareMemory(t *testing.T, spare *int64) (Config, *source, *Repli
 func (s *source) checkpointOutdated(outdated bool) (uint64, SendStats, error) {
 	s.t.Helper()
 	s.dirtyPages(s.churn)
-	if err := s.sender.CheckPeerMemory(context.Background(), outdated); err != nil {
+	if err := s.sender.CheckPeerHasRoomForRAM(context.Background(), outdated); err != nil {
 		return 0, SendStats{}, err
 	}
 	out := s.pause()

@@ -24,7 +24,7 @@ type staged struct {
 	path        string        // file to remove if the checkpoint is discarded
 	spareMemory func() int64  // Config.SpareMemory
 	decoder     *memory.Decoder
-	digest      *memory.Digest
+	digest      *memory.ChunkStreamChecksum
 	buf         []byte
 	runs        []memory.PageRun // pages that a delta overwrites
 
@@ -45,7 +45,7 @@ func (s *staged) addChunk(m *chunkMessage) error {
 	if s.delta == nil {
 		image = s.ram
 	}
-	err := s.decoder.CheckAndApply(chunk, func(e memory.DecodedRun) error {
+	err := s.decoder.CheckAndApply(chunk, func(e memory.DecodedPageRun) error {
 		if s.delta != nil {
 			s.addRun(e.PageRun)
 		}
@@ -181,7 +181,7 @@ func checkDelta(delta io.ReadSeeker, c *commit) error {
 		return err
 	}
 	defer decoder.Close()
-	digest, chunks := memory.NewDigest(), uint64(0)
+	digest, chunks := memory.NewChunkStreamChecksum(), uint64(0)
 	if _, err := delta.Seek(0, io.SeekStart); err != nil {
 		return fmt.Errorf("read staged delta: %w", err)
 	}

@@ -74,7 +74,7 @@ func TestNewStreamSupersedesOld(t *testing.T) {
 	src.restart()
 	src.attach(r)
 	last, _ := src.mustCheckpoint()
-	if err := old.Send(KindEnd, endMessage{Epoch: 3, Sequence: n, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
+	if err := old.Send(KindEnd, endMessage{Epoch: 3, Sequence: n, Checksum: memory.NewChunkStreamChecksum().Sum(), BlobSum: emptySum}); err != nil {
 		t.Fatal(err)
 	}
 	if kind, _, err := old.Receive(); err != nil || kind != KindRefused {
@@ -141,7 +141,7 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 	}
 	_, _ = dialReady(t, r) // reloads the record
 	src.disks.writeMarker(t, 5)
-	if err := l.Send(KindEnd, endMessage{Epoch: 3, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
+	if err := l.Send(KindEnd, endMessage{Epoch: 3, Sequence: 5, Checksum: memory.NewChunkStreamChecksum().Sum(), BlobSum: emptySum}); err != nil {
 		t.Fatal(err)
 	}
 	if kind, _, err := l.Receive(); err != nil || kind != KindRefused {
@@ -176,7 +176,7 @@ func TestSilentPeer(t *testing.T) {
 		near, far = net.Pipe()
 		peer := wire.NewConn(far, wire.Options{})
 		defer peer.Close()
-		go func() { _ = peer.Send(KindReady, ReadyMessage{}) }()
+		go func() { _ = peer.Send(KindReady, ReceiverHandshake{}) }()
 		if _, err := s.Attach(t.Context(), wire.NewConn(near, wire.Options{})); err != nil {
 			t.Fatal(err)
 		}
@@ -321,7 +321,7 @@ func FuzzReceiver(f *testing.F) {
 		return out
 	}
 	begin := beginMessage{Epoch: 1, Sequence: 5, Root: 5, RAMSize: 4 * memory.PageSize}
-	end := endMessage{Epoch: 1, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
+	end := endMessage{Epoch: 1, Sequence: 5, Checksum: memory.NewChunkStreamChecksum().Sum(), BlobSum: emptySum}
 	f.Add(play(KindBegin, begin, KindEnd, end))
 	f.Add(play(KindBegin, begin, KindChunk, chunkMessage{Epoch: 1, Sequence: 5, Data: make([]byte, 40)}, KindEnd, end))
 	f.Add(play(KindBegin, begin, KindBlob, blobMessage{Epoch: 1, Sequence: 5, Data: []byte("x")}, KindEnd, end))

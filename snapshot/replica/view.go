@@ -9,9 +9,9 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// View is a copy of a committed checkpoint. It can be stored as a snapshot while newer checkpoints
+// CheckpointCopy is a copy of a committed checkpoint. It can be stored as a snapshot while newer checkpoints
 // arrive.
-type View struct {
+type CheckpointCopy struct {
 	Epoch       uint64
 	Sequence    uint64
 	Time        int64  // wall-clock time of the pause, in Unix nanoseconds
@@ -27,12 +27,12 @@ var errReplaced = errors.New("a full image has replaced the replica's memory")
 
 // viewState is the state that OpenView keeps between calls. The commit lock guards it.
 type viewState struct {
-	log                *memory.DirtyLog         // pages overwritten by deltas; nil before the first view
-	busy               bool                     // OpenView is in progress
-	replaced           bool                     // the memory was replaced since OpenView started
-	stored             *memory.SnapshotBaseline // the last view that was stored as a snapshot
-	pending            *memory.SnapshotBaseline // a later view that may still be stored
-	testMaxLockedPages uint64                   // for tests; overrides maxLockedPages
+	log                *memory.DirtyLog           // pages overwritten by deltas; nil before the first view
+	busy               bool                       // OpenView is in progress
+	replaced           bool                       // the memory was replaced since OpenView started
+	stored             *memory.SnapshotPageHashes // the last view that was stored as a snapshot
+	pending            *memory.SnapshotPageHashes // a later view that may still be stored
+	testMaxLockedPages uint64                     // for tests; overrides maxLockedPages
 }
 
 // markDirty records the pages that a delta is about to overwrite.
@@ -62,14 +62,14 @@ const (
 // errBusy means that the guest changes its memory faster than OpenView can copy it.
 var errBusy = errors.New("the guest changes too much of its memory")
 
-// OpenView copies the last checkpoint for a snapshot with the given ID. Checkpoints continue during
+// OpenCheckpointCopy copies the last checkpoint for a snapshot with the given ID. Checkpoints continue during
 // the copy, except in the final step, in which the second callback opens the disks at the
 // checkpoint's sequence number.
 //
 // If the first callback accepts the last stored snapshot as a base, the copy holds only the pages
 // that may have changed since, and the result's Since field names that snapshot. OpenView returns
 // ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
-func (r *Replica) OpenView(ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error) (view View, err error) {
+func (r *Replica) OpenCheckpointCopy(ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error) (view CheckpointCopy, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("read the last checkpoint of %s: %w", r.cfg.Name, err)
@@ -108,12 +108,12 @@ func (r *Replica) OpenView(ctx context.Context, snapshotID string, isUsableBase 
 	return view, err
 }
 
-func (c *commit) view() View {
-	return View{Epoch: c.Begin.Epoch, Sequence: c.Begin.Sequence, Time: c.Begin.Time, RunState: c.Begin.RunState, SpecHash: c.Begin.Spec, DeviceState: c.BlobData}
+func (c *commit) view() CheckpointCopy {
+	return CheckpointCopy{Epoch: c.Begin.Epoch, Sequence: c.Begin.Sequence, Time: c.Begin.Time, RunState: c.Begin.RunState, SpecHash: c.Begin.Spec, DeviceState: c.BlobData}
 }
 
-// OpenDiskView is like OpenView but does not copy memory.
-func (r *Replica) OpenDiskView(ctx context.Context, openDisks func(sequence uint64) error) (view View, err error) {
+// OpenDiskOnlyCheckpointCopy is like OpenView but does not copy memory.
+func (r *Replica) OpenDiskOnlyCheckpointCopy(ctx context.Context, openDisks func(sequence uint64) error) (view CheckpointCopy, err error) {
 	if err = r.acquire(ctx); err != nil {
 		return view, err
 	}
@@ -127,7 +127,7 @@ func (r *Replica) OpenDiskView(ctx context.Context, openDisks func(sequence uint
 
 // copyUntilConverged copies memory while checkpoints continue, until few dirty pages remain. On
 // success it returns with the commit lock held.
-func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Spool) error {
+func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.SnapshotSpool) error {
 	for pass := 1; ; pass++ {
 		if _, err := spool.PreCopyPass(ctx); err != nil {
 			return err
@@ -147,9 +147,9 @@ func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Spool) e
 	}
 }
 
-// MarkStored records that the view with the given ID has been stored as a snapshot, so that the
+// MarkStoredAsSnapshot records that the view with the given ID has been stored as a snapshot, so that the
 // next view can be incremental.
-func (r *Replica) MarkStored(ctx context.Context, snapshotID string) error {
+func (r *Replica) MarkStoredAsSnapshot(ctx context.Context, snapshotID string) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func (r *Replica) MarkStored(ctx context.Context, snapshotID string) error {
 	return nil
 }
 
-func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*memory.Spool, error) {
+func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*memory.SnapshotSpool, error) {
 	if err := r.acquire(ctx); err != nil {
 		return nil, err
 	}
@@ -180,7 +180,7 @@ func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*mem
 	if l.log == nil || l.log.PageCount() != c.pages() {
 		l.log = memory.NewManualDirtyLog(c.pages())
 	}
-	options := memory.SpoolOptions{Dir: r.cfg.Dir, SpareMemory: c.Begin.RAMSize}
+	options := memory.SnapshotSpoolOptions{Dir: r.cfg.Dir, SpareMemory: c.Begin.RAMSize}
 	if r.cfg.SpareMemory != nil {
 		options.SpareMemory = r.cfg.SpareMemory()
 	}
@@ -191,7 +191,7 @@ func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*mem
 	if err != nil {
 		return nil, err
 	}
-	spool, err := memory.NewSpool(image, l.log, options)
+	spool, err := memory.NewSnapshotSpool(image, l.log, options)
 	if err != nil {
 		return nil, errors.Join(err, image.Close())
 	}

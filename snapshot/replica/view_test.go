@@ -11,7 +11,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var viewRandom = seedtest.New()
+var viewRandom = seedtest.NewRand()
 
 // TestViewsDuringCheckpoints opens views while newer checkpoints arrive. Each view, applied on top
 // of its base if it is incremental, must equal the guest's memory at that checkpoint.
@@ -27,14 +27,14 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 	for n := range 40 {
 		id := fmt.Sprint(n)
 		type result struct {
-			View
+			CheckpointCopy
 			at  uint64
 			err error
 		}
 		done := make(chan result, 1)
 		go func() {
 			var at uint64
-			view, err := r.OpenView(t.Context(), id, func(id string) bool { return stored[id] != nil }, func(sequence uint64) error { at = sequence; return nil })
+			view, err := r.OpenCheckpointCopy(t.Context(), id, func(id string) bool { return stored[id] != nil }, func(sequence uint64) error { at = sequence; return nil })
 			done <- result{view, at, err}
 		}()
 		var got result
@@ -61,7 +61,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 			t.Fatalf("the view does not match checkpoint %d; disks were requested at %d", got.Sequence, got.at)
 		}
 		now := make([]byte, len(want))
-		runs, incremental := got.Memory.CopiedRuns()
+		runs, incremental := got.Memory.CopiedPageRuns()
 		if incremental {
 			copy(now, stored[got.Since])
 			incrementals++
@@ -85,7 +85,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 		}
 		if viewRandom.IntN(4) > 0 {
 			stored[id] = now
-			if err := r.MarkStored(t.Context(), id); err != nil {
+			if err := r.MarkStoredAsSnapshot(t.Context(), id); err != nil {
 				t.Error(err)
 			}
 		}
@@ -100,7 +100,7 @@ func TestOpenViewErrors(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	r := mustOpen(t, cfg)
 	disks := func(uint64) error { return nil }
-	if _, err := r.OpenView(t.Context(), "a", nil, disks); !errors.Is(err, ErrNoCheckpoint) {
+	if _, err := r.OpenCheckpointCopy(t.Context(), "a", nil, disks); !errors.Is(err, ErrNoCheckpoint) {
 		t.Errorf("without a checkpoint: %v", err)
 	}
 	s := newSource(t, 1, 1, cfg.Disks.(testDisks))
@@ -108,14 +108,14 @@ func TestOpenViewErrors(t *testing.T) {
 	s.mustCheckpoint()
 	broken := errors.New("broken")
 	for range 2 { // a failure does not block the next attempt
-		if _, err := r.OpenView(t.Context(), "a", nil, func(uint64) error { return broken }); !errors.Is(err, broken) {
+		if _, err := r.OpenCheckpointCopy(t.Context(), "a", nil, func(uint64) error { return broken }); !errors.Is(err, broken) {
 			t.Errorf("without disks: %v", err)
 		}
 	}
 	if _, err := r.Promote(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.OpenView(t.Context(), "a", nil, disks); !errors.Is(err, ErrPromoted) {
+	if _, err := r.OpenCheckpointCopy(t.Context(), "a", nil, disks); !errors.Is(err, ErrPromoted) {
 		t.Errorf("after a promotion: got %v, want ErrPromoted", err)
 	}
 }

@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// AuditFindings is the result of Audit: the evidence that a repository lacks files, for example
+// MissingDataReport is the result of Audit: the evidence that a repository lacks files, for example
 // because copying it was interrupted.
-type AuditFindings struct {
+type MissingDataReport struct {
 	// Missing lists the snapshots that the catalog knows but whose record files are gone, although
 	// no removal was recorded.
 	Missing []CatalogEntry
@@ -34,7 +34,7 @@ type AuditFindings struct {
 }
 
 // IsClean reports whether nothing is missing.
-func (f AuditFindings) IsClean() bool {
+func (f MissingDataReport) IsClean() bool {
 	return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0
 }
 
@@ -78,10 +78,10 @@ func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	return v, nil
 }
 
-// Audit looks for missing snapshot records and packs, using only the repository's own metadata. It
+// FindMissingData looks for missing snapshot records and packs, using only the repository's own metadata. It
 // changes nothing. Unless the flag is set, it reads the snapshots' hash trees only if the catalog,
 // the index and the files disagree.
-func (r *Repository) Audit(ctx context.Context, alwaysReadTrees bool) (AuditFindings, error) {
+func (r *Repository) FindMissingData(ctx context.Context, alwaysReadTrees bool) (MissingDataReport, error) {
 	for attempt := 1; ; attempt++ {
 		f, sizes, err := r.audit(ctx, alwaysReadTrees)
 		if err != nil {
@@ -97,10 +97,10 @@ func (r *Repository) Audit(ctx context.Context, alwaysReadTrees bool) (AuditFind
 	}
 }
 
-// AcceptFindings records the losses that an audit found as deliberate: the missing and incomplete
+// AcknowledgeMissingData records the losses that an audit found as deliberate: the missing and incomplete
 // snapshots are not reported again, and Prune may free the orphaned blocks. It also adds unlisted
 // snapshots and packs to the catalog, so it is useful even if nothing is missing.
-func (r *Repository) AcceptFindings(ctx context.Context, f AuditFindings) error {
+func (r *Repository) AcknowledgeMissingData(ctx context.Context, f MissingDataReport) error {
 	if f.IsClean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
 	}
@@ -127,7 +127,7 @@ func markLost(missing []CatalogEntry) []CatalogEntry {
 
 // audit runs one attempt of Audit. It holds no repository lock, so it must not call survey, which
 // changes the set of packs that this process's writers rely on.
-func (r *Repository) audit(ctx context.Context, thorough bool) (f AuditFindings, sizes map[packID]int64, err error) {
+func (r *Repository) audit(ctx context.Context, thorough bool) (f MissingDataReport, sizes map[packID]int64, err error) {
 	_, earlier, err := r.readRecords(ctx) // check only these for missing packs: later snapshots may use packs not listed below
 	if err != nil {
 		return f, nil, err
@@ -146,7 +146,7 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f AuditFindings,
 	if err != nil {
 		return f, nil, err
 	}
-	f = AuditFindings{Missing: v.missing, Audited: v.audited, unlisted: r.unlisted(v.catalog, v.snapshots)}
+	f = MissingDataReport{Missing: v.missing, Audited: v.audited, unlisted: r.unlisted(v.catalog, v.snapshots)}
 	r.mu.RLock()
 	a := auditor{r: r, table: r.table, sizes: sizes, inventory: v, notices: notices}
 	r.mu.RUnlock()
@@ -214,7 +214,7 @@ func (a *auditor) markUsed(h Hash) (present bool) {
 // walk marks the blocks of existing, missing and removed snapshots as used. It adds to f.Incomplete
 // each snapshot that lacks blocks and whose ID is in earlier. It reports whether the blocks of all
 // existing snapshots could be determined.
-func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *AuditFindings) (known bool, err error) {
+func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *MissingDataReport) (known bool, err error) {
 	known = len(a.present) == len(a.snapshots)
 	blocksAbsent := false
 	w := a.r.newWalker(func(h Hash, _, _ int) { blocksAbsent = !a.markUsed(h) || blocksAbsent })
@@ -258,7 +258,7 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *AuditFin
 
 // countOrphans adds up the unused blocks in these packs. It skips the packs that a prune is about
 // to delete, and those whose writer still has a lock file.
-func (a *auditor) countOrphans(packs []int, f *AuditFindings) {
+func (a *auditor) countOrphans(packs []int, f *MissingDataReport) {
 	condemned, writers := map[packID]bool{}, map[string]bool{}
 	for _, n := range a.notices {
 		writers[writerOf(n.id)] = n.Kind == noticeWriteLock
@@ -298,7 +298,7 @@ func writerOf(id string) string { return id[len(id)/2:] }
 // auditBeforePrune returns ErrMissing if the repository lacks files. Otherwise it returns the
 // catalog for the prune to merge.
 func (r *Repository) auditBeforePrune(ctx context.Context) (catalog, error) {
-	f, err := r.Audit(ctx, false)
+	f, err := r.FindMissingData(ctx, false)
 	if err != nil {
 		return catalog{}, err
 	}
@@ -309,7 +309,7 @@ func (r *Repository) auditBeforePrune(ctx context.Context) (catalog, error) {
 		}
 		return catalog{}, fmt.Errorf("%w: snapshots [%s], and %d bytes without a record", ErrMissing, strings.Join(ids, " "), f.Orphaned)
 	}
-	if err := r.AcceptFindings(ctx, f); err != nil {
+	if err := r.AcknowledgeMissingData(ctx, f); err != nil {
 		return catalog{}, err
 	}
 	return r.readCatalog(ctx)

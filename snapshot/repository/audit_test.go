@@ -15,7 +15,7 @@ import (
 var withCatalog = Options{Key: []byte("key"), Catalog: true}
 
 // filesOf returns the names of a repository's files below the given directories.
-func filesOf(t *testing.T, backend *Directory, directories ...string) (names []string) {
+func filesOf(t *testing.T, backend *DirectoryBackend, directories ...string) (names []string) {
 	for _, directory := range directories {
 		must(t, backend.List(t.Context(), directory, func(name string, _ int64) error { names = append(names, name); return nil }))
 	}
@@ -23,9 +23,9 @@ func filesOf(t *testing.T, backend *Directory, directories ...string) (names []s
 }
 
 // copyWithout copies a repository except for some files, and opens the copy as another host would.
-func copyWithout(t *testing.T, backend *Directory, absent ...string) (*Repository, *Directory) {
+func copyWithout(t *testing.T, backend *DirectoryBackend, absent ...string) (*Repository, *DirectoryBackend) {
 	t.Helper()
-	copied := &Directory{Path: t.TempDir()}
+	copied := &DirectoryBackend{Path: t.TempDir()}
 	must(t, os.CopyFS(copied.Path, os.DirFS(backend.Path)))
 	for _, name := range absent {
 		must(t, os.Remove(filepath.Join(copied.Path, name)))
@@ -34,7 +34,7 @@ func copyWithout(t *testing.T, backend *Directory, absent ...string) (*Repositor
 }
 
 // checkPruneRefused checks that a prune fails and removes no pack.
-func checkPruneRefused(t *testing.T, r *Repository, backend *Directory) {
+func checkPruneRefused(t *testing.T, r *Repository, backend *DirectoryBackend) {
 	t.Helper()
 	before := filesOf(t, backend, packsDir)
 	if _, err := r.Prune(t.Context()); !errors.Is(err, ErrMissing) {
@@ -47,7 +47,7 @@ func checkPruneRefused(t *testing.T, r *Repository, backend *Directory) {
 
 func checkAuditClean(t *testing.T, r *Repository) {
 	t.Helper()
-	if f := got(r.Audit(t.Context(), true))(t); !f.IsClean() {
+	if f := got(r.FindMissingData(t.Context(), true))(t); !f.IsClean() {
 		t.Fatalf("the audit found %+v", f)
 	}
 }
@@ -71,7 +71,7 @@ func TestAnyMissingRecordIsNoticed(t *testing.T) {
 	for _, when := range []string{"before a prune", "after a prune"} {
 		for i, s := range list {
 			other, copied := copyWithout(t, backend, snapshotsDir+s.ID)
-			if f := got(other.Audit(t.Context(), false))(t); len(f.Missing) != 1 || f.Missing[0].ID != s.ID || f.Orphaned != 0 {
+			if f := got(other.FindMissingData(t.Context(), false))(t); len(f.Missing) != 1 || f.Missing[0].ID != s.ID || f.Orphaned != 0 {
 				t.Errorf("%s, without record %d: %+v", when, i, f)
 			}
 			storeSnapshot(t, other, nil, noise(9, 4096), nil) // a new backup does not hide the loss
@@ -108,7 +108,7 @@ func TestRepositoryWithoutCatalog(t *testing.T) {
 	list, _ := createHistory(t, old)
 	for i, residue := range map[int]bool{0: true, 3: false} {
 		other, copied := copyWithout(t, backend, snapshotsDir+list[i].ID)
-		if f := got(other.Audit(t.Context(), false))(t); f.Orphaned == 0 || f.Residue != residue {
+		if f := got(other.FindMissingData(t.Context(), false))(t); f.Orphaned == 0 || f.Residue != residue {
 			t.Errorf("without record %d: %+v", i, f)
 		}
 		checkPruneRefused(t, other, copied)
@@ -127,7 +127,7 @@ func TestAcceptedLoss(t *testing.T) {
 	r, backend := newRepository(t, withCatalog)
 	list, disks := createHistory(t, r)
 	other, _ := copyWithout(t, backend, snapshotsDir+list[3].ID)
-	must(t, other.AcceptFindings(t.Context(), got(other.Audit(t.Context(), true))(t)))
+	must(t, other.AcknowledgeMissingData(t.Context(), got(other.FindMissingData(t.Context(), true))(t)))
 	for _, least := range []int64{1 << 18, 0} {
 		if done := got(other.Prune(t.Context()))(t); done.Freed < least {
 			t.Errorf("the prune freed only %d bytes", done.Freed)

@@ -41,7 +41,7 @@ func BenchmarkBesideRestic(b *testing.B) {
 		begin := time.Now()
 		idle := runProgram(b, "restic", "snapshots")
 		pause := time.Since(begin)
-		backend := &Directory{Path: filepath.Join(dir, fmt.Sprint("ours", round))}
+		backend := &DirectoryBackend{Path: filepath.Join(dir, fmt.Sprint("ours", round))}
 		got(Init(b.Context(), backend, Options{Key: []byte("key")}))(b)
 		for day := range days {
 			if day == 1 {
@@ -76,7 +76,7 @@ func BenchmarkBesideRestic(b *testing.B) {
 	}
 }
 
-func backUpDisk(b *testing.B, backend *Directory, disk string) {
+func backUpDisk(b *testing.B, backend *DirectoryBackend, disk string) {
 	r := got(Open(b.Context(), backend, Options{Key: []byte("key"), HighCompression: true}))(b)
 	file := got(os.Open(disk))(b)
 	defer file.Close()

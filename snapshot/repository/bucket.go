@@ -21,8 +21,8 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Bucket is a Backend on an S3-compatible server.
-type Bucket struct {
+// S3Backend is a Backend on an S3-compatible server.
+type S3Backend struct {
 	client atomic.Pointer[regionalClient]
 	url    string
 	bucket string
@@ -40,9 +40,9 @@ type regionalClient struct {
 	region string
 }
 
-// BucketOptions holds the address of a bucket and the credentials for it. Credentials are never
+// S3BackendOptions holds the address of a bucket and the credentials for it. Credentials are never
 // taken from the environment or from an instance metadata service.
-type BucketOptions struct {
+type S3BackendOptions struct {
 	// URL is https://HOST/BUCKET or https://HOST/BUCKET/PREFIX. A leading s3: is allowed, and
 	// https:// may be omitted.
 	URL                  string
@@ -65,8 +65,8 @@ var (
 // requestTimeout limits the transfer of one file, including retries: 16 MiB at 30 KiB/s.
 const requestTimeout = 10 * time.Minute
 
-// NewBucket validates the options and returns the backend. It does not contact the server.
-func NewBucket(options BucketOptions) (*Bucket, error) {
+// NewS3Backend validates the options and returns the backend. It does not contact the server.
+func NewS3Backend(options S3BackendOptions) (*S3Backend, error) {
 	text := strings.TrimPrefix(options.URL, "s3:")
 	if !strings.Contains(text, "://") {
 		text = "https://" + text
@@ -89,7 +89,7 @@ func NewBucket(options BucketOptions) (*Bucket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("bucket %s: %w", text, err)
 	}
-	b := &Bucket{url: text, bucket: bucket, prefix: prefix, host: u.Host, attempts: options.Attempts, secrets: []string{options.SecretKey, options.SessionToken}}
+	b := &S3Backend{url: text, bucket: bucket, prefix: prefix, host: u.Host, attempts: options.Attempts, secrets: []string{options.SecretKey, options.SessionToken}}
 	b.options = minio.Options{
 		Creds:     credentials.NewStaticV4(options.AccessKey, options.SecretKey, options.SessionToken),
 		Secure:    u.Scheme == "https",
@@ -124,7 +124,7 @@ func bucketTransport(secure bool, ca string) (*http.Transport, error) {
 }
 
 // setRegion makes subsequent requests use a signature for region.
-func (b *Bucket) setRegion(region string) error {
+func (b *S3Backend) setRegion(region string) error {
 	options := b.options
 	options.Region = region
 	core, err := minio.NewCore(b.host, &options)
@@ -136,7 +136,7 @@ func (b *Bucket) setRegion(region string) error {
 
 // inRegion sends a request, and repeats it once if the server reports that the bucket is in another
 // region. AWS_REGION is only the user's default and may not apply to this bucket.
-func (b *Bucket) inRegion(ctx context.Context, request func(ctx context.Context) error) error {
+func (b *S3Backend) inRegion(ctx context.Context, request func(ctx context.Context) error) error {
 	used := b.client.Load().region
 	err := request(ctx)
 	answer, _ := errors.AsType[minio.ErrorResponse](err)
@@ -151,7 +151,7 @@ func (b *Bucket) inRegion(ctx context.Context, request func(ctx context.Context)
 }
 
 // withRetry repeats a request while the server is unreachable or busy, up to b.attempts times.
-func (b *Bucket) withRetry(ctx context.Context, request func(ctx context.Context) error) (err error) {
+func (b *S3Backend) withRetry(ctx context.Context, request func(ctx context.Context) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	pause := 100 * time.Millisecond
@@ -169,10 +169,10 @@ func (b *Bucket) withRetry(ctx context.Context, request func(ctx context.Context
 	}
 }
 
-func (b *Bucket) String() string { return b.url }
+func (b *S3Backend) String() string { return b.url }
 
 // InitLayout creates the bucket if it does not exist.
-func (b *Bucket) InitLayout(ctx context.Context, _ []string) error {
+func (b *S3Backend) InitLayout(ctx context.Context, _ []string) error {
 	return b.withRetry(ctx, func(ctx context.Context) error {
 		exists, err := b.client.Load().BucketExists(ctx, b.bucket)
 		if err == nil && !exists {
@@ -183,7 +183,7 @@ func (b *Bucket) InitLayout(ctx context.Context, _ []string) error {
 }
 
 // Put uploads an object in a single request.
-func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
+func (b *S3Backend) Put(ctx context.Context, name string, data []byte) error {
 	return b.withRetry(ctx, func(ctx context.Context) error {
 		options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, ContentType: "application/octet-stream"}
 		_, err := b.client.Load().Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), options)
@@ -192,7 +192,7 @@ func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 }
 
 // Get reads a range of an object.
-func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (data []byte, err error) {
+func (b *S3Backend) Get(ctx context.Context, name string, offset, length int64) (data []byte, err error) {
 	if length <= 0 {
 		return nil, nil
 	}
@@ -219,7 +219,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (da
 }
 
 // List calls the callback for every object below prefix.
-func (b *Bucket) List(ctx context.Context, prefix string, visit func(name string, size int64) error) error {
+func (b *S3Backend) List(ctx context.Context, prefix string, visit func(name string, size int64) error) error {
 	var objects []minio.ObjectInfo
 	if err := b.withRetry(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
@@ -244,7 +244,7 @@ func (b *Bucket) List(ctx context.Context, prefix string, visit func(name string
 }
 
 // Remove removes an object.
-func (b *Bucket) Remove(ctx context.Context, name string) error {
+func (b *S3Backend) Remove(ctx context.Context, name string) error {
 	err := b.withRetry(ctx, func(ctx context.Context) error {
 		return b.client.Load().RemoveObject(ctx, b.bucket, b.prefix+name, minio.RemoveObjectOptions{})
 	})
@@ -256,7 +256,7 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 
 // translateError maps an S3 error to this package's errors. An error that is not a response from
 // the server is a network failure.
-func (b *Bucket) translateError(ctx context.Context, err error) error {
+func (b *S3Backend) translateError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}

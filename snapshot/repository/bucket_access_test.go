@@ -44,7 +44,7 @@ func TestBucketAccess(t *testing.T) {
 		{"fresh", "eu-west-3", ca, nil}, {"fresh", "", ca, nil}, {"fresh", "us-east-2", ca, nil},
 		{"hunter2", "eu-west-3", ca, ErrSessionToken}, {"fresh", "eu-west-3", "", ErrUntrustedCert},
 	} {
-		b := got(NewBucket(BucketOptions{URL: server.URL + "/backups", AccessKey: "a", SecretKey: "b", SessionToken: test.token, Region: test.region, CA: test.ca}))(t)
+		b := got(NewS3Backend(S3BackendOptions{URL: server.URL + "/backups", AccessKey: "a", SecretKey: "b", SessionToken: test.token, Region: test.region, CA: test.ca}))(t)
 		_, err := b.Get(t.Context(), "none", 0, 1)
 		if errors.Is(err, ErrNotFound) {
 			err = b.Put(t.Context(), "file", []byte("data"))
@@ -57,7 +57,7 @@ func TestBucketAccess(t *testing.T) {
 
 func TestBucketURLErrorHidesPassword(t *testing.T) {
 	for _, address := range []string{"s3:https://key:hunter2@host/b", "s3:https://key:hunter/2@host/b", "s3:key:hunter2%@host/b", "s3:https://key:hunter 2@host/b", "s3:https://key:12/hunter@host/b"} {
-		if _, err := NewBucket(BucketOptions{URL: address}); err == nil || strings.Contains(err.Error(), "hunter") {
+		if _, err := NewS3Backend(S3BackendOptions{URL: address}); err == nil || strings.Contains(err.Error(), "hunter") {
 			t.Errorf("%s: %v", address, err)
 		}
 	}

@@ -29,7 +29,7 @@ func TestRealS3Server(t *testing.T) {
 
 func testBucketRejectsWrongKey(t *testing.T, s *s3Server) {
 	got(Init(t.Context(), s.bucket(t), Options{}))(t)
-	b := got(NewBucket(BucketOptions{URL: s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: "another", Region: s3test.Region}))(t)
+	b := got(NewS3Backend(S3BackendOptions{URL: s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: "another", Region: s3test.Region}))(t)
 	if _, err := Open(t.Context(), b, Options{}); err == nil || !strings.Contains(err.Error(), "refuses the access key") {
 		t.Errorf("with a wrong key: %v", err)
 	}

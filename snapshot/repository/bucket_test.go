@@ -45,9 +45,9 @@ func (s *s3Server) setIntercept(before func(http.ResponseWriter, *http.Request) 
 	s.intercept.Store(&before)
 }
 
-func (s *s3Server) bucket(t *testing.T) *Bucket {
+func (s *s3Server) bucket(t *testing.T) *S3Backend {
 	t.Helper()
-	return got(NewBucket(BucketOptions{URL: "s3:" + s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey, Region: s3test.Region, Attempts: 3}))(t)
+	return got(NewS3Backend(S3BackendOptions{URL: "s3:" + s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey, Region: s3test.Region, Attempts: 3}))(t)
 }
 
 // TestBucketIsBusy checks that a request is retried for each way in which a server can signal
@@ -104,7 +104,7 @@ func TestBucketNames(t *testing.T) {
 		"s3:https://host/bucket": true, "host:9000/bucket/a/b/": true, "s3:host/bucket": true,
 		"https://host": false, "ftp://host/bucket": false, "https://user:word@host/bucket": false, "": false, "s3:/bucket": false,
 	} {
-		if _, err := NewBucket(BucketOptions{URL: url}); (err == nil) != good {
+		if _, err := NewS3Backend(S3BackendOptions{URL: url}); (err == nil) != good {
 			t.Errorf("%q: %v", url, err)
 		}
 	}

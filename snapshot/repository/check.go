@@ -78,8 +78,8 @@ const maxParallelPackChecks = 3
 type checker struct {
 	r      *Repository
 	others []*Repository
-	w      *Writer // holds the lock that keeps a prune from deleting packs; nil if read-only
-	packer *packer // stores the repaired blocks in new packs
+	w      *SnapshotWriter // holds the lock that keeps a prune from deleting packs; nil if read-only
+	packer *packer         // stores the repaired blocks in new packs
 	sizes  map[packID]int64
 	result CheckResult
 	bad    map[Hash]bool // blocks with a damaged copy

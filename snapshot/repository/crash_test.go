@@ -112,12 +112,12 @@ func TestCrashAtEveryChange(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	made, _ := newRepository(t, Options{Exclusive: true})
-	start := made.backend.(*Directory).Path
+	start := made.backend.(*DirectoryBackend).Path
 	for at := 1; ; at++ {
 		root := filepath.Join(dir, fmt.Sprint(at))
 		copyTree(t, start, root)
 		disk := durabletest.New(t, root, at, at%3 == 0)
-		r := got(Open(t.Context(), &Directory{Path: root, Files: disk.Files()}, Options{Exclusive: true}))(t)
+		r := got(Open(t.Context(), &DirectoryBackend{Path: root, Files: disk.FileSystem()}, Options{Exclusive: true}))(t)
 		s := &crashModel{map[string][32]byte{}, map[string][32]byte{}}
 		failed := s.runWorkload(t, r)
 		trace := disk.ChangeDescriptions()
@@ -141,7 +141,7 @@ func TestCrashAtEveryChange(t *testing.T) {
 // checkRecovery opens the crashed repository as another process, verifies it, and then writes,
 // prunes and checks it.
 func (s *crashModel) checkRecovery(t *testing.T, root string) error {
-	r, err := Open(t.Context(), &Directory{Path: root}, Options{Exclusive: true})
+	r, err := Open(t.Context(), &DirectoryBackend{Path: root}, Options{Exclusive: true})
 	if err != nil {
 		return err
 	}

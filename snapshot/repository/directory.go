@@ -16,10 +16,10 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// Directory is a Backend on a local file system, a network share or a removable disk. Its
+// DirectoryBackend is a Backend on a local file system, a network share or a removable disk. Its
 // directories are created only by InitLayout or inside an existing repository, so nothing is written
 // into an empty mount point.
-type Directory struct {
+type DirectoryBackend struct {
 	Path string
 	// Spare is the number of bytes to leave free. Put returns ErrFull for a pack that would use
 	// them.
@@ -28,12 +28,12 @@ type Directory struct {
 	// total bytes.
 	Leave func(total int64) int64
 	// Files lets tests intercept file operations.
-	Files durable.Files
+	Files durable.FileSystem
 }
 
-func (d *Directory) String() string { return d.Path }
+func (d *DirectoryBackend) String() string { return d.Path }
 
-func (d *Directory) path(name string) (string, error) {
+func (d *DirectoryBackend) path(name string) (string, error) {
 	name = strings.TrimSuffix(name, "/")
 	if !filepath.IsLocal(name) {
 		return "", fmt.Errorf("%q is outside %s", name, d.Path)
@@ -42,7 +42,7 @@ func (d *Directory) path(name string) (string, error) {
 }
 
 // InitLayout creates the directories.
-func (d *Directory) InitLayout(ctx context.Context, directories []string) error {
+func (d *DirectoryBackend) InitLayout(ctx context.Context, directories []string) error {
 	return d.do(ctx, func() error {
 		for _, name := range directories {
 			path, err := d.path(name)
@@ -58,7 +58,7 @@ func (d *Directory) InitLayout(ctx context.Context, directories []string) error 
 }
 
 // Put writes a temporary file, syncs it and renames it into place.
-func (d *Directory) Put(ctx context.Context, name string, data []byte) error {
+func (d *DirectoryBackend) Put(ctx context.Context, name string, data []byte) error {
 	path, err := d.path(name)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (d *Directory) Put(ctx context.Context, name string, data []byte) error {
 	})
 }
 
-func (d *Directory) write(ctx context.Context, path string, data []byte) error {
+func (d *DirectoryBackend) write(ctx context.Context, path string, data []byte) error {
 	file, err := d.Files.WriteAtomic(path, func(file *durable.File) error {
 		const part = 1 << 20
 		for rest := data; len(rest) > 0; rest = rest[min(part, len(rest)):] {
@@ -100,7 +100,7 @@ func (d *Directory) write(ctx context.Context, path string, data []byte) error {
 
 // hasRepository reports whether the header or its copy exists. An unmounted disk looks like an
 // empty directory.
-func (d *Directory) hasRepository() bool {
+func (d *DirectoryBackend) hasRepository() bool {
 	_, err := os.Stat(filepath.Join(d.Path, headerFile))
 	if err != nil {
 		_, err = os.Stat(filepath.Join(d.Path, headerCopyFile))
@@ -109,7 +109,7 @@ func (d *Directory) hasRepository() bool {
 }
 
 // checkSpace returns ErrFull if length more bytes would use the reserved free space.
-func (d *Directory) checkSpace(length int64) error {
+func (d *DirectoryBackend) checkSpace(length int64) error {
 	if d.Spare <= 0 && d.Leave == nil {
 		return nil
 	}
@@ -128,7 +128,7 @@ func (d *Directory) checkSpace(length int64) error {
 }
 
 // Get reads a range of a file.
-func (d *Directory) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+func (d *DirectoryBackend) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
 	path, err := d.path(name)
 	if err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func (d *Directory) Get(ctx context.Context, name string, offset, length int64) 
 // List calls the callback for every regular file below prefix. It fails on a symbolic link that may
 // stand in for repository files. If the link were skipped, a prune would remove the data that those
 // files reference.
-func (d *Directory) List(ctx context.Context, prefix string, visit func(name string, size int64) error) error {
+func (d *DirectoryBackend) List(ctx context.Context, prefix string, visit func(name string, size int64) error) error {
 	root, err := d.path(prefix)
 	if err != nil {
 		return err
@@ -212,7 +212,7 @@ func (d *Directory) List(ctx context.Context, prefix string, visit func(name str
 }
 
 // Remove removes a file durably.
-func (d *Directory) Remove(ctx context.Context, name string) error {
+func (d *DirectoryBackend) Remove(ctx context.Context, name string) error {
 	path, err := d.path(name)
 	if err != nil {
 		return err
@@ -235,7 +235,7 @@ const cancelGracePeriod = 5 * time.Second
 
 // do runs the calls function in a goroutine, so that the caller can return even if a system call
 // hangs on an unresponsive network share. An abandoned call that completes later is harmless.
-func (d *Directory) do(ctx context.Context, calls func() error) error {
+func (d *DirectoryBackend) do(ctx context.Context, calls func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -255,7 +255,7 @@ func (d *Directory) do(ctx context.Context, calls func() error) error {
 }
 
 // translateError maps a system error to this package's errors.
-func (d *Directory) translateError(err error) error {
+func (d *DirectoryBackend) translateError(err error) error {
 	if err == nil {
 		return nil
 	}

@@ -54,8 +54,8 @@ func (e Extents) Union(other Extents) Extents {
 	return joined
 }
 
-// Source is content to be stored. ReadAt is called concurrently.
-type Source interface {
+// SparseSource is content to be stored. ReadAt is called concurrently.
+type SparseSource interface {
 	io.ReaderAt
 	// NextDataRange returns the first run of bytes at or after from that may be non-zero, or io.EOF
 	// if there is none.
@@ -63,7 +63,7 @@ type Source interface {
 }
 
 // FileSource returns a Source that reads file and skips its holes.
-func FileSource(file *os.File) Source { return fileSource{file} }
+func FileSource(file *os.File) SparseSource { return fileSource{file} }
 
 type fileSource struct{ *os.File }
 
@@ -90,12 +90,12 @@ func (f fileSource) NextDataRange(from int64) (run Extent, err error) {
 }
 
 // BytesSource returns a Source that reads data.
-func BytesSource(data []byte) Source {
+func BytesSource(data []byte) SparseSource {
 	return denseSource{bytes.NewReader(data), int64(len(data))}
 }
 
 // ReaderSource returns a Source of size bytes that reads r and reports no holes.
-func ReaderSource(r io.ReaderAt, size int64) Source { return denseSource{r, size} }
+func ReaderSource(r io.ReaderAt, size int64) SparseSource { return denseSource{r, size} }
 
 type denseSource struct {
 	io.ReaderAt

@@ -41,14 +41,14 @@ func TestGoldenRepositories(t *testing.T) {
 			root := filepath.Join("testdata", name)
 			if *update {
 				must(t, os.RemoveAll(root))
-				r := got(Init(t.Context(), &Directory{Path: root}, Options{Key: []byte(key)}))(t)
+				r := got(Init(t.Context(), &DirectoryBackend{Path: root}, Options{Key: []byte(key)}))(t)
 				w := got(r.BeginSnapshot(t.Context(), nil))(t)
 				must(t, w.AddStream(t.Context(), "disk", int64(len(goldenDisk())), BytesSource(goldenDisk()), nil))
 				must(t, w.AddBlob("spec", []byte("name: web\n")))
 				got(w.Commit(t.Context(), SnapshotDescription{Guest: "web", Name: "first", Time: time.Unix(1.8e9, 0).UTC()}))(t)
 				must(t, os.RemoveAll(filepath.Join(root, "work")))
 			}
-			r := got(Open(t.Context(), &Directory{Path: root}, Options{Key: []byte(key)}))(t)
+			r := got(Open(t.Context(), &DirectoryBackend{Path: root}, Options{Key: []byte(key)}))(t)
 			all := got(r.Snapshots(t.Context()))(t)
 			if len(all) != 1 || all[0].Guest != "web" || all[0].Name != "first" || all[0].Time.Unix() != 1.8e9 {
 				t.Fatalf("unexpected snapshots: %+v", all)

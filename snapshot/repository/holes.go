@@ -2,7 +2,7 @@ package repository
 
 // Holes returns the large all-zero ranges of the stream: those that span whole leaf nodes of its
 // hash tree. It does not read the leaf nodes, so it omits smaller holes.
-func (s *Stream) Holes() (Extents, error) {
+func (s *SnapshotStreamReader) Holes() (Extents, error) {
 	if s.tree.size == 0 {
 		return nil, nil
 	}
@@ -10,7 +10,7 @@ func (s *Stream) Holes() (Extents, error) {
 }
 
 // holes appends the holes under one node to found.
-func (s *Stream) holes(found Extents, level int, index int64) (Extents, error) {
+func (s *SnapshotStreamReader) holes(found Extents, level int, index int64) (Extents, error) {
 	t := s.tree
 	h, err := t.hashAt(s.ctx, level, index)
 	if err != nil {

@@ -66,7 +66,7 @@ func (d sparseDisk) naiveRoot() Hash {
 	}
 }
 
-// recorder is a SyncTarget that records writes and punches.
+// recorder is a DeltaRestoreTarget that records writes and punches.
 type recorder struct {
 	mu      sync.Mutex
 	calls   int
@@ -108,7 +108,7 @@ func (r *recorder) check(t *testing.T, d sparseDisk) {
 
 // storeDisk stores a disk and opens it again. If distrustParent is set, the writer does not assume
 // that the parent's blocks exist.
-func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d Source, changed Extents, distrustParent bool) (*Snapshot, *Stream) {
+func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d SparseSource, changed Extents, distrustParent bool) (*Snapshot, *SnapshotStreamReader) {
 	t.Helper()
 	w := got(r.BeginSnapshot(t.Context(), parent))(t)
 	w.distrustParent = distrustParent
@@ -178,11 +178,11 @@ func naiveHoles(d sparseDisk) (holes Extents) {
 // subtrees yields the same roots, differences and holes as visiting every block.
 func TestSkippingMatchesNaiveConstruction(t *testing.T) {
 	t.Parallel()
-	random := seedtest.New()
+	random := seedtest.NewRand()
 	r, _ := newRepository(t, Options{})
 	other, _ := newRepository(t, Options{})
 	var parent *Snapshot
-	var previous *Stream
+	var previous *SnapshotStreamReader
 	old := sparseDisk{block: blockSize, blocks: map[int64][]byte{}}
 	for round := range 120 {
 		d, changed := mutate(random, old)
@@ -232,7 +232,7 @@ func TestHolesCostNothing(t *testing.T) {
 	_, careful := storeDisk(t, r, first, d.size, d, written, true)
 	_, trimmed := storeDisk(t, r, first, d.size, d, Extents{{0, d.size}}, false)
 	_, copied := storeDisk(t, other, nil, d.size, stream, nil, false)
-	for _, s := range []*Stream{careful, trimmed, copied} {
+	for _, s := range []*SnapshotStreamReader{careful, trimmed, copied} {
 		if s.tree.root != stream.tree.root {
 			t.Errorf("the root is %x, want %x", s.tree.root, stream.tree.root)
 		}
@@ -245,7 +245,7 @@ func TestHolesCostNothing(t *testing.T) {
 	}
 	for _, write := range []func(*recorder) error{
 		func(to *recorder) error { return stream.WriteTo(to, nil) },
-		func(to *recorder) error { return stream.SyncTo(to, nil) },
+		func(to *recorder) error { return stream.WriteDifferencesTo(to, nil) },
 	} {
 		to := &recorder{written: map[int64][]byte{}}
 		must(t, write(to))

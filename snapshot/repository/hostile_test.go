@@ -17,7 +17,7 @@ import (
 )
 
 // files returns the paths of a backend's files below a directory.
-func files(t testing.TB, backend *Directory, below string) (paths []string) {
+func files(t testing.TB, backend *DirectoryBackend, below string) (paths []string) {
 	t.Helper()
 	must(t, backend.List(t.Context(), below, func(name string, _ int64) error {
 		paths = append(paths, filepath.Join(backend.Path, name))
@@ -27,7 +27,7 @@ func files(t testing.TB, backend *Directory, below string) (paths []string) {
 }
 
 // readOnly is a backend on a read-only file system.
-type readOnly struct{ *Directory }
+type readOnly struct{ *DirectoryBackend }
 
 func (readOnly) Put(context.Context, string, []byte) error { return syscall.EROFS }
 func (readOnly) Remove(context.Context, string) error      { return syscall.EROFS }
@@ -201,7 +201,7 @@ func FuzzCorruptFile(f *testing.F) {
 	f.Fuzz(func(t *testing.T, which uint8, data []byte, at uint16) {
 		root := filepath.Join(t.TempDir(), "place")
 		copyTree(t, start, root)
-		backend := &Directory{Path: root, Files: durable.Files{}}
+		backend := &DirectoryBackend{Path: root, Files: durable.FileSystem{}}
 		paths := slices.Concat(files(t, backend, packsDir), files(t, backend, indexDir), files(t, backend, snapshotsDir))
 		path := paths[int(which)%len(paths)]
 		old := got(os.ReadFile(path))(t)

@@ -7,7 +7,7 @@ import (
 )
 
 // checkAllIndexed fails the test if a pack is in no index file.
-func checkAllIndexed(t *testing.T, backend *Directory) {
+func checkAllIndexed(t *testing.T, backend *DirectoryBackend) {
 	t.Helper()
 	r := got(Open(t.Context(), backend, Options{}))(t)
 	must(t, r.loadIndex(t.Context()))

@@ -53,7 +53,7 @@ type simProcess struct {
 }
 
 type pendingSnapshot struct {
-	*Writer
+	*SnapshotWriter
 	modelSnapshot
 	name string
 }
@@ -62,7 +62,7 @@ var errCrash = errors.New("the process has crashed")
 
 func (p *simProcess) open() {
 	w := p.w
-	backend := &Directory{Path: w.root, Files: durable.Files{Watch: p.watch}}
+	backend := &DirectoryBackend{Path: w.root, Files: durable.FileSystem{Watch: p.watch}}
 	p.writers = nil
 	p.fail(-1, nil)
 	p.r = got(Open(w.t.Context(), backend, Options{Threads: 1}))(w.t)
@@ -205,7 +205,7 @@ func (w *simulation) begin(ctx context.Context, p *simProcess) {
 		w.handleError(p, err)
 		return
 	}
-	d.Writer = writer
+	d.SnapshotWriter = writer
 	p.writers = append(p.writers, d)
 }
 
@@ -297,7 +297,7 @@ func TestRandomOperations(t *testing.T) {
 			for i := range w.guests {
 				w.guests[i] = append(noise(uint64(i), 6*blockSize), make([]byte, 6*blockSize+512)...)
 			}
-			got(Init(t.Context(), &Directory{Path: w.root}, Options{}))(t)
+			got(Init(t.Context(), &DirectoryBackend{Path: w.root}, Options{}))(t)
 			for i := range w.processes {
 				w.processes[i] = &simProcess{w: w, name: string(rune('A' + i))}
 				w.processes[i].open()

@@ -21,7 +21,7 @@ func TestParentRemovedDuringPrune(t *testing.T) {
 
 	hooks := &hookedBackend{Backend: backend}
 	pruner := got(Open(t.Context(), hooks, Options{}))(t)
-	var next *Writer
+	var next *SnapshotWriter
 	works, snapshots := 0, 0
 	hooks.list = func(prefix string) {
 		switch prefix {

@@ -119,7 +119,7 @@ func TestPruneWithFastClock(t *testing.T) {
 	hooks := &hookedBackend{Backend: backend}
 	pruner := got(Open(t.Context(), hooks, Options{}))(t)
 	pruner.now = func() time.Time { return time.Now().Add(2 * lockTimeout) }
-	var w *Writer
+	var w *SnapshotWriter
 	snapshots := 0
 	hooks.list = func(prefix string) {
 		if prefix != snapshotsDir {

@@ -9,7 +9,7 @@ import (
 // TestQuota checks that a snapshot beyond the quota is refused, that existing snapshots survive,
 // and that a prune frees space again.
 func TestQuota(t *testing.T) {
-	directory := &Directory{Path: t.TempDir()}
+	directory := &DirectoryBackend{Path: t.TempDir()}
 	backend := NewQuotaBackend(directory, 3<<20)
 	r, err := Init(t.Context(), backend, Options{Exclusive: true})
 	if err != nil {

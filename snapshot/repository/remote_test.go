@@ -14,7 +14,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var remoteRandom = seedtest.New()
+var remoteRandom = seedtest.NewRand()
 
 // testTransport sends all requests to a test server, and can simulate a network failure.
 type testTransport struct {
@@ -38,7 +38,7 @@ func (v *testTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // ErrUnreachable.
 func TestRemoteBackend(t *testing.T) {
 	ctx := t.Context()
-	here := &Directory{Path: t.TempDir()}
+	here := &DirectoryBackend{Path: t.TempDir()}
 	local, err := Init(ctx, here, Options{})
 	if err != nil {
 		t.Fatal(err)

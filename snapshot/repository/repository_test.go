@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) {
 	defaultKDF.Passes, defaultKDF.Memory = 1, 64 // a cheap KDF keeps the tests fast
-	os.Exit(shmtest.Main(m))
+	os.Exit(shmtest.RunTestsOnTmpfs(m))
 }
 
 func must(t testing.TB, err error) {
@@ -42,9 +42,9 @@ func noise(seed uint64, length int) []byte {
 	return data
 }
 
-func newRepository(t testing.TB, options Options) (*Repository, *Directory) {
+func newRepository(t testing.TB, options Options) (*Repository, *DirectoryBackend) {
 	t.Helper()
-	backend := &Directory{Path: filepath.Join(t.TempDir(), "place")}
+	backend := &DirectoryBackend{Path: filepath.Join(t.TempDir(), "place")}
 	return got(Init(t.Context(), backend, options))(t), backend
 }
 
@@ -64,7 +64,7 @@ func readDisk(t testing.TB, r *Repository, s Snapshot) []byte {
 
 // readStream reads a whole stream, into buf if that is large enough. It uses a single ReadAt,
 // because every read of a block hashes the block again.
-func readStream(stream *Stream, buf []byte) ([]byte, error) {
+func readStream(stream *SnapshotStreamReader, buf []byte) ([]byte, error) {
 	data := slices.Grow(buf[:0], int(stream.Size()))[:stream.Size()]
 	_, err := stream.ReadAt(data, 0)
 	return data, err
@@ -104,7 +104,7 @@ func TestWrongKey(t *testing.T) {
 	if _, err := Open(t.Context(), backend, Options{Key: []byte("one")}); !errors.Is(err, ErrWrongKey) {
 		t.Errorf("a key for an unencrypted repository: got %v, want ErrWrongKey", err)
 	}
-	if _, err := Open(context.Background(), &Directory{Path: t.TempDir()}, Options{}); !errors.Is(err, ErrUnreachable) {
+	if _, err := Open(context.Background(), &DirectoryBackend{Path: t.TempDir()}, Options{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("an empty mount point: %v", err)
 	}
 }

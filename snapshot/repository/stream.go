@@ -8,16 +8,16 @@ import (
 	"sync"
 )
 
-// Stream reads one large part of a snapshot, such as a disk, and is safe for concurrent use. Stream
+// SnapshotStreamReader reads one large part of a snapshot, such as a disk, and is safe for concurrent use. Stream
 // implements Source, so passing it to a Writer copies it to another repository. It does not need to
 // be closed; its reads use the context that it was opened with.
-type Stream struct {
+type SnapshotStreamReader struct {
 	ctx  context.Context
 	tree *tree
 }
 
 // OpenStream opens one part of a snapshot, such as a disk, for reading.
-func (r *Repository) OpenStream(ctx context.Context, snapshotID, partName string) (*Stream, error) {
+func (r *Repository) OpenStream(ctx context.Context, snapshotID, partName string) (*SnapshotStreamReader, error) {
 	s, err := r.Get(ctx, snapshotID)
 	if err != nil {
 		return nil, err
@@ -29,8 +29,8 @@ func (r *Repository) OpenStream(ctx context.Context, snapshotID, partName string
 	return r.stream(ctx, p), nil
 }
 
-func (r *Repository) stream(ctx context.Context, p SnapshotPart) *Stream {
-	return &Stream{ctx, r.tree(p.Root, p.Size)}
+func (r *Repository) stream(ctx context.Context, p SnapshotPart) *SnapshotStreamReader {
+	return &SnapshotStreamReader{ctx, r.tree(p.Root, p.Size)}
 }
 
 // ReadBlob returns the whole content of a small part of a snapshot.
@@ -46,13 +46,15 @@ func (r *Repository) ReadBlob(ctx context.Context, snapshotID, partName string) 
 }
 
 // WithContext returns the same stream with ctx as the context of its reads.
-func (s *Stream) WithContext(ctx context.Context) *Stream { return &Stream{ctx, s.tree} }
+func (s *SnapshotStreamReader) WithContext(ctx context.Context) *SnapshotStreamReader {
+	return &SnapshotStreamReader{ctx, s.tree}
+}
 
 // Size returns the stream's length in bytes.
-func (s *Stream) Size() int64 { return s.tree.size }
+func (s *SnapshotStreamReader) Size() int64 { return s.tree.size }
 
 // ReadAt implements io.ReaderAt. Holes read as zeroes.
-func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
+func (s *SnapshotStreamReader) ReadAt(p []byte, off int64) (n int, err error) {
 	if off < 0 {
 		return 0, errors.New("read before the start of a stream")
 	}
@@ -83,7 +85,7 @@ func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
 
 // NextDataRange returns the first run at or after from that is not a hole, or io.EOF if there is
 // none.
-func (s *Stream) NextDataRange(from int64) (Extent, error) {
+func (s *SnapshotStreamReader) NextDataRange(from int64) (Extent, error) {
 	if from >= s.tree.size {
 		return Extent{}, io.EOF
 	}
@@ -98,7 +100,7 @@ func (s *Stream) NextDataRange(from int64) (Extent, error) {
 // DiffExtents returns the extents in which s may differ from another stream of the same repository.
 // It compares the hash trees and reads no data. If the sizes differ, everything beyond the end of
 // the shorter stream counts as changed.
-func (s *Stream) DiffExtents(other *Stream) (changed Extents, err error) {
+func (s *SnapshotStreamReader) DiffExtents(other *SnapshotStreamReader) (changed Extents, err error) {
 	a, b := s.tree, other.tree
 	block, shorter := int64(a.block), min(a.size, b.size)
 	var compare func(level int, index int64) error
@@ -136,8 +138,8 @@ func (s *Stream) DiffExtents(other *Stream) (changed Extents, err error) {
 	return changed, nil
 }
 
-// WriteTarget is the destination of WriteTo.
-type WriteTarget interface {
+// SparseRestoreTarget is the destination of WriteTo.
+type SparseRestoreTarget interface {
 	io.WriterAt
 	// PunchHole makes a range read as zeroes.
 	PunchHole(off, length int64) error
@@ -145,20 +147,20 @@ type WriteTarget interface {
 
 // WriteTo writes the given extents of the stream to a target, or the whole stream if the extents
 // are nil. It writes concurrently and punches holes.
-func (s *Stream) WriteTo(to WriteTarget, onlyExtents Extents) error {
+func (s *SnapshotStreamReader) WriteTo(to SparseRestoreTarget, onlyExtents Extents) error {
 	if onlyExtents == nil {
 		onlyExtents = Extents{{0, s.tree.size}}
 	}
-	return s.forEachPiece(onlyExtents, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
+	return s.forEachPiece(onlyExtents, func(s *SnapshotStreamReader, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
 }
 
 // forEachPiece splits the extents into pieces and calls the callback for every piece, from several
 // goroutines. A piece is no longer than buf unless the whole piece is a hole.
-func (s *Stream) forEachPiece(only Extents, each func(s *Stream, from, end int64, buf []byte) error) error {
+func (s *SnapshotStreamReader) forEachPiece(only Extents, each func(s *SnapshotStreamReader, from, end int64, buf []byte) error) error {
 	const piece = frameSize
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
-	reader := &Stream{ctx, s.tree}
+	reader := &SnapshotStreamReader{ctx, s.tree}
 	var (
 		mu   sync.Mutex
 		next int64
@@ -203,7 +205,7 @@ func (s *Stream) forEachPiece(only Extents, each func(s *Stream, from, end int64
 
 // write writes the range [from, end) to the target. No data run in the range may be longer than
 // buf.
-func (s *Stream) write(to WriteTarget, from, end int64, buf []byte) error {
+func (s *SnapshotStreamReader) write(to SparseRestoreTarget, from, end int64, buf []byte) error {
 	for from < end {
 		run, err := s.NextDataRange(from)
 		if errors.Is(err, io.EOF) || err == nil && run.Start >= end {

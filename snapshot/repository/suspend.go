@@ -3,7 +3,7 @@ package repository
 // AbortKeepingPacks ends the writer like Abort, but retains the uploaded packs, as a crash would,
 // so that the next writer of the same blocks reuses them. It is meant for long transfers that are
 // retried. Prune removes packs that no snapshot has come to reference.
-func (w *Writer) AbortKeepingPacks() error {
+func (w *SnapshotWriter) AbortKeepingPacks() error {
 	w.mu.Lock()
 	if !w.ended {
 		w.packer.waitForUploads()

@@ -2,24 +2,24 @@ package repository
 
 import "io"
 
-// SyncTarget is a destination that already has content, which SyncTo reads to avoid needless
+// DeltaRestoreTarget is a destination that already has content, which WriteDifferencesTo reads to avoid needless
 // writes.
-type SyncTarget interface {
+type DeltaRestoreTarget interface {
 	io.ReaderAt
-	WriteTarget
+	SparseRestoreTarget
 	// HasData reports whether [from, end) may contain non-zero bytes. It does not return where the
 	// data ends, because tmpfs would have to examine every page to find out.
 	HasData(from, end int64) (bool, error)
 }
 
-// SyncTo makes the target's content equal to the stream. The target must be at least as long as the
+// WriteDifferencesTo makes the target's content equal to the stream. The target must be at least as long as the
 // stream. If the extents are not nil, the caller guarantees that the target differs only there.
-// Otherwise SyncTo reads the target and writes only the blocks whose hashes differ.
-func (s *Stream) SyncTo(to SyncTarget, differingExtents Extents) error {
+// Otherwise WriteDifferencesTo reads the target and writes only the blocks whose hashes differ.
+func (s *SnapshotStreamReader) WriteDifferencesTo(to DeltaRestoreTarget, differingExtents Extents) error {
 	if differingExtents != nil {
 		return s.WriteTo(to, differingExtents)
 	}
-	return s.forEachPiece(Extents{{0, s.tree.size}}, func(s *Stream, from, end int64, buf []byte) error {
+	return s.forEachPiece(Extents{{0, s.tree.size}}, func(s *SnapshotStreamReader, from, end int64, buf []byte) error {
 		if end-from > int64(len(buf)) { // a long hole
 			return to.PunchHole(from, end-from)
 		}
@@ -34,7 +34,7 @@ func (s *Stream) SyncTo(to SyncTarget, differingExtents Extents) error {
 	})
 }
 
-func (s *Stream) syncRange(to SyncTarget, from, end int64, buf []byte) error {
+func (s *SnapshotStreamReader) syncRange(to DeltaRestoreTarget, from, end int64, buf []byte) error {
 	if _, err := to.ReadAt(buf[:end-from], from); err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// countingTarget is a SyncTarget that counts the bytes written to its file.
+// countingTarget is a DeltaRestoreTarget that counts the bytes written to its file.
 type countingTarget struct {
 	fileSource
 	written *atomic.Int64
@@ -35,7 +35,7 @@ func (r countingTarget) PunchHole(off, length int64) error {
 	return zeroFillTarget{r.File}.PunchHole(off, length)
 }
 
-// TestSyncTo checks that SyncTo restores a modified file and writes only the blocks that differ.
+// TestSyncTo checks that WriteDifferencesTo restores a modified file and writes only the blocks that differ.
 func TestSyncTo(t *testing.T) {
 	r, _ := newRepository(t, Options{})
 	random := rand.New(rand.NewPCG(8, 9))
@@ -61,7 +61,7 @@ func TestSyncTo(t *testing.T) {
 			changed = nil
 		}
 		to := countingTarget{fileSource{file}, &atomic.Int64{}}
-		must(t, stream.SyncTo(to, changed))
+		must(t, stream.WriteDifferencesTo(to, changed))
 		checkEqual(t, "the file", got(os.ReadFile(file.Name()))(t), disk)
 		if n := to.written.Load(); n > 10*blockSize {
 			t.Errorf("%d bytes were written", n)
@@ -70,6 +70,6 @@ func TestSyncTo(t *testing.T) {
 	empty := got(os.CreateTemp(t.TempDir(), ""))(t)
 	defer empty.Close()
 	must(t, empty.Truncate(int64(len(disk))))
-	must(t, stream.SyncTo(countingTarget{fileSource{empty}, &atomic.Int64{}}, nil))
+	must(t, stream.WriteDifferencesTo(countingTarget{fileSource{empty}, &atomic.Int64{}}, nil))
 	checkEqual(t, "a new file", got(os.ReadFile(empty.Name()))(t), disk)
 }

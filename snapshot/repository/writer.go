@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// Writer creates one snapshot. Its streams may be written concurrently. A Writer ends with Commit
+// SnapshotWriter creates one snapshot. Its streams may be written concurrently. A Writer ends with Commit
 // or Abort. After a crash its packs remain, for the next writer to reuse or for Prune to remove.
-type Writer struct {
+type SnapshotWriter struct {
 	r              *Repository
 	ctx            context.Context
 	parent         *Snapshot
@@ -33,14 +33,14 @@ type Writer struct {
 	packsShared bool // other writers may rely on the packs
 }
 
-func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *Writer {
+func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *SnapshotWriter {
 	packer := r.newPacker(ctx)
-	return &Writer{r: r, ctx: ctx, parent: parent, packer: packer, lock: notice{Kind: noticeWriteLock, id: packer.writer.String()}}
+	return &SnapshotWriter{r: r, ctx: ctx, parent: parent, packer: packer, lock: notice{Kind: noticeWriteLock, id: packer.writer.String()}}
 }
 
 // BeginSnapshot starts a snapshot. parent, which may be nil, supplies the unchanged ranges of the
 // streams. Cancelling ctx cancels the whole writer.
-func (r *Repository) BeginSnapshot(ctx context.Context, parent *Snapshot) (*Writer, error) {
+func (r *Repository) BeginSnapshot(ctx context.Context, parent *Snapshot) (*SnapshotWriter, error) {
 	w := r.newWriter(ctx, parent)
 	if err := r.putNotice(ctx, &w.lock); err != nil {
 		return nil, fmt.Errorf("begin a snapshot in %s: %w", r.backend, err)
@@ -70,9 +70,9 @@ func (r *Repository) snapshotExists(ctx context.Context, s *Snapshot) (bool, err
 	return err == nil, err
 }
 
-// SetStreamParent makes the named stream incremental to another snapshot than the writer's parent.
+// SetStreamParentSnapshot makes the named stream incremental to another snapshot than the writer's parent.
 // It returns ErrNotFound if that snapshot is gone. It is not safe for concurrent use.
-func (w *Writer) SetStreamParent(ctx context.Context, name string, parent *Snapshot) error {
+func (w *SnapshotWriter) SetStreamParentSnapshot(ctx context.Context, name string, parent *Snapshot) error {
 	exists, err := w.r.snapshotExists(ctx, parent)
 	if err == nil && !exists {
 		err = fmt.Errorf("snapshot %s: %w", parent.ID, ErrNotFound)
@@ -85,17 +85,17 @@ func (w *Writer) SetStreamParent(ctx context.Context, name string, parent *Snaps
 }
 
 // BytesRead returns how many bytes of content have been read so far.
-func (w *Writer) BytesRead() int64 { return w.read.Load() }
+func (w *SnapshotWriter) BytesRead() int64 { return w.read.Load() }
 
 // BytesAdded returns how many bytes have been added to the backend so far.
-func (w *Writer) BytesAdded() int64 {
+func (w *SnapshotWriter) BytesAdded() int64 {
 	w.packer.resultMu.Lock()
 	defer w.packer.resultMu.Unlock()
 	return w.packer.stored
 }
 
 // AddBlob adds a small part that is read as a whole.
-func (w *Writer) AddBlob(name string, data []byte) error {
+func (w *SnapshotWriter) AddBlob(name string, data []byte) error {
 	if len(data) > maxBlobSize {
 		return fmt.Errorf("blob %q is too large at %d bytes: store it as a stream", name, len(data))
 	}
@@ -105,17 +105,17 @@ func (w *Writer) AddBlob(name string, data []byte) error {
 // AddStream adds a stream of size bytes. changed lists where the content may differ from the
 // parent's stream of that name, and only those extents are read; nil means unknown. If content is a
 // Stream of any repository, only the blocks that this repository lacks are read.
-func (w *Writer) AddStream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
+func (w *SnapshotWriter) AddStream(ctx context.Context, name string, size int64, content SparseSource, changed Extents) error {
 	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindData)
 }
 
 // AddRandomAccessStream is like AddStream for a stream that will be read at random offsets. Each
 // block is compressed separately, which takes slightly more space.
-func (w *Writer) AddRandomAccessStream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
+func (w *SnapshotWriter) AddRandomAccessStream(ctx context.Context, name string, size int64, content SparseSource, changed Extents) error {
 	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindRandomAccess)
 }
 
-func (w *Writer) write(ctx context.Context, p SnapshotPart, content Source, changed Extents, kind int) error {
+func (w *SnapshotWriter) write(ctx context.Context, p SnapshotPart, content SparseSource, changed Extents, kind int) error {
 	if !isValidPartName(p.Name) || p.Size < 0 || p.Size > maxStreamSize {
 		return fmt.Errorf("invalid snapshot part %q of %d bytes", p.Name, p.Size)
 	}
@@ -140,7 +140,7 @@ func (w *Writer) write(ctx context.Context, p SnapshotPart, content Source, chan
 
 // Commit writes the snapshot's record. If Commit succeeds, the snapshot is durable. If it fails,
 // the snapshot is absent and the caller must still call Abort.
-func (w *Writer) Commit(ctx context.Context, description SnapshotDescription) (Snapshot, error) {
+func (w *SnapshotWriter) Commit(ctx context.Context, description SnapshotDescription) (Snapshot, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := Snapshot{ID: newID(), SnapshotDescription: description, Parts: slices.Clone(w.parts)}
@@ -155,7 +155,7 @@ func (w *Writer) Commit(ctx context.Context, description SnapshotDescription) (S
 	return s, nil
 }
 
-func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
+func (w *SnapshotWriter) commit(ctx context.Context, s *Snapshot) error {
 	if w.ended {
 		return errors.New("the writer has ended")
 	}
@@ -206,7 +206,7 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 
 // Abort ends the writer and removes its packs, unless other writers may rely on them. After Commit,
 // Abort does nothing.
-func (w *Writer) Abort() error {
+func (w *SnapshotWriter) Abort() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.ended {
@@ -246,7 +246,7 @@ const (
 )
 
 // writeBlocks writes the new blocks of a stream and returns the root of its tree.
-func (w *Writer) writeBlocks(ctx context.Context, p SnapshotPart, content Source, changed Extents, kind int) (Hash, error) {
+func (w *SnapshotWriter) writeBlocks(ctx context.Context, p SnapshotPart, content SparseSource, changed Extents, kind int) (Hash, error) {
 	c := &chunker{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, kind: kind, maxReads: 2 * cap(w.r.threads)}
 	parent := w.parent
 	if other := w.parents[p.Name]; other != nil {
@@ -257,7 +257,7 @@ func (w *Writer) writeBlocks(ctx context.Context, p SnapshotPart, content Source
 			c.parentTree = w.r.tree(old.Root, old.Size)
 		}
 	}
-	if s, ok := content.(*Stream); ok && s.tree.block == int(c.block) && s.tree.size == p.Size {
+	if s, ok := content.(*SnapshotStreamReader); ok && s.tree.block == int(c.block) && s.tree.size == p.Size {
 		c.sourceTree = s.tree
 	}
 	c.tree = newTreeBuilder(p.Size, int(c.block), func(node []byte) (Hash, error) {
@@ -279,7 +279,7 @@ func (w *Writer) writeBlocks(ctx context.Context, p SnapshotPart, content Source
 }
 
 // keepAlive refreshes the writer's lock so that other processes do not consider it stale.
-func (w *Writer) keepAlive(ctx context.Context) error {
+func (w *SnapshotWriter) keepAlive(ctx context.Context) error {
 	w.lockMu.Lock()
 	defer w.lockMu.Unlock()
 	return w.r.refreshLockIfDue(ctx, &w.lock)
@@ -287,7 +287,7 @@ func (w *Writer) keepAlive(ctx context.Context) error {
 
 // storeBlock stores a block, unless it is already in a pack that is intact and not marked for
 // deletion.
-func (w *Writer) storeBlock(h Hash, data []byte, kind int) error {
+func (w *SnapshotWriter) storeBlock(h Hash, data []byte, kind int) error {
 	w.r.mu.RLock()
 	exists := w.r.table.hasTrustedCopy(h)
 	w.r.mu.RUnlock()
@@ -300,11 +300,11 @@ func (w *Writer) storeBlock(h Hash, data []byte, kind int) error {
 // chunker splits one stream into blocks. Pieces are read and hashed concurrently, and consumed in
 // order.
 type chunker struct {
-	w           *Writer
+	w           *SnapshotWriter
 	ctx         context.Context
 	block       int64
 	size        int64
-	content     Source
+	content     SparseSource
 	changed     Extents
 	kind        int   // block kind
 	parentTree  *tree // the parent's tree; nil if nothing can be reused
@@ -447,7 +447,7 @@ func (c *chunker) isHole(start, end int64) (bool, error) {
 	return c.ended || c.next.Start >= end, nil
 }
 
-func (w *Writer) hasBlock(h Hash) bool {
+func (w *SnapshotWriter) hasBlock(h Hash) bool {
 	w.r.mu.RLock()
 	defer w.r.mu.RUnlock()
 	return w.r.table.hasTrustedCopy(h)

@@ -24,8 +24,8 @@ func TempDir(t testing.TB) string {
 
 var once sync.Once
 
-// Main runs the tests with TMPDIR on tmpfs and returns the exit code for the process.
-func Main(m *testing.M) (exitCode int) {
+// RunTestsOnTmpfs runs the tests with TMPDIR on tmpfs and returns the exit code for the process.
+func RunTestsOnTmpfs(m *testing.M) (exitCode int) {
 	once.Do(removeStaleDirs)
 	dir, err := os.MkdirTemp("/dev/shm", filepath.Base(fmt.Sprintf(pattern, os.Getpid())))
 	if err != nil { // without tmpfs the tests are only slower

@@ -28,9 +28,9 @@ func (s *changeTracker) recordWrite(off, length int64) {
 // reset discards the tracking after a rollback.
 func (s *changeTracker) reset() { s.savedView, s.latestView = "", "" }
 
-// MarkViewSaved records that the named View was saved as a snapshot. From then on, changed blocks
+// MarkViewSavedAsSnapshot records that the named View was saved as a snapshot. From then on, changed blocks
 // are tracked relative to that View instead of the previously saved one.
-func (d *Disk) MarkViewSaved(viewName string) {
+func (d *Disk) MarkViewSavedAsSnapshot(viewName string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if s := &d.changes; viewName != "" && s.latestView == viewName {
@@ -38,9 +38,9 @@ func (d *Disk) MarkViewSaved(viewName string) {
 	}
 }
 
-// LastSavedView returns the name of the last View that was saved as a snapshot, or "" if the
+// LastSavedSnapshotName returns the name of the last View that was saved as a snapshot, or "" if the
 // changes since then are unknown.
-func (d *Disk) LastSavedView() string {
+func (d *Disk) LastSavedSnapshotName() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.changes.savedView
@@ -49,10 +49,10 @@ func (d *Disk) LastSavedView() string {
 // ByteRange is the byte range [Start, End).
 type ByteRange struct{ Start, End int64 }
 
-// ChangedSinceSavedView returns the ranges in which the disk may differ from the named View, which
+// ChangedSinceSavedSnapshot returns the ranges in which the disk may differ from the named View, which
 // was saved as a snapshot. The ranges are in ascending order. known is false if the changes since
 // that View are not tracked.
-func (d *Disk) ChangedSinceSavedView(viewName string) (spans []ByteRange, known bool) {
+func (d *Disk) ChangedSinceSavedSnapshot(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if viewName == "" || d.changes.savedView != viewName {
@@ -61,10 +61,10 @@ func (d *Disk) ChangedSinceSavedView(viewName string) (spans []ByteRange, known 
 	return d.spans(d.changes.sinceSaved), true
 }
 
-// ChangedSinceLatestView returns the ranges written since the point in time of the most recently
+// ChangedSincePointInTimeView returns the ranges written since the point in time of the most recently
 // opened View. known is false if that View has another name, or if the changes since then are not
 // tracked.
-func (d *Disk) ChangedSinceLatestView(viewName string) (spans []ByteRange, known bool) {
+func (d *Disk) ChangedSincePointInTimeView(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if viewName == "" || d.changes.latestView != viewName {

@@ -36,14 +36,14 @@ var (
 type Disk struct {
 	path  string
 	size  int64
-	files durable.Files
+	files durable.FileSystem
 
 	mu       sync.Mutex // serializes writes, and orders each log record before its data
 	image    *durable.File
-	segments []*segment // oldest first; new records go to the last
-	held     *segment   // log that preserves one content across a power loss; nil if there is none
-	retained *retention // log of a former owner's overwritten blocks; nil if there is none
-	view     *View      // nil without an open View
+	segments []*segment       // oldest first; new records go to the last
+	held     *segment         // log that preserves one content across a power loss; nil if there is none
+	retained *retention       // log of a former owner's overwritten blocks; nil if there is none
+	view     *PointInTimeView // nil without an open View
 	changes  changeTracker
 	observer WriteObserver // optional
 	scratch  []byte
@@ -59,11 +59,11 @@ type Disk struct {
 // Open opens the image at path and its undo log, creating a sparse image of size bytes if there is
 // none. It locks the image against a second Disk.
 func Open(path string, size int64) (*Disk, error) {
-	return OpenWithFiles(durable.Files{}, path, size)
+	return OpenWithFileSystem(durable.FileSystem{}, path, size)
 }
 
-// OpenWithFiles is like Open, but makes all file changes through files.
-func OpenWithFiles(files durable.Files, path string, size int64) (*Disk, error) {
+// OpenWithFileSystem is like Open, but makes all file changes through files.
+func OpenWithFileSystem(files durable.FileSystem, path string, size int64) (*Disk, error) {
 	d := &Disk{path: path, size: size, files: files}
 	if err := d.open(); err != nil {
 		d.closeFiles()
@@ -125,8 +125,8 @@ func (d *Disk) SetWriteObserver(o WriteObserver) {
 	d.observer = o
 }
 
-// WasCreated reports whether Open created the image.
-func (d *Disk) WasCreated() bool { return d.created }
+// WasCreatedByOpen reports whether Open created the image.
+func (d *Disk) WasCreatedByOpen() bool { return d.created }
 
 // Size returns the size of the image in bytes.
 func (d *Disk) Size() int64 { return d.size }

@@ -18,10 +18,10 @@ import (
 // the log together reconstruct the old disk, as long as every write is logged. The log has the same
 // format as the hold log in hold.go.
 
-// RetentionLogOptions configures a retention log, which saves the blocks that replication
+// DivergedBlockLogOptions configures a retention log, which saves the blocks that replication
 // overwrites in a former owner's disk.
-type RetentionLogOptions struct {
-	Path string // a log created by CreateRetentionLog
+type DivergedBlockLogOptions struct {
+	Path string // a log created by CreateDivergedBlockLog
 	// Limit is the size in bytes at which logging is abandoned. If it is 0, the log is unlimited,
 	// and each block is durable in the log before it is overwritten.
 	Limit int64
@@ -32,13 +32,13 @@ type RetentionLogOptions struct {
 
 // retention is the state of an open retention log. It is guarded by Disk.mu.
 type retention struct {
-	RetentionLogOptions
+	DivergedBlockLogOptions
 	log     *segment
 	checked int64 // log size at the last free space check
 }
 
-// CreateRetentionLog durably creates an empty retention log for a disk of the given size.
-func CreateRetentionLog(files durable.Files, path string, diskSize int64) error {
+// CreateDivergedBlockLog durably creates an empty retention log for a disk of the given size.
+func CreateDivergedBlockLog(files durable.FileSystem, path string, diskSize int64) error {
 	s, err := createHold(files, path, diskSize)
 	if err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
@@ -46,13 +46,13 @@ func CreateRetentionLog(files durable.Files, path string, diskSize int64) error 
 	return s.file.Close()
 }
 
-// RetainOverwrittenBlocks logs the old content of every block that is overwritten from now on.
-func (d *Disk) RetainOverwrittenBlocks(options RetentionLogOptions) error {
+// StartDivergedBlockLog logs the old content of every block that is overwritten from now on.
+func (d *Disk) StartDivergedBlockLog(options DivergedBlockLogOptions) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	log, err := d.openHold(options.Path)
 	if log != nil {
-		d.retained = &retention{RetentionLogOptions: options, log: log}
+		d.retained = &retention{DivergedBlockLogOptions: options, log: log}
 	}
 	if err != nil {
 		return fmt.Errorf("open %s: %w", options.Path, err)
@@ -60,8 +60,8 @@ func (d *Disk) RetainOverwrittenBlocks(options RetentionLogOptions) error {
 	return nil
 }
 
-// RetentionLogBytes returns the size of the retention log, or 0 if there is none.
-func (d *Disk) RetentionLogBytes() int64 {
+// DivergedBlockLogBytes returns the size of the retention log, or 0 if there is none.
+func (d *Disk) DivergedBlockLogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.retained == nil {
@@ -70,9 +70,9 @@ func (d *Disk) RetentionLogBytes() int64 {
 	return d.retained.log.end
 }
 
-// LimitRetentionLog sets the limit of the retention log. From then on the log is flushed by Sync
+// LimitDivergedBlockLog sets the limit of the retention log. From then on the log is flushed by Sync
 // rather than before each write.
-func (d *Disk) LimitRetentionLog(maxBytes int64) {
+func (d *Disk) LimitDivergedBlockLog(maxBytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.retained != nil {
@@ -80,8 +80,8 @@ func (d *Disk) LimitRetentionLog(maxBytes int64) {
 	}
 }
 
-// CloseRetentionLog closes the retention log without deleting it.
-func (d *Disk) CloseRetentionLog() {
+// CloseDivergedBlockLog closes the retention log without deleting it.
+func (d *Disk) CloseDivergedBlockLog() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stopRetaining()
@@ -151,15 +151,15 @@ func (d *Disk) syncRetained() {
 	_ = d.finishSync(r.log, end, r.log.file.SyncData())
 }
 
-// RetentionLogReader reads a retention log: the blocks of a former owner's disk that replication has
+// DivergedBlockLogReader reads a retention log: the blocks of a former owner's disk that replication has
 // overwritten.
-type RetentionLogReader struct {
+type DivergedBlockLogReader struct {
 	disk *Disk
 	log  *segment
 }
 
-// OpenRetentionLog opens a retention log, which a Disk may still be appending to.
-func OpenRetentionLog(path string) (*RetentionLogReader, error) {
+// OpenDivergedBlockLog opens a retention log, which a Disk may still be appending to.
+func OpenDivergedBlockLog(path string) (*DivergedBlockLogReader, error) {
 	var head [headerSize]byte
 	file, err := os.Open(path)
 	if err != nil {
@@ -173,22 +173,22 @@ func OpenRetentionLog(path string) (*RetentionLogReader, error) {
 	if !isValidSegmentHeader(head[:], 0, size) {
 		return nil, fmt.Errorf("read %s: %w", path, ErrDamaged)
 	}
-	log, err := openSegment(durable.Files{}, path, 0, size)
+	log, err := openSegment(durable.FileSystem{}, path, 0, size)
 	if err != nil {
 		return nil, err
 	}
-	return &RetentionLogReader{&Disk{size: size}, log}, nil
+	return &DivergedBlockLogReader{&Disk{size: size}, log}, nil
 }
 
 // OldDiskSize returns the size that the disk had when the log was created.
-func (v *RetentionLogReader) OldDiskSize() int64 { return v.disk.size }
+func (v *DivergedBlockLogReader) OldDiskSize() int64 { return v.disk.size }
 
 // Close closes the log.
-func (v *RetentionLogReader) Close() error { return v.log.file.Close() }
+func (v *DivergedBlockLogReader) Close() error { return v.log.file.Close() }
 
 // RestoreOldBlocks writes the retained blocks to image. If image is a copy of the replica, the copy
 // must be complete before the call, so that the log has every block that changed during the copy.
-func (v *RetentionLogReader) RestoreOldBlocks(image *os.File) error {
+func (v *DivergedBlockLogReader) RestoreOldBlocks(image *os.File) error {
 	info, err := v.log.file.Stat()
 	if err != nil {
 		return err

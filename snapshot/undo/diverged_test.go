@@ -15,7 +15,7 @@ const retainedSize = 1 << 20
 
 // openRetaining opens a disk of random data with an empty retention log, and also returns the log's
 // path and the data.
-func openRetaining(t *testing.T, files durable.Files, r RetentionLogOptions) (d *Disk, log string, old []byte) {
+func openRetaining(t *testing.T, files durable.FileSystem, r DivergedBlockLogOptions) (d *Disk, log string, old []byte) {
 	t.Helper()
 	dir := t.TempDir()
 	old = make([]byte, retainedSize)
@@ -23,11 +23,11 @@ func openRetaining(t *testing.T, files durable.Files, r RetentionLogOptions) (d 
 	must(t, os.WriteFile(filepath.Join(dir, "d"), old[:retainedSize/2], 0o600))
 	must(t, os.Truncate(filepath.Join(dir, "d"), retainedSize))
 	r.Path = filepath.Join(dir, "d.diverged")
-	must(t, CreateRetentionLog(durable.Files{}, r.Path, retainedSize))
-	d, err := OpenWithFiles(files, filepath.Join(dir, "d"), retainedSize)
+	must(t, CreateDivergedBlockLog(durable.FileSystem{}, r.Path, retainedSize))
+	d, err := OpenWithFileSystem(files, filepath.Join(dir, "d"), retainedSize)
 	must(t, err)
 	t.Cleanup(func() { d.Close() })
-	must(t, d.RetainOverwrittenBlocks(r))
+	must(t, d.StartDivergedBlockLog(r))
 	return d, r.Path, old
 }
 
@@ -41,7 +41,7 @@ func exportOldDisk(t *testing.T, d *Disk, log string) []byte {
 	defer image.Close()
 	_, err = image.Write(content)
 	must(t, err)
-	blocks, err := OpenRetentionLog(log)
+	blocks, err := OpenDivergedBlockLog(log)
 	must(t, err)
 	defer blocks.Close()
 	must(t, blocks.RestoreOldBlocks(image))
@@ -52,8 +52,8 @@ func exportOldDisk(t *testing.T, d *Disk, log string) []byte {
 
 func TestRetainedBlocksReconstructOldDisk(t *testing.T) {
 	for seed := range uint64(4) {
-		r := RetentionLogOptions{Abandon: func(why error) error { return why }}
-		d, log, old := openRetaining(t, durable.Files{}, r)
+		r := DivergedBlockLogOptions{Abandon: func(why error) error { return why }}
+		d, log, old := openRetaining(t, durable.FileSystem{}, r)
 		random := rand.New(rand.NewPCG(seed, 0))
 		for step := range 40 {
 			off := random.Int64N(retainedSize - 1)
@@ -65,9 +65,9 @@ func TestRetainedBlocksReconstructOldDisk(t *testing.T) {
 				must(t, err)
 			}
 			if step == 20 { // simulates an agent restart
-				d.CloseRetentionLog()
+				d.CloseDivergedBlockLog()
 				r.Path, r.Limit = log, 1<<30
-				must(t, d.RetainOverwrittenBlocks(r))
+				must(t, d.StartDivergedBlockLog(r))
 			}
 		}
 		must(t, d.Sync())
@@ -79,7 +79,7 @@ func TestRetainedBlocksReconstructOldDisk(t *testing.T) {
 
 func TestStrictRetentionIsDurableBeforeTheWrite(t *testing.T) {
 	var order []string
-	files := durable.Files{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
 		if c.Kind == durable.Write && filepath.Base(c.Path) == "d" {
 			order = append(order, "image")
 		} else if c.Kind == durable.Sync && filepath.Base(c.Path) == "d.diverged" {
@@ -87,7 +87,7 @@ func TestStrictRetentionIsDurableBeforeTheWrite(t *testing.T) {
 		}
 		return nil
 	}}
-	d, _, _ := openRetaining(t, files, RetentionLogOptions{Abandon: func(why error) error { return why }})
+	d, _, _ := openRetaining(t, files, DivergedBlockLogOptions{Abandon: func(why error) error { return why }})
 	order = nil
 	_, err := d.WriteAt(bytes.Repeat([]byte{1}, 4096), 0)
 	must(t, err)
@@ -100,7 +100,7 @@ func TestRetentionAtItsLimit(t *testing.T) {
 	refusal := errors.New("the blocks must be kept")
 	for _, answer := range []error{nil, refusal} {
 		asked := 0
-		d, log, old := openRetaining(t, durable.Files{}, RetentionLogOptions{Limit: 8192, Abandon: func(error) error { asked++; return answer }})
+		d, log, old := openRetaining(t, durable.FileSystem{}, DivergedBlockLogOptions{Limit: 8192, Abandon: func(error) error { asked++; return answer }})
 		var err error
 		for off := int64(0); off < retainedSize/2 && err == nil; off += 64 << 10 {
 			_, err = d.WriteAt(make([]byte, 64<<10), off)

@@ -21,7 +21,7 @@
 //   - MergeMarkers merges the records of abandoned markers into the segment of the retained marker, and
 //     removes their segments once the merge is durable. Meanwhile a block may be in two segments;
 //     the older record is undone last and has the older content.
-//   - A hold (see Disk.HoldContent and Disk.RestoreHeldContent) has its own log, which is made durable before a block
+//   - A hold (see Disk.PreservePreResyncContent and Disk.RestorePreResyncContent) has its own log, which is made durable before a block
 //     is overwritten. Unlike a marker, a hold survives a power loss.
 //   - A View shows the content at a marker while writes continue and markers are dropped. A view
 //     never makes a write fail: it is invalidated when space runs out.

@@ -22,7 +22,7 @@ const foldName = "fold"
 // The merge does not block writes. If it is interrupted or fails, for example on a full disk, the
 // log stays valid and the call may be repeated. It does nothing if marker keep does not exist.
 func (d *Disk) MergeMarkers(keep, before uint64) error {
-	d.syncMu.Lock() // excludes Rollback, DropMarkersBefore, Sync and Close
+	d.syncMu.Lock() // excludes Rollback, DropRollbackMarkersBefore, Sync and Close
 	defer d.syncMu.Unlock()
 	into, between := d.foldable(keep, before)
 	if len(between) == 0 {

@@ -22,7 +22,7 @@ func TestInterruptedFold(t *testing.T) {
 	copies := map[uint64][]byte{}
 	for mark := uint64(1); mark < 5; mark++ {
 		copies[mark] = bytes.Clone(model)
-		must(t, d.SetMarker(mark))
+		must(t, d.SetRollbackMarker(mark))
 		for range 3 {
 			changeRandomly(t, random, d, model)
 		}

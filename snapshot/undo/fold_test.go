@@ -19,15 +19,15 @@ func TestFoldBoundsTheLog(t *testing.T) {
 		changeRandomly(t, random, d, model)
 	}
 	kept := bytes.Clone(model)
-	must(t, d.SetMarker(1))
+	must(t, d.SetRollbackMarker(1))
 	for mark := uint64(2); mark < 60; mark++ {
 		for range 20 {
 			changeRandomly(t, random, d, model)
 		}
 		must(t, d.MergeMarkers(1, mark))
-		must(t, d.SetMarker(mark))
-		if n := len(d.Markers()); n > 3 {
-			t.Fatalf("markers %v", d.Markers())
+		must(t, d.SetRollbackMarker(mark))
+		if n := len(d.RollbackMarkers()); n > 3 {
+			t.Fatalf("markers %v", d.RollbackMarkers())
 		}
 		if used, limit := d.LogBytes(), int64(3*(size+size/blockSize*headerSize)); used > limit {
 			t.Fatalf("after marker %d the log has %d bytes, want at most %d", mark, used, limit)

@@ -15,8 +15,8 @@ import (
 // log whose creation was reported as failed.
 func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	for name, operation := range map[string]func(*Disk) error{
-		"hold":     (*Disk).HoldContent,
-		"mark":     func(d *Disk) error { return d.SetMarker(2) },
+		"hold":     (*Disk).PreservePreResyncContent,
+		"mark":     func(d *Disk) error { return d.SetRollbackMarker(2) },
 		"rollback": func(d *Disk) error { return d.Rollback(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -24,15 +24,15 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 			for fail := 1; failed == fail-1; fail++ { // fail each file change in turn, until none is left
 				path := filepath.Join(t.TempDir(), fmt.Sprint(fail))
 				changes := 0
-				full := durable.Files{}
-				d, err := OpenWithFiles(durable.Files{Watch: func(c durable.FileChange) error {
+				full := durable.FileSystem{}
+				d, err := OpenWithFileSystem(durable.FileSystem{Watch: func(c durable.FileChange) error {
 					if full.Watch == nil {
 						return nil
 					}
 					return full.Watch(c)
 				}}, path, 1<<20)
 				must(t, err)
-				must(t, d.SetMarker(1))
+				must(t, d.SetRollbackMarker(1))
 				must(t, d.Sync())
 				before := undoFileNames(t, d)
 				full.Watch = func(c durable.FileChange) error {

@@ -19,10 +19,10 @@ import (
 // old size was not a multiple of the block size, the last block was logged only in part; see
 // record.fullBlocks.
 
-// Grow durably extends the image at path from one size to another. The new part reads as zeroes.
+// GrowImage durably extends the image at path from one size to another. The new part reads as zeroes.
 // The image may already have the new size, so an interrupted Grow is simply repeated. After ErrSize
 // or errInUse nothing has changed.
-func Grow(files durable.Files, path string, oldSize, newSize int64) (err error) {
+func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("grow replica disk %s from %d bytes to %d: %w", path, oldSize, newSize, err)

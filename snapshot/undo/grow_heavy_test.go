@@ -22,14 +22,14 @@ func TestGrownDiskRollsBack(t *testing.T) {
 		marks, newest := map[uint64][]byte{}, uint64(0)
 		mark := func() {
 			newest++
-			must(t, d.SetMarker(newest))
+			must(t, d.SetRollbackMarker(newest))
 			marks[newest] = bytes.Clone(model)
 		}
 		mark()
 		for range 5 {
 			changeRandomly(t, random, d, model)
 		}
-		must(t, d.HoldContent())
+		must(t, d.PreservePreResyncContent())
 		held := bytes.Clone(model)
 		for range 40 {
 			changeRandomly(t, random, d, model)
@@ -42,8 +42,8 @@ func TestGrownDiskRollsBack(t *testing.T) {
 			case 2, 3:
 				must(t, d.Close())
 				larger := size + 512*int64(1+random.IntN(40))
-				must(t, Grow(durable.Files{}, path, size, larger))
-				must(t, Grow(durable.Files{}, path, size, larger)) // repeated, as after a crash
+				must(t, GrowImage(durable.FileSystem{}, path, size, larger))
+				must(t, GrowImage(durable.FileSystem{}, path, size, larger)) // repeated, as after a crash
 				d, size = mustOpen(t, path, larger), larger
 				model = append(model, make([]byte, larger-int64(len(model)))...)
 			}
@@ -59,8 +59,8 @@ func TestGrownDiskRollsBack(t *testing.T) {
 			}
 		}
 		if seed%2 == 0 {
-			must(t, d.CheckHeldContent())
-			must(t, d.RestoreHeldContent())
+			must(t, d.CheckPreResyncContent())
+			must(t, d.RestorePreResyncContent())
 			same("what was held", held)
 			newest = 1 // restoring the held content is not logged, so later markers cannot be used
 		}

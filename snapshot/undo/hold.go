@@ -22,11 +22,11 @@ const holdName = "hold.log"
 
 func (d *Disk) holdPath() string { return filepath.Join(d.undoPath(), holdName) }
 
-// HoldContent preserves the disk's current content in a durable undo log, the hold log, so that the
+// PreservePreResyncContent preserves the disk's current content in a durable undo log, the hold log, so that the
 // content can be restored even after a power loss. All earlier writes are durable when it returns.
 // It does nothing if a content is already held.
-func (d *Disk) HoldContent() error {
-	if d.HasHeldContent() {
+func (d *Disk) PreservePreResyncContent() error {
+	if d.HasPreResyncContent() {
 		return nil
 	}
 	if err := d.Sync(); err != nil { // flush most data before taking the lock that blocks writes
@@ -47,7 +47,7 @@ func (d *Disk) HoldContent() error {
 	return nil
 }
 
-func createHold(files durable.Files, path string, diskSize int64) (*segment, error) {
+func createHold(files durable.FileSystem, path string, diskSize int64) (*segment, error) {
 	s := &segment{path: path, files: files, end: headerSize, synced: headerSize, saved: blockSet{}, hold: true}
 	var err error
 	s.file, err = files.WriteAtomic(path, func(file *durable.File) error {
@@ -67,17 +67,17 @@ func createHold(files durable.Files, path string, diskSize int64) (*segment, err
 	return s, nil
 }
 
-// HasHeldContent reports whether an earlier content of the disk is preserved in a hold log, even a
+// HasPreResyncContent reports whether an earlier content of the disk is preserved in a hold log, even a
 // damaged one.
-func (d *Disk) HasHeldContent() bool {
+func (d *Disk) HasPreResyncContent() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
 }
 
-// CheckHeldContent returns ErrMarker if no earlier content is preserved in a hold log, and
+// CheckPreResyncContent returns ErrMarker if no earlier content is preserved in a hold log, and
 // ErrDamaged if that log is known to be damaged. It does no I/O.
-func (d *Disk) CheckHeldContent() error {
+func (d *Disk) CheckPreResyncContent() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.held == nil {
@@ -86,9 +86,9 @@ func (d *Disk) CheckHeldContent() error {
 	return d.held.damage
 }
 
-// HeldContentBytes returns the size of the log that preserves the held content, or 0 if there is
+// PreResyncLogBytes returns the size of the log that preserves the held content, or 0 if there is
 // none.
-func (d *Disk) HeldContentBytes() int64 {
+func (d *Disk) PreResyncLogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.held == nil {
@@ -97,10 +97,10 @@ func (d *Disk) HeldContentBytes() int64 {
 	return d.held.end
 }
 
-// LogBeforeWrite saves the blocks that a write to the range will overwrite in the hold log and the
-// retention log, without syncing them. One SyncHeldContent call can then cover many ranges, and the
+// PreserveBlocksBeforeWrite saves the blocks that a write to the range will overwrite in the hold log and the
+// retention log, without syncing them. One SyncPreservedBlocks call can then cover many ranges, and the
 // writes themselves need not wait for a sync. If the disk has neither log, both methods do nothing.
-func (d *Disk) LogBeforeWrite(off, length int64) error {
+func (d *Disk) PreserveBlocksBeforeWrite(off, length int64) error {
 	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
 	}
@@ -115,8 +115,8 @@ func (d *Disk) LogBeforeWrite(off, length int64) error {
 	return d.preserveIn(d.held, off, length)
 }
 
-// SyncHeldContent makes the hold and retention logs durable without blocking writes.
-func (d *Disk) SyncHeldContent() error {
+// SyncPreservedBlocks makes the hold and retention logs durable without blocking writes.
+func (d *Disk) SyncPreservedBlocks() error {
 	d.syncMu.Lock() // keeps the log from being deleted or closed during the sync
 	defer d.syncMu.Unlock()
 	d.syncRetained()
@@ -159,9 +159,9 @@ func (s *segment) failSync(err error) error {
 	return fmt.Errorf("sync the hold log: %w", err)
 }
 
-// VerifyHeldContent reads the whole hold log, and returns an error if the held content could not be
+// VerifyPreResyncContent reads the whole hold log, and returns an error if the held content could not be
 // restored from it.
-func (d *Disk) VerifyHeldContent() error {
+func (d *Disk) VerifyPreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
 	d.mu.Lock()
@@ -173,10 +173,10 @@ func (d *Disk) VerifyHeldContent() error {
 	return err
 }
 
-// RestoreHeldContent durably rolls the image back to the content that the hold log preserves. The
+// RestorePreResyncContent durably rolls the image back to the content that the hold log preserves. The
 // log remains, so the call can be repeated, even after a power loss, provided that nothing is
 // written in between. After ErrDamaged, or ErrMarker if there is no hold log, nothing has changed.
-func (d *Disk) RestoreHeldContent() error {
+func (d *Disk) RestorePreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
 	d.mu.Lock()
@@ -201,10 +201,10 @@ func (d *Disk) RestoreHeldContent() error {
 	return nil
 }
 
-// ReleaseHeldContent deletes the hold log, and with it the preserved content. The deletion is not
+// DropPreResyncContent deletes the hold log, and with it the preserved content. The deletion is not
 // synced: after a crash, the log may reappear at the next Open with stale content. The caller must
 // therefore record the release durably itself.
-func (d *Disk) ReleaseHeldContent() error {
+func (d *Disk) DropPreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
 	d.mu.Lock()

@@ -18,35 +18,35 @@ func TestHoldRestoresContent(t *testing.T) {
 		path, size := filepath.Join(t.TempDir(), "d"), int64(1<<20)+512
 		d := mustOpen(t, path, size)
 		model := make([]byte, size)
-		must(t, d.SetMarker(1))
+		must(t, d.SetRollbackMarker(1))
 		for range 10 {
 			changeRandomly(t, random, d, model)
 		}
 		marked := make([]byte, size)
-		must(t, d.HoldContent())
+		must(t, d.PreservePreResyncContent())
 		held := bytes.Clone(model)
 		for i := range 40 {
 			changeRandomly(t, random, d, model)
 			switch random.IntN(8) {
 			case 0:
-				must(t, d.SetMarker(uint64(10+i)))
+				must(t, d.SetRollbackMarker(uint64(10+i)))
 			case 1:
 				must(t, d.MergeMarkers(1, uint64(10+i)))
 			case 2:
-				must(t, d.LogBeforeWrite(0, random.Int64N(size)))
-				must(t, d.SyncHeldContent())
+				must(t, d.PreserveBlocksBeforeWrite(0, random.Int64N(size)))
+				must(t, d.SyncPreservedBlocks())
 			case 3:
 				must(t, d.Close())
 				d = mustOpen(t, path, size)
 			}
 		}
-		must(t, d.CheckHeldContent())
-		must(t, d.RestoreHeldContent())
+		must(t, d.CheckPreResyncContent())
+		must(t, d.RestorePreResyncContent())
 		if !bytes.Equal(content(t, d), held) {
 			t.Fatalf("seed %d: the disk differs from the held content", seed)
 		}
-		must(t, d.ReleaseHeldContent())
-		if d.HasHeldContent() || d.HeldContentBytes() != 0 || !errors.Is(d.RestoreHeldContent(), ErrMarker) {
+		must(t, d.DropPreResyncContent())
+		if d.HasPreResyncContent() || d.PreResyncLogBytes() != 0 || !errors.Is(d.RestorePreResyncContent(), ErrMarker) {
 			t.Fatalf("seed %d: content is still held after the release", seed)
 		}
 		must(t, d.Rollback(1))

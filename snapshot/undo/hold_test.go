@@ -14,12 +14,12 @@ import (
 // The old content is durable before it is overwritten.
 func TestHoldIsDurableBeforeTheWrite(t *testing.T) {
 	var changes []durable.FileChange
-	files := durable.Files{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
 		c.Data = bytes.Clone(c.Data)
 		changes = append(changes, c)
 		return nil
 	}}
-	d, err := OpenWithFiles(files, filepath.Join(t.TempDir(), "d"), 1<<20)
+	d, err := OpenWithFileSystem(files, filepath.Join(t.TempDir(), "d"), 1<<20)
 	must(t, err)
 	defer d.Close()
 	write := func(first byte, off int64) {
@@ -27,13 +27,13 @@ func TestHoldIsDurableBeforeTheWrite(t *testing.T) {
 		must(t, err)
 	}
 	write(1, 0)
-	must(t, d.HoldContent())
+	must(t, d.PreservePreResyncContent())
 	for _, prepared := range []bool{false, true} {
 		changes = nil
 		if prepared {
-			must(t, d.LogBeforeWrite(8192, 4096))
-			must(t, d.LogBeforeWrite(16384, 4096))
-			must(t, d.SyncHeldContent())
+			must(t, d.PreserveBlocksBeforeWrite(8192, 4096))
+			must(t, d.PreserveBlocksBeforeWrite(16384, 4096))
+			must(t, d.SyncPreservedBlocks())
 			write(2, 8192)
 			write(2, 16384)
 		} else {
@@ -61,14 +61,14 @@ func TestTornHold(t *testing.T) {
 		d := mustOpen(t, path, 1<<20)
 		_, err := d.WriteAt(bytes.Repeat([]byte{7}, 1<<20), 0)
 		must(t, err)
-		must(t, d.HoldContent())
+		must(t, d.PreservePreResyncContent())
 		for i := range int64(4) {
 			_, err := d.WriteAt(make([]byte, 4096), i*65536)
 			must(t, err)
-			ends = append(ends, d.HeldContentBytes())
+			ends = append(ends, d.PreResyncLogBytes())
 		}
-		must(t, d.LogBeforeWrite(5*65536, 4096)) // not durable, and its block is not overwritten
-		ends = append(ends, d.HeldContentBytes())
+		must(t, d.PreserveBlocksBeforeWrite(5*65536, 4096)) // not durable, and its block is not overwritten
+		ends = append(ends, d.PreResyncLogBytes())
 		must(t, d.Close())
 		return path, ends
 	}
@@ -89,7 +89,7 @@ func TestTornHold(t *testing.T) {
 			must(t, os.WriteFile(log, raw, 0o600))
 			d := mustOpen(t, path, 1<<20)
 			before := content(t, d)
-			if err := d.RestoreHeldContent(); !errors.Is(err, c.want) || (err == nil) != (c.want == nil) {
+			if err := d.RestorePreResyncContent(); !errors.Is(err, c.want) || (err == nil) != (c.want == nil) {
 				t.Fatalf("Restore: %v, want %v", err, c.want)
 			}
 			want := bytes.Repeat([]byte{7}, 1<<20)
@@ -107,24 +107,24 @@ func TestTornHold(t *testing.T) {
 func TestFailedSyncDamagesHold(t *testing.T) {
 	broken := errors.New("input/output error")
 	fail := false
-	files := durable.Files{Watch: func(c durable.FileChange) error {
+	files := durable.FileSystem{Watch: func(c durable.FileChange) error {
 		if fail && c.Kind == durable.Sync && strings.HasPrefix(filepath.Base(c.Path), holdName) {
 			return broken
 		}
 		return nil
 	}}
-	d, err := OpenWithFiles(files, filepath.Join(t.TempDir(), "d"), 1<<20)
+	d, err := OpenWithFileSystem(files, filepath.Join(t.TempDir(), "d"), 1<<20)
 	must(t, err)
 	defer d.Close()
-	must(t, d.HoldContent())
+	must(t, d.PreservePreResyncContent())
 	fail = true
-	must(t, d.LogBeforeWrite(0, 4096))
-	if err := d.SyncHeldContent(); !errors.Is(err, broken) {
+	must(t, d.PreserveBlocksBeforeWrite(0, 4096))
+	if err := d.SyncPreservedBlocks(); !errors.Is(err, broken) {
 		t.Errorf("SyncHold: %v", err)
 	}
 	fail = false
-	must(t, d.SyncHeldContent())
-	if err := d.CheckHeldContent(); !errors.Is(err, ErrDamaged) {
+	must(t, d.SyncPreservedBlocks())
+	if err := d.CheckPreResyncContent(); !errors.Is(err, ErrDamaged) {
 		t.Errorf("after a sync that failed: %v", err)
 	}
 }

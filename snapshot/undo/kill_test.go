@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 		writeUntilKilled(path)
 		return
 	}
-	os.Exit(shmtest.Main(m))
+	os.Exit(shmtest.RunTestsOnTmpfs(m))
 }
 
 // nthWrite returns write number n for a seed. Parent and child compute the same value.
@@ -57,12 +57,12 @@ func writeUntilKilled(path string) {
 	for n := uint64(0); err == nil; n++ {
 		if n%changesPerMark == 0 {
 			mark := n / changesPerMark
-			if err = d.SetMarker(mark); err != nil {
+			if err = d.SetRollbackMarker(mark); err != nil {
 				break
 			}
 			fmt.Println(mark)
 			if mark > 1 {
-				err = d.DropMarkersBefore(mark - 1)
+				err = d.DropRollbackMarkersBefore(mark - 1)
 			}
 		}
 		off, p := nthWrite(seed, n)
@@ -91,7 +91,7 @@ func imageAt(seed, mark uint64) []byte {
 // After the writer is killed at a random point, the reopened disk rolls back exactly to its last
 // marker and then to the earlier ones.
 func TestKilledWriterRollsBackExactly(t *testing.T) {
-	random := seedtest.New()
+	random := seedtest.NewRand()
 	for seed := range uint64(8) {
 		path := filepath.Join(t.TempDir(), "disk")
 		writer := exec.Command(os.Args[0])
@@ -111,7 +111,7 @@ func TestKilledWriterRollsBackExactly(t *testing.T) {
 			t.Fatalf("seed %d: the writer failed: %s", seed, output)
 		}
 		d := mustOpen(t, path, killedDiskSize)
-		marks := d.Markers()
+		marks := d.RollbackMarkers()
 		if len(marks) == 0 || len(marks) > 3 {
 			t.Fatalf("seed %d: markers %v", seed, marks)
 		}
@@ -149,7 +149,7 @@ func FuzzSegment(f *testing.F) {
 	path := filepath.Join(f.TempDir(), "disk")
 	d, err := Open(path, 16<<10)
 	must(f, err)
-	must(f, d.SetMarker(1))
+	must(f, d.SetRollbackMarker(1))
 	_, err = d.WriteAt(bytes.Repeat([]byte{1}, 5000), 1000)
 	must(f, err)
 	must(f, d.Close())

@@ -66,10 +66,10 @@ func (d *Disk) current() *segment {
 	return d.segments[len(d.segments)-1]
 }
 
-// SetMarker sets a marker, a point to which the disk can be rolled back, at the current content.
+// SetRollbackMarker sets a marker, a point to which the disk can be rolled back, at the current content.
 // sequence must be greater than that of every existing marker. Blocks overwritten from now on are
 // logged for this marker.
-func (d *Disk) SetMarker(sequence uint64) error {
+func (d *Disk) SetRollbackMarker(sequence uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed {
@@ -90,8 +90,8 @@ func (d *Disk) SetMarker(sequence uint64) error {
 	return nil
 }
 
-// Markers returns the markers that the disk can be rolled back to, oldest first.
-func (d *Disk) Markers() []uint64 {
+// RollbackMarkers returns the markers that the disk can be rolled back to, oldest first.
+func (d *Disk) RollbackMarkers() []uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	marks := make([]uint64, len(d.segments))
@@ -112,9 +112,9 @@ func (d *Disk) LogBytes() int64 {
 	return used
 }
 
-// DropMarkersBefore removes the markers that are older than the given one. If no marker remains,
+// DropRollbackMarkersBefore removes the markers that are older than the given one. If no marker remains,
 // nothing is logged until the next marker is set.
-func (d *Disk) DropMarkersBefore(marker uint64) error {
+func (d *Disk) DropRollbackMarkersBefore(marker uint64) error {
 	d.syncMu.Lock() // do not close a segment that is being synced
 	defer d.syncMu.Unlock()
 	d.mu.Lock()

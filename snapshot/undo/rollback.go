@@ -34,9 +34,9 @@ func (d *Disk) Rollback(marker uint64) error {
 	return nil
 }
 
-// IsAtMarker reports whether marker is the newest marker and nothing was written since, so that
+// IsAtRollbackMarker reports whether marker is the newest marker and nothing was written since, so that
 // there is nothing to undo.
-func (d *Disk) IsAtMarker(marker uint64) bool {
+func (d *Disk) IsAtRollbackMarker(marker uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.isAt(marker)

@@ -27,7 +27,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 type segment struct {
 	sequence uint64
 	path     string
-	files    durable.Files
+	files    durable.FileSystem
 	file     *durable.File
 	end      int64 // offset of the next record
 	saved    blockSet
@@ -123,7 +123,7 @@ func maxContentLength(all []record) (n int64) {
 }
 
 // createSegment atomically creates an empty segment.
-func createSegment(files durable.Files, dir string, sequence uint64, diskSize int64) (*segment, error) {
+func createSegment(files durable.FileSystem, dir string, sequence uint64, diskSize int64) (*segment, error) {
 	s := &segment{files: files, sequence: sequence, path: segmentPath(dir, sequence), end: headerSize, saved: blockSet{}, unsynced: true}
 	var err error
 	s.file, err = files.WriteAtomic(s.path, func(file *durable.File) error {
@@ -140,7 +140,7 @@ func createSegment(files durable.Files, dir string, sequence uint64, diskSize in
 
 // openSegment opens an existing segment. A segment with a bad header is opened as damaged: the disk
 // remains usable, but cannot be rolled back past the segment.
-func openSegment(files durable.Files, path string, sequence uint64, diskSize int64) (*segment, error) {
+func openSegment(files durable.FileSystem, path string, sequence uint64, diskSize int64) (*segment, error) {
 	file, err := files.Open(path, 0)
 	if err != nil {
 		return nil, err

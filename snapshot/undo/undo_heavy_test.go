@@ -29,7 +29,7 @@ func TestRollbackEqualsTheCopy(t *testing.T) {
 				case action < 13:
 					changeRandomly(t, random, d, model)
 				case action < 16:
-					must(t, d.SetMarker(next))
+					must(t, d.SetRollbackMarker(next))
 					copies[next] = bytes.Clone(model)
 					marks = append(marks, next)
 					next += 1 + random.Uint64N(3)
@@ -42,7 +42,7 @@ func TestRollbackEqualsTheCopy(t *testing.T) {
 					must(t, d.MergeMarkers(marks[1], marks[len(marks)-1]))
 					marks = slices.Delete(marks, 2, len(marks)-1)
 				case action < 19 && len(marks) > 2:
-					must(t, d.DropMarkersBefore(marks[1]))
+					must(t, d.DropRollbackMarkersBefore(marks[1]))
 					marks = marks[1:]
 				case len(marks) > 0:
 					i := random.IntN(len(marks))
@@ -50,7 +50,7 @@ func TestRollbackEqualsTheCopy(t *testing.T) {
 					model = bytes.Clone(copies[marks[i]])
 					marks = marks[:i+1]
 				}
-				if got := d.Markers(); !slices.Equal(got, marks) {
+				if got := d.RollbackMarkers(); !slices.Equal(got, marks) {
 					t.Fatalf("markers %v, want %v", got, marks)
 				}
 			}

@@ -64,7 +64,7 @@ func TestABlockIsLoggedOncePerMarker(t *testing.T) {
 	if d.LogBytes() != 0 {
 		t.Fatalf("%d bytes logged without a marker", d.LogBytes())
 	}
-	must(t, d.SetMarker(1))
+	must(t, d.SetRollbackMarker(1))
 	empty := d.LogBytes()
 	for range 100 {
 		_, err := d.WriteAt(block, 8192)
@@ -78,16 +78,16 @@ func TestABlockIsLoggedOncePerMarker(t *testing.T) {
 	if got := d.LogBytes() - empty; got > 4*4096+4*headerSize {
 		t.Fatalf("logged again: %d bytes", got)
 	}
-	must(t, d.DropMarkersBefore(^uint64(0)))
-	if d.LogBytes() != 0 || len(d.Markers()) != 0 {
-		t.Fatalf("after Drop: %d bytes, markers %v", d.LogBytes(), d.Markers())
+	must(t, d.DropRollbackMarkersBefore(^uint64(0)))
+	if d.LogBytes() != 0 || len(d.RollbackMarkers()) != 0 {
+		t.Fatalf("after Drop: %d bytes, markers %v", d.LogBytes(), d.RollbackMarkers())
 	}
 }
 
 func TestHolesAreCheap(t *testing.T) {
 	const size = 64 << 30
 	d := mustOpen(t, filepath.Join(t.TempDir(), "disk"), size)
-	must(t, d.SetMarker(1))
+	must(t, d.SetRollbackMarker(1))
 	must(t, d.Zero(0, size))
 	_, err := d.WriteAt([]byte("x"), size-1)
 	must(t, err)
@@ -105,10 +105,10 @@ func TestHolesAreCheap(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	d := mustOpen(t, path, 10000)
-	must(t, d.SetMarker(5))
+	must(t, d.SetRollbackMarker(5))
 	for name, c := range map[string]struct{ err, want error }{
-		"same marker":      {d.SetMarker(5), ErrMarker},
-		"older marker":     {d.SetMarker(4), ErrMarker},
+		"same marker":      {d.SetRollbackMarker(5), ErrMarker},
+		"older marker":     {d.SetRollbackMarker(4), ErrMarker},
 		"rollback nowhere": {d.Rollback(4), ErrMarker},
 		"zero outside":     {d.Zero(9999, 2), ErrRange},
 		"negative":         {d.Zero(-1, 2), ErrRange},
@@ -134,7 +134,7 @@ func TestClosedOrResizedDiskIsRejected(t *testing.T) {
 	if _, err := d.WriteAt([]byte{1}, 0); !errors.Is(err, ErrClosed) {
 		t.Errorf("write when closed: %v", err)
 	}
-	if err := d.SetMarker(1); !errors.Is(err, ErrClosed) {
+	if err := d.SetRollbackMarker(1); !errors.Is(err, ErrClosed) {
 		t.Errorf("mark when closed: %v", err)
 	}
 	if err := d.Sync(); !errors.Is(err, ErrClosed) {
@@ -151,7 +151,7 @@ func TestTornTailIsTruncated(t *testing.T) {
 	before := bytes.Repeat([]byte{7}, size)
 	_, err := d.WriteAt(before, 0)
 	must(t, err)
-	must(t, d.SetMarker(1))
+	must(t, d.SetRollbackMarker(1))
 	_, err = d.WriteAt([]byte("first"), 100)
 	must(t, err)
 	kept := d.LogBytes()
@@ -186,10 +186,10 @@ func TestDamageIsFoundBeforeAnythingChanges(t *testing.T) {
 			d := mustOpen(t, path, size)
 			_, err := d.WriteAt(bytes.Repeat([]byte{7}, size), 0)
 			must(t, err)
-			must(t, d.SetMarker(1))
+			must(t, d.SetRollbackMarker(1))
 			_, err = d.WriteAt([]byte("one"), 0)
 			must(t, err)
-			must(t, d.SetMarker(2))
+			must(t, d.SetRollbackMarker(2))
 			_, err = d.WriteAt([]byte("two"), 30000)
 			must(t, err)
 			now := content(t, d)
@@ -208,7 +208,7 @@ func TestDamageIsFoundBeforeAnythingChanges(t *testing.T) {
 			must(t, d.Rollback(2))
 			must(t, d.Close())
 			must(t, DiscardLog(path))
-			if d = mustOpen(t, path, size); len(d.Markers()) != 0 {
+			if d = mustOpen(t, path, size); len(d.RollbackMarkers()) != 0 {
 				t.Fatal("markers after Discard")
 			}
 		})
@@ -228,7 +228,7 @@ func TestInterruptedRollbackIsFinished(t *testing.T) {
 			for range 10 {
 				changeRandomly(t, random, d, model)
 			}
-			must(t, d.SetMarker(mark+1))
+			must(t, d.SetRollbackMarker(mark+1))
 			if mark == 1 {
 				want = bytes.Clone(model)
 			}
@@ -252,8 +252,8 @@ func TestInterruptedRollbackIsFinished(t *testing.T) {
 			}
 			_ = d.Close()
 			d = mustOpen(t, path, size)
-			if !bytes.Equal(content(t, d), want) || !slices.Equal(d.Markers(), []uint64{1, 2}) {
-				t.Fatalf("not at the marker; markers %v", d.Markers())
+			if !bytes.Equal(content(t, d), want) || !slices.Equal(d.RollbackMarkers(), []uint64{1, 2}) {
+				t.Fatalf("not at the marker; markers %v", d.RollbackMarkers())
 			}
 		})
 	}
@@ -290,8 +290,8 @@ func BenchmarkOverwrite(b *testing.B) {
 			off := int64(disk)
 			for mark := uint64(1); b.Loop(); off += size {
 				if off >= disk {
-					must(b, d.SetMarker(mark))
-					must(b, d.DropMarkersBefore(mark))
+					must(b, d.SetRollbackMarker(mark))
+					must(b, d.DropRollbackMarkersBefore(mark))
 					off, mark = 0, mark+1
 				}
 				_, err := d.WriteAt(p, off)
@@ -304,18 +304,18 @@ func BenchmarkOverwrite(b *testing.B) {
 // A rollback to the current state writes nothing, because a guest is waiting for it.
 func TestRollbackToCurrentStateWritesNothing(t *testing.T) {
 	var changes []durable.FileOperation
-	files := durable.Files{Watch: func(c durable.FileChange) error { changes = append(changes, c.Kind); return nil }}
-	d, err := OpenWithFiles(files, filepath.Join(t.TempDir(), "disk"), 1<<20)
+	files := durable.FileSystem{Watch: func(c durable.FileChange) error { changes = append(changes, c.Kind); return nil }}
+	d, err := OpenWithFileSystem(files, filepath.Join(t.TempDir(), "disk"), 1<<20)
 	must(t, err)
 	defer d.Close()
 	for mark := range uint64(2) {
 		_, err := d.WriteAt([]byte{byte(mark + 1)}, 4096)
 		must(t, err)
-		must(t, d.SetMarker(mark+1))
+		must(t, d.SetRollbackMarker(mark+1))
 	}
 	must(t, d.Sync())
-	if d.IsAtMarker(1) || !d.IsAtMarker(2) {
-		t.Errorf("at 1: %t, at 2: %t", d.IsAtMarker(1), d.IsAtMarker(2))
+	if d.IsAtRollbackMarker(1) || !d.IsAtRollbackMarker(2) {
+		t.Errorf("at 1: %t, at 2: %t", d.IsAtRollbackMarker(1), d.IsAtRollbackMarker(2))
 	}
 	changes = nil
 	must(t, d.Rollback(2))

@@ -18,10 +18,10 @@ import (
 // closed, or there was no space for the overwritten blocks.
 var errViewInvalid = errors.New("the view of the disk is no longer valid")
 
-// View is a read-only image of a disk at a marker. It stays valid while writes continue and markers
+// PointInTimeView is a read-only image of a disk at a marker. It stays valid while writes continue and markers
 // are set or dropped. It reads older content from the segment files, which it keeps open. Blocks
 // overwritten after the view was opened go to an unlinked file of its own.
-type View struct {
+type PointInTimeView struct {
 	disk      *Disk
 	size      int64
 	files     []*durable.File // segment files, oldest first, followed by the file of the log field
@@ -47,10 +47,10 @@ const zeroLocation location = 1
 // locationFileShift is the position of the bits in a location that hold the file index plus 1.
 const locationFileShift = 48
 
-// OpenView opens a read-only image of the disk as it was at a marker. name identifies the view to
-// MarkViewSaved. Only one view can be open at a time.
-func (d *Disk) OpenView(marker uint64, name string) (_ *View, err error) {
-	v := &View{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}, partial: map[location]int64{}}
+// OpenPointInTimeView opens a read-only image of the disk as it was at a marker. name identifies the view to
+// MarkViewSavedAsSnapshot. Only one view can be open at a time.
+func (d *Disk) OpenPointInTimeView(marker uint64, name string) (_ *PointInTimeView, err error) {
+	v := &PointInTimeView{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}, partial: map[location]int64{}}
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("open a view of %s at marker %d: %w", d.path, marker, err)
@@ -86,7 +86,7 @@ func (d *Disk) OpenView(marker uint64, name string) (_ *View, err error) {
 
 // begin starts logging overwritten blocks for the view, and returns the segments that hold the
 // blocks overwritten since the marker.
-func (v *View) begin(marker uint64, name string) (older []*segment, err error) {
+func (v *PointInTimeView) begin(marker uint64, name string) (older []*segment, err error) {
 	d := v.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -127,7 +127,7 @@ func (v *View) begin(marker uint64, name string) (older []*segment, err error) {
 }
 
 // closeFiles closes the view's files.
-func (v *View) closeFiles() (err error) {
+func (v *PointInTimeView) closeFiles() (err error) {
 	for _, file := range v.files {
 		err = errors.Join(err, file.Close())
 	}
@@ -136,7 +136,7 @@ func (v *View) closeFiles() (err error) {
 }
 
 // index records the location of a range's old content, replacing earlier entries.
-func (v *View) index(file int, off, length, data int64, zero bool) {
+func (v *PointInTimeView) index(file int, off, length, data int64, zero bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.set(file, off, length, data, zero, true)
@@ -144,13 +144,13 @@ func (v *View) index(file int, off, length, data int64, zero bool) {
 
 // indexNew records the location of the old content of blocks that are being overwritten now.
 // Existing entries are older and take precedence.
-func (v *View) indexNew(file int, off, length, data int64, zero bool) {
+func (v *PointInTimeView) indexNew(file int, off, length, data int64, zero bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.set(file, off, length, data, zero, false)
 }
 
-func (v *View) set(file int, off, length, data int64, zero, replace bool) {
+func (v *PointInTimeView) set(file int, off, length, data int64, zero, replace bool) {
 	for block := off / blockSize; block*blockSize < off+length; block++ {
 		region := v.locations[block/regionSpan]
 		if region == nil {
@@ -171,7 +171,7 @@ func (v *View) set(file int, off, length, data int64, zero, replace bool) {
 }
 
 // find returns the location of a block's content.
-func (v *View) find(block int64) location {
+func (v *PointInTimeView) find(block int64) location {
 	region := v.locations[block/regionSpan]
 	if region == nil {
 		return 0
@@ -180,12 +180,12 @@ func (v *View) find(block int64) location {
 }
 
 // Size returns the size of the disk in bytes.
-func (v *View) Size() int64 { return v.size }
+func (v *PointInTimeView) Size() int64 { return v.size }
 
 // ReadAt reads the disk's content as of the view's marker. It reads the current image first, and
 // then replaces the overwritten blocks with their old content. In this order, the old content of a
 // block that is overwritten concurrently is indexed by the time it is looked up.
-func (v *View) ReadAt(p []byte, off int64) (n int, err error) {
+func (v *PointInTimeView) ReadAt(p []byte, off int64) (n int, err error) {
 	if off < 0 || off > v.size {
 		return 0, fmt.Errorf("read: %w", ErrRange)
 	}
@@ -209,7 +209,7 @@ type overlay struct {
 }
 
 // patch overwrites the current image data in p with the old content.
-func (v *View) patch(p []byte, off int64) error {
+func (v *PointInTimeView) patch(p []byte, off int64) error {
 	pieces, err := v.overlaysFor(p, off)
 	if err != nil {
 		return err
@@ -225,7 +225,7 @@ func (v *View) patch(p []byte, off int64) error {
 
 // overlaysFor clears the parts of p that were zero at the marker, and returns the locations of the
 // other overwritten parts.
-func (v *View) overlaysFor(p []byte, off int64) (pieces []overlay, err error) {
+func (v *PointInTimeView) overlaysFor(p []byte, off int64) (pieces []overlay, err error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	if v.invalidErr != nil {
@@ -254,7 +254,7 @@ func (v *View) overlaysFor(p []byte, off int64) (pieces []overlay, err error) {
 
 // NextDataRange returns the first range at or after from that may contain nonzero data, or io.EOF
 // if there is none.
-func (v *View) NextDataRange(from int64) (start, end int64, err error) {
+func (v *PointInTimeView) NextDataRange(from int64) (start, end int64, err error) {
 	if from >= v.size {
 		return 0, 0, io.EOF
 	}
@@ -285,7 +285,7 @@ func (v *View) NextDataRange(from int64) (start, end int64, err error) {
 
 // imageData returns the image's first data extent at or after from. If there is none, both offsets
 // are the view's size.
-func (v *View) imageData(from int64) (start, end int64, err error) {
+func (v *PointInTimeView) imageData(from int64) (start, end int64, err error) {
 	d := v.disk
 	d.readMu.RLock()
 	defer d.readMu.RUnlock()
@@ -304,7 +304,7 @@ func (v *View) imageData(from int64) (start, end int64, err error) {
 
 // preserve logs the blocks that a write to the range overwrites. A failure invalidates the view
 // rather than failing the write. Disk.mu must be held.
-func (v *View) preserve(off, length int64) {
+func (v *PointInTimeView) preserve(off, length int64) {
 	if v == nil {
 		return
 	}
@@ -324,7 +324,7 @@ const spaceCheckBytes = 16 << 20
 // minFreeDivisor makes a view leave 1/20 of the file system free, above all for the guest's writes.
 const minFreeDivisor = 20
 
-func (v *View) checkFreeSpace() error {
+func (v *PointInTimeView) checkFreeSpace() error {
 	free, total, err := v.disk.FreeSpace()
 	if err == nil && free < total/minFreeDivisor {
 		err = fmt.Errorf("the file system has only %d MiB left", free>>20)
@@ -339,7 +339,7 @@ func (d *Disk) invalidateViews() {
 }
 
 // invalidate makes all further reads of the view fail. Disk.mu must be held.
-func (v *View) invalidate(cause error) {
+func (v *PointInTimeView) invalidate(cause error) {
 	if v == nil {
 		return
 	}
@@ -350,7 +350,7 @@ func (v *View) invalidate(cause error) {
 }
 
 // Close releases the view, which must not be read afterwards.
-func (v *View) Close() error {
+func (v *PointInTimeView) Close() error {
 	v.disk.mu.Lock()
 	if v.disk.view == v {
 		v.disk.view = nil

@@ -15,7 +15,7 @@ import (
 
 // readView reads a whole view, and checks that reading only the ranges reported by NextDataRange
 // gives the same content.
-func readView(t *testing.T, v *View) []byte {
+func readView(t *testing.T, v *PointInTimeView) []byte {
 	t.Helper()
 	all, some := make([]byte, v.Size()), make([]byte, v.Size())
 	if n, err := v.ReadAt(all, 0); err != nil || n != len(all) {
@@ -55,12 +55,12 @@ func TestViewUnderRandomChanges(t *testing.T) {
 		switch viewRandom.IntN(8) {
 		case 0:
 			sequence++
-			if err := d.SetMarker(sequence); err != nil {
+			if err := d.SetRollbackMarker(sequence); err != nil {
 				t.Error(err)
 			}
 			was[sequence] = bytes.Clone(now)
 		case 1:
-			if marks := d.Markers(); len(marks) > 3 {
+			if marks := d.RollbackMarkers(); len(marks) > 3 {
 				if err := d.MergeMarkers(marks[0], marks[2]); err != nil {
 					t.Error(err)
 				}
@@ -74,17 +74,17 @@ func TestViewUnderRandomChanges(t *testing.T) {
 		for range 30 {
 			step()
 		}
-		marks := d.Markers()
+		marks := d.RollbackMarkers()
 		if len(marks) == 0 {
 			continue
 		}
 		at := marks[viewRandom.IntN(len(marks))]
 		name := fmt.Sprint(round)
-		v, err := d.OpenView(at, name)
+		v, err := d.OpenPointInTimeView(at, name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := d.OpenView(at, ""); err == nil {
+		if _, err := d.OpenPointInTimeView(at, ""); err == nil {
 			t.Error("a second view was opened")
 		}
 		want, stop := was[at], make(chan struct{})
@@ -108,13 +108,13 @@ func TestViewUnderRandomChanges(t *testing.T) {
 				}
 			}
 		}()
-		if err := d.DropMarkersBefore(sequence); err != nil {
+		if err := d.DropRollbackMarkersBefore(sequence); err != nil {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(readView(t, v), want) {
 			t.Errorf("the view of marker %d has wrong content after the marker was dropped", at)
 		}
-		if spans, known := d.ChangedSinceSavedView(last); known {
+		if spans, known := d.ChangedSinceSavedSnapshot(last); known {
 			for _, span := range spans {
 				copy(kept[span.Start:span.End], want[span.Start:span.End])
 			}
@@ -129,11 +129,11 @@ func TestViewUnderRandomChanges(t *testing.T) {
 		}
 		if viewRandom.IntN(3) > 0 {
 			kept, last = bytes.Clone(want), name
-			d.MarkViewSaved(name)
+			d.MarkViewSavedAsSnapshot(name)
 		}
 	}
 	left, err := os.ReadDir(d.undoPath())
-	if err != nil || len(left) != len(d.Markers()) {
-		t.Errorf("%d files remain for %d markers: %v", len(left), len(d.Markers()), err)
+	if err != nil || len(left) != len(d.RollbackMarkers()) {
+		t.Errorf("%d files remain for %d markers: %v", len(left), len(d.RollbackMarkers()), err)
 	}
 }

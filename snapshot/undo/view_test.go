@@ -10,7 +10,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var viewRandom = seedtest.New()
+var viewRandom = seedtest.NewRand()
 
 // writeOrZeroRandomly writes or zeroes a random range of both the disk and the model.
 func writeOrZeroRandomly(t *testing.T, d *Disk, model []byte) {
@@ -37,15 +37,15 @@ func TestRollbackInvalidatesView(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	if _, err := d.OpenView(1, ""); !errors.Is(err, ErrMarker) {
+	if _, err := d.OpenPointInTimeView(1, ""); !errors.Is(err, ErrMarker) {
 		t.Errorf("without a marker: %v", err)
 	}
 	writeOrZeroRandomly(t, d, make([]byte, 1<<20))
-	if err := d.SetMarker(1); err != nil {
+	if err := d.SetRollbackMarker(1); err != nil {
 		t.Fatal(err)
 	}
 	writeOrZeroRandomly(t, d, make([]byte, 1<<20))
-	v, err := d.OpenView(1, "")
+	v, err := d.OpenPointInTimeView(1, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,15 +72,15 @@ func TestViewOfGrownDisk(t *testing.T) {
 		}
 		d := mustOpen(t, path, small)
 		fill(d, 1)
-		must(t, d.SetMarker(1))
+		must(t, d.SetRollbackMarker(1))
 		fill(d, 2)
 		must(t, d.Close())
-		must(t, Grow(durable.Files{}, path, small, large))
+		must(t, GrowImage(durable.FileSystem{}, path, small, large))
 		d = mustOpen(t, path, large)
 		if writeAfterGrowth {
 			fill(d, 3)
 		}
-		v, err := d.OpenView(1, "")
+		v, err := d.OpenPointInTimeView(1, "")
 		must(t, err)
 		want := append(bytes.Repeat([]byte{1}, small), make([]byte, large-small)...)
 		for _, off := range []int{0, small - 512, small + 512} {

@@ -55,7 +55,7 @@ type Conn struct {
 
 	in    *bufio.Reader
 	buf   []byte
-	maxIn int // lower frame size limit for Receive, set by LimitReceive; 0 if none
+	maxIn int // lower frame size limit for Receive, set by LimitReceivedFrameSize; 0 if none
 }
 
 // NewConn returns a Conn that takes ownership of raw.
@@ -131,9 +131,11 @@ func (c *Conn) Receive() (kind FrameKind, body []byte, _ error) {
 	return splitFrame(payload)
 }
 
-// LimitReceive lowers the frame size limit of Receive, for an unauthenticated sender; 0 restores
+// LimitReceivedFrameSize lowers the frame size limit of Receive, for an unauthenticated sender; 0 restores
 // MaxFrame. Only the receiving goroutine may call it.
-func (c *Conn) LimitReceive(maxFrameBytes int) { c.maxIn = min(maxFrameBytes, c.opts.MaxFrame) }
+func (c *Conn) LimitReceivedFrameSize(maxFrameBytes int) {
+	c.maxIn = min(maxFrameBytes, c.opts.MaxFrame)
+}
 
 // Buffered returns the number of bytes that have been read ahead. If it is 0, the next Receive has
 // to wait for the network. Only the receiving goroutine may call it.

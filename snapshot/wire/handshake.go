@@ -39,8 +39,8 @@ type Hello struct {
 	Guest      string `msgpack:"guest,omitempty"`
 }
 
-// Welcome is the response to an accepted Hello.
-type Welcome struct {
+// HelloReply is the response to an accepted Hello.
+type HelloReply struct {
 	Version int    `msgpack:"version"`
 	Node    string `msgpack:"node"`
 }
@@ -59,34 +59,34 @@ func (r *RefusedError) Unwrap() error { return ErrRefused }
 
 // ClientHandshake performs the client side of the handshake and returns the server's Welcome with the
 // negotiated version. If the server refuses, the error wraps a *wire.RefusedError.
-func ClientHandshake(c *Conn, hello Hello) (Welcome, error) {
+func ClientHandshake(c *Conn, hello Hello) (HelloReply, error) {
 	hello.Magic, hello.Version, hello.MinVersion = magic, Version, MinVersion
 	if err := c.Send(kindHello, hello); err != nil {
-		return Welcome{}, err
+		return HelloReply{}, err
 	}
 	kind, body, err := c.Receive()
 	if err != nil {
-		return Welcome{}, fmt.Errorf("handshake for %s: %w", hello.Purpose, err)
+		return HelloReply{}, fmt.Errorf("handshake for %s: %w", hello.Purpose, err)
 	}
 	switch kind {
 	case kindWelcome:
-		var welcome Welcome
+		var welcome HelloReply
 		if err := Decode(body, &welcome); err != nil {
-			return Welcome{}, err
+			return HelloReply{}, err
 		}
 		if welcome.Version < MinVersion || welcome.Version > Version {
-			return Welcome{}, fmt.Errorf("handshake: the other end chose version %d, we speak %d to %d: %w", welcome.Version, MinVersion, Version, errVersion)
+			return HelloReply{}, fmt.Errorf("handshake: the other end chose version %d, we speak %d to %d: %w", welcome.Version, MinVersion, Version, errVersion)
 		}
 		c.version = welcome.Version
 		return welcome, nil
 	case kindRefused:
 		refused := new(RefusedError)
 		if err := Decode(body, refused); err != nil {
-			return Welcome{}, err
+			return HelloReply{}, err
 		}
-		return Welcome{}, fmt.Errorf("handshake for %s: %w", hello.Purpose, refused)
+		return HelloReply{}, fmt.Errorf("handshake for %s: %w", hello.Purpose, refused)
 	}
-	return Welcome{}, fmt.Errorf("handshake: unexpected frame of kind %d: %w", kind, ErrMalformed)
+	return HelloReply{}, fmt.Errorf("handshake: unexpected frame of kind %d: %w", kind, ErrMalformed)
 }
 
 // ServerHandshake performs the server side of the handshake. It validates the magic and the version
@@ -122,7 +122,7 @@ func ServerHandshake(c *Conn, localNode string, check func(Hello) error) (Hello,
 		return hello, err
 	}
 	c.version = version
-	return hello, c.Send(kindWelcome, Welcome{Version: version, Node: localNode})
+	return hello, c.Send(kindWelcome, HelloReply{Version: version, Node: localNode})
 }
 
 func commonVersion(hello Hello) (int, error) {

@@ -220,7 +220,7 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 	go func() {
 		conn := NewConn(ours, Options{})
 		welcome, err := ClientHandshake(conn, Hello{Cluster: "shop", Node: "a", Purpose: "lease"})
-		if err == nil && (welcome != Welcome{Version: 2, Node: "b"} || conn.Version() != 2) {
+		if err == nil && (welcome != HelloReply{Version: 2, Node: "b"} || conn.Version() != 2) {
 			err = fmt.Errorf("welcomed with %+v", welcome)
 		}
 		greeted <- err

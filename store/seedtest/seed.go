@@ -20,8 +20,8 @@ func Seed() uint64 {
 	return seed
 }
 
-// New returns a generator seeded with Seed. It is safe for concurrent use.
-func New() *rand.Rand { return rand.New(&locked{source: rand.NewPCG(Seed(), 0)}) }
+// NewRand returns a generator seeded with Seed. It is safe for concurrent use.
+func NewRand() *rand.Rand { return rand.New(&locked{source: rand.NewPCG(Seed(), 0)}) }
 
 type locked struct {
 	mu     sync.Mutex

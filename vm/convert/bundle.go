@@ -31,7 +31,7 @@ const (
 	maxMetadataBytes = 16 << 20 // total bytes of metadata files held in memory
 )
 
-// member is one file of a SourceBundle: a range of a file on this host, or an entry of a compressed
+// member is one file of a ImportSource: a range of a file on this host, or an entry of a compressed
 // archive.
 type member struct {
 	path         string // empty until it is unpacked
@@ -41,8 +41,8 @@ type member struct {
 	compressed   bool   // compressed as part of the archive; see Unpack
 }
 
-// SourceBundle is the set of files of one guest to import: a directory, an archive or a single disk.
-type SourceBundle struct {
+// ImportSource is the set of files of one guest to import: a directory, an archive or a single disk.
+type ImportSource struct {
 	// Path is the file or directory that the user named.
 	Path string
 	// DiskDir is an extra directory, named by the user, that the description may refer to.
@@ -60,11 +60,11 @@ type SourceBundle struct {
 // descriptionExtensions lists the filename extensions of descriptions, in order of preference.
 var descriptionExtensions = []string{".ovf", ".vmx", ".vbox", ".conf", ".xml"}
 
-// OpenSourceBundle finds the files of the guest at sourcePath. extraDiskDir optionally names another
+// OpenImportSource finds the files of the guest at sourcePath. extraDiskDir optionally names another
 // directory that holds disks; it is ignored for a downloaded guest.
-func OpenSourceBundle(ctx context.Context, sourcePath, extraDiskDir string) (*SourceBundle, error) {
-	s := &SourceBundle{Path: sourcePath, members: map[string]member{}}
-	if extraDiskDir != "" && !disk.IsLibraryDownload(sourcePath) {
+func OpenImportSource(ctx context.Context, sourcePath, extraDiskDir string) (*ImportSource, error) {
+	s := &ImportSource{Path: sourcePath, members: map[string]member{}}
+	if extraDiskDir != "" && !disk.IsDownloadedImage(sourcePath) {
 		real, err := filepath.EvalSymlinks(extraDiskDir)
 		if err != nil {
 			return nil, err
@@ -89,7 +89,7 @@ func OpenSourceBundle(ctx context.Context, sourcePath, extraDiskDir string) (*So
 	return s, nil
 }
 
-func (s *SourceBundle) openFile(ctx context.Context, name string, size int64) error {
+func (s *ImportSource) openFile(ctx context.Context, name string, size int64) error {
 	file, err := os.Open(name)
 	if err != nil {
 		return err
@@ -141,7 +141,7 @@ func (s *SourceBundle) openFile(ctx context.Context, name string, size int64) er
 
 // openDirectory uses the files of a directory. If description is empty, the directory must hold
 // only one guest.
-func (s *SourceBundle) openDirectory(dir, description string) (err error) {
+func (s *ImportSource) openDirectory(dir, description string) (err error) {
 	if s.dir, err = filepath.EvalSymlinks(dir); err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (s *SourceBundle) openDirectory(dir, description string) (err error) {
 }
 
 // findDescription finds the description, or else the only disk, among the members.
-func (s *SourceBundle) findDescription() error {
+func (s *ImportSource) findDescription() error {
 	var disks []string
 	found := map[string][]string{}
 	for name := range s.members {
@@ -202,7 +202,7 @@ func isAppleDouble(name string) bool { return strings.HasPrefix(path.Base(name),
 
 // ReadVMDescription returns the filename and text of the guest's description, such as an OVF or VMX
 // file. The filename is empty if the bundle is just a disk.
-func (s *SourceBundle) ReadVMDescription() (name string, text []byte, err error) {
+func (s *ImportSource) ReadVMDescription() (name string, text []byte, err error) {
 	if s.description == "" {
 		return "", nil, nil
 	}
@@ -210,11 +210,11 @@ func (s *SourceBundle) ReadVMDescription() (name string, text []byte, err error)
 	return path.Base(s.description), text, err
 }
 
-// BareDiskName returns the name of the single disk of a bundle that has no description.
-func (s *SourceBundle) BareDiskName() string { return s.disk }
+// StandaloneDiskName returns the name of the single disk of a bundle that has no description.
+func (s *ImportSource) StandaloneDiskName() string { return s.disk }
 
 // readText reads a description or manifest.
-func (s *SourceBundle) readText(name string) ([]byte, error) {
+func (s *ImportSource) readText(name string) ([]byte, error) {
 	m, err := s.find(name)
 	if err != nil {
 		return nil, err
@@ -249,7 +249,7 @@ func (m member) open() (io.ReadCloser, error) {
 }
 
 // find looks up a file by the name that a description or an image uses for it.
-func (s *SourceBundle) find(name string) (member, error) {
+func (s *ImportSource) find(name string) (member, error) {
 	m, err := s.findLiteral(name)
 	if unescaped, unescapeErr := url.PathUnescape(name); errors.Is(err, ErrBadBundle) && unescapeErr == nil && unescaped != name { // OVF refers to files by URL
 		return s.findLiteral(unescaped)
@@ -257,7 +257,7 @@ func (s *SourceBundle) find(name string) (member, error) {
 	return m, err
 }
 
-func (s *SourceBundle) findLiteral(name string) (m member, err error) {
+func (s *ImportSource) findLiteral(name string) (m member, err error) {
 	slashed := strings.ReplaceAll(name, `\`, "/") // Windows path separators
 	if s.dir == "" {
 		from := path.Dir(s.description)
@@ -275,7 +275,7 @@ func (s *SourceBundle) findLiteral(name string) (m member, err error) {
 		}
 		return m, nil
 	}
-	if disk.IsLibraryDownload(s.Path) && name != filepath.Base(s.Path) && name != s.disk && !strings.HasSuffix(name, ".mf") {
+	if disk.IsDownloadedImage(s.Path) && name != filepath.Base(s.Path) && name != s.disk && !strings.HasSuffix(name, ".mf") {
 		return m, fmt.Errorf("%w, and this one refers to %.200q; download an archive that contains all the files", disk.ErrDownloadedReference, name)
 	}
 	real, err := s.locate(name, slashed)
@@ -297,7 +297,7 @@ func escapesRoot(name string) bool { return name == ".." || strings.HasPrefix(na
 
 // contains reports whether a path with symlinks resolved is inside one of the permitted
 // directories.
-func (s *SourceBundle) contains(real string) bool {
+func (s *ImportSource) contains(real string) bool {
 	for _, dir := range []string{s.dir, s.DiskDir} {
 		if inside, err := filepath.Rel(dir, real); dir != "" && err == nil && !escapesRoot(inside) {
 			return true
@@ -307,7 +307,7 @@ func (s *SourceBundle) contains(real string) bool {
 }
 
 // locate returns the real path of a file in the description's directory or in DiskDir.
-func (s *SourceBundle) locate(name, slashed string) (string, error) {
+func (s *ImportSource) locate(name, slashed string) (string, error) {
 	// Also try the last two path elements, which find Snapshots/disk.vdi after the guest's
 	// directory was moved.
 	base := path.Base(slashed)

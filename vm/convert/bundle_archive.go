@@ -39,7 +39,7 @@ func zipName(f *zip.File) string {
 }
 
 // addMember records an archive member. Its name must not lead outside the archive.
-func (s *SourceBundle) addMember(name string, m member) error {
+func (s *ImportSource) addMember(name string, m member) error {
 	clean := memberName(name)
 	if path.IsAbs(clean) || escapesRoot(clean) {
 		return fmt.Errorf("%w: the archive has a file %.100q", ErrOutsideBundle, name)
@@ -52,7 +52,7 @@ func (s *SourceBundle) addMember(name string, m member) error {
 }
 
 // indexTar records the offsets of the members of an uncompressed tar.
-func (s *SourceBundle) indexTar(file *os.File, name string, size int64) error {
+func (s *ImportSource) indexTar(file *os.File, name string, size int64) error {
 	for r := tar.NewReader(file); ; {
 		header, err := r.Next()
 		if errors.Is(err, io.EOF) {
@@ -95,7 +95,7 @@ func damagedError(err error) error {
 }
 
 // indexZip records the members of a zip. Stored (uncompressed) members are later read in place.
-func (s *SourceBundle) indexZip(file *os.File, name string, size int64) error {
+func (s *ImportSource) indexZip(file *os.File, name string, size int64) error {
 	if err := checkZipDirectorySize(file, size); err != nil {
 		return err
 	}
@@ -187,7 +187,7 @@ func isMetadataFile(name string) bool {
 
 // walkCompressedTar calls visit for each member of a compressed tar until visit returns done.
 // isArchive is false if the decompressed data is not a tar.
-func (s *SourceBundle) walkCompressedTar(ctx context.Context, visit func(h *tar.Header, r io.Reader) (done bool, err error)) (isArchive bool, err error) {
+func (s *ImportSource) walkCompressedTar(ctx context.Context, visit func(h *tar.Header, r io.Reader) (done bool, err error)) (isArchive bool, err error) {
 	file, err := os.Open(s.Path)
 	if err != nil {
 		return false, err
@@ -228,7 +228,7 @@ func (s *SourceBundle) walkCompressedTar(ctx context.Context, visit func(h *tar.
 
 // scanCompressedTar reads the metadata files of a compressed tar. It stops at the first disk after
 // the description, because a standard OVA has its metadata first.
-func (s *SourceBundle) scanCompressedTar(ctx context.Context) (isArchive bool, err error) {
+func (s *ImportSource) scanCompressedTar(ctx context.Context) (isArchive bool, err error) {
 	described, textBytes := false, 0
 	return s.walkCompressedTar(ctx, func(h *tar.Header, r io.Reader) (bool, error) {
 		m := member{size: h.Size, link: h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse, compressed: true}

@@ -21,7 +21,7 @@ type manifestEntry struct{ algorithm, digest string }
 
 // readManifest returns the checksums in the manifest next to the description, or nil if there is no
 // manifest.
-func (s *SourceBundle) readManifest() (map[string]manifestEntry, error) {
+func (s *ImportSource) readManifest() (map[string]manifestEntry, error) {
 	if s.description == "" {
 		return nil, nil
 	}
@@ -51,7 +51,7 @@ func (s *SourceBundle) readManifest() (map[string]manifestEntry, error) {
 
 // VerifyManifest compares the named files, which are the description and disks, with the manifest.
 // verified reports whether the manifest lists at least one of them.
-func (s *SourceBundle) VerifyManifest(ctx context.Context, filenames ...string) (verified bool, err error) {
+func (s *ImportSource) VerifyManifest(ctx context.Context, filenames ...string) (verified bool, err error) {
 	all, err := s.readManifest()
 	if err != nil {
 		return false, err
@@ -69,7 +69,7 @@ func (s *SourceBundle) VerifyManifest(ctx context.Context, filenames ...string) 
 	return verified, nil
 }
 
-func (s *SourceBundle) verifyFile(ctx context.Context, name string, want manifestEntry) error {
+func (s *ImportSource) verifyFile(ctx context.Context, name string, want manifestEntry) error {
 	m, err := s.find(name)
 	if err != nil {
 		return err

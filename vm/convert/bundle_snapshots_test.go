@@ -16,7 +16,7 @@ import (
 
 func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 	t.Helper()
-	s, err := OpenSourceBundle(t.Context(), path, "")
+	s, err := OpenImportSource(t.Context(), path, "")
 	if err == nil {
 		err = s.Unpack(t.Context(), t.TempDir(), d.BackingChain(), func(int64) {})
 	}
@@ -131,7 +131,7 @@ func TestUnpackKeepsTheReserve(t *testing.T) {
 	}
 	defer func() { _ = unix.Unmount(small, unix.MNT_DETACH) }()
 	shell(t, dir, "printf x >a.ovf; yes | head -c 2M >a.raw; tar -czf a.ova a.ovf a.raw")
-	s, err := OpenSourceBundle(t.Context(), dir+"/a.ova", "")
+	s, err := OpenImportSource(t.Context(), dir+"/a.ova", "")
 	if err != nil {
 		t.Fatal(err)
 	}

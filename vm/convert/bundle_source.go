@@ -13,8 +13,8 @@ import (
 
 // ResolveDisk returns the image files of a disk that the VM description names, including extents and
 // backing files. The result consists only of existing files of this bundle.
-func (s *SourceBundle) ResolveDisk(d Disk) (disk.SourceImage, error) {
-	var chain []disk.File
+func (s *ImportSource) ResolveDisk(d Disk) (disk.SourceImage, error) {
+	var chain []disk.SourceImageFile
 	for _, name := range d.BackingChain() {
 		file, err := s.unpackedFile(name)
 		if err != nil {
@@ -22,7 +22,7 @@ func (s *SourceBundle) ResolveDisk(d Disk) (disk.SourceImage, error) {
 		}
 		chain = append(chain, file)
 	}
-	source, err := disk.ResolveSource(chain[0], d.Format, chain[1:], bundleFinder{s})
+	source, err := disk.ResolveSourceImage(chain[0], d.Format, chain[1:], bundleFinder{s})
 	if err != nil {
 		if !errors.Is(err, ErrBadBundle) && !errors.Is(err, ErrOutsideBundle) && !errors.Is(err, disk.ErrDownloadedReference) {
 			err = fmt.Errorf("%w: %w", ErrBadBundle, err)
@@ -35,7 +35,7 @@ func (s *SourceBundle) ResolveDisk(d Disk) (disk.SourceImage, error) {
 // CheckDistinctDisks fails if two disks with different paths resolve to the same local file. VMware
 // gives the first disk on each datastore the same filename, so the guest would get one of them
 // twice.
-func (s *SourceBundle) CheckDistinctDisks(disks []Disk) error {
+func (s *ImportSource) CheckDistinctDisks(disks []Disk) error {
 	if s.dir == "" { // archive members are looked up by their full path
 		return nil
 	}
@@ -56,42 +56,42 @@ func (s *SourceBundle) CheckDistinctDisks(disks []Disk) error {
 
 // unpackedFile finds a file that the description names. For a compressed file it returns
 // ErrCompressed until Unpack has run.
-func (s *SourceBundle) unpackedFile(name string) (disk.File, error) {
+func (s *ImportSource) unpackedFile(name string) (disk.SourceImageFile, error) {
 	m, err := s.find(name)
 	if err != nil {
-		return disk.File{}, err
+		return disk.SourceImageFile{}, err
 	}
 	if unpacked, ok := s.decompressed[name]; ok {
 		m = unpacked
 	} else if m.compressed {
-		return disk.File{}, fmt.Errorf("%s: %w", name, ErrCompressed)
+		return disk.SourceImageFile{}, fmt.Errorf("%s: %w", name, ErrCompressed)
 	}
 	if compression, err := m.compression(); err != nil {
-		return disk.File{}, err
+		return disk.SourceImageFile{}, err
 	} else if compression != "" {
-		return disk.File{}, fmt.Errorf("%s: %w", name, ErrCompressed)
+		return disk.SourceImageFile{}, fmt.Errorf("%s: %w", name, ErrCompressed)
 	}
 	return m.file()
 }
 
-func (m member) file() (disk.File, error) {
+func (m member) file() (disk.SourceImageFile, error) {
 	if m.compressed {
-		return disk.File{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", ErrBadBundle)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", ErrBadBundle)
 	}
 	file, err := disk.Stat(m.path)
 	file.Offset, file.Size = m.offset, m.size
 	return file, err
 }
 
-// bundleFinder is a disk.ReferenceFinder that confines the references in an image to the files of a
-// SourceBundle.
-type bundleFinder struct{ *SourceBundle }
+// bundleFinder is a disk.BackingAndExtentResolver that confines the references in an image to the files of a
+// ImportSource.
+type bundleFinder struct{ *ImportSource }
 
 // FindBacking looks for a backing file next to the overlay first, and then like any file in a
 // description.
-func (s bundleFinder) FindBacking(referrer disk.File, name string) (disk.File, error) {
+func (s bundleFinder) FindBacking(referrer disk.SourceImageFile, name string) (disk.SourceImageFile, error) {
 	if s.dir == "" {
-		return disk.File{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrBadBundle, name)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrBadBundle, name)
 	}
 	name = strings.TrimPrefix(name, "file:")
 	if sibling, err := filepath.EvalSymlinks(filepath.Dir(referrer.Path) + "/" + name); err == nil && !path.IsAbs(name) && s.contains(sibling) {
@@ -99,33 +99,33 @@ func (s bundleFinder) FindBacking(referrer disk.File, name string) (disk.File, e
 	}
 	m, err := s.find(name)
 	if err != nil {
-		return disk.File{}, err
+		return disk.SourceImageFile{}, err
 	}
 	return m.file()
 }
 
 // FindExtent finds an extent file, which must be next to the image that refers to it.
-func (s bundleFinder) FindExtent(referrer disk.File, name string) (disk.File, error) {
+func (s bundleFinder) FindExtent(referrer disk.SourceImageFile, name string) (disk.SourceImageFile, error) {
 	if strings.ContainsAny(name, `/\:`) || name == ".." {
-		return disk.File{}, fmt.Errorf("%w: it names the file %.100q", ErrOutsideBundle, name)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: it names the file %.100q", ErrOutsideBundle, name)
 	}
 	if s.dir == "" {
 		m, err := s.find(name)
 		if err != nil {
-			return disk.File{}, err
+			return disk.SourceImageFile{}, err
 		}
 		return m.file()
 	}
 	sibling := filepath.Join(filepath.Dir(referrer.Path), name)
 	info, err := os.Lstat(sibling)
 	if errors.Is(err, os.ErrNotExist) {
-		return disk.File{}, fmt.Errorf("%w: its data file %.100q is not next to it", ErrBadBundle, name)
+		return disk.SourceImageFile{}, fmt.Errorf("%w: its data file %.100q is not next to it", ErrBadBundle, name)
 	}
 	if err == nil && !info.Mode().IsRegular() {
 		err = fmt.Errorf("%w: %s is a link or not a regular file", ErrOutsideBundle, sibling)
 	}
 	if err != nil {
-		return disk.File{}, err
+		return disk.SourceImageFile{}, err
 	}
 	return disk.Stat(sibling)
 }

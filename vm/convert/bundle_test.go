@@ -46,7 +46,7 @@ func writeTestDisk(t *testing.T, path string) []byte {
 }
 
 // importDisk copies a disk of a bundle as an import does, and returns its contents.
-func importDisk(ctx context.Context, t *testing.T, s *SourceBundle, name string) ([]byte, error) {
+func importDisk(ctx context.Context, t *testing.T, s *ImportSource, name string) ([]byte, error) {
 	t.Helper()
 	if s.NeedsUnpack([]string{name}) {
 		if err := s.Unpack(ctx, t.TempDir(), []string{name}, func(int64) {}); err != nil {
@@ -110,12 +110,12 @@ func TestBundleDiskFormats(t *testing.T) {
 		} else {
 			shell(t, dir, "printf '<Envelope/>' >web.ovf")
 		}
-		s, err := OpenSourceBundle(t.Context(), path, "")
+		s, err := OpenImportSource(t.Context(), path, "")
 		if err != nil {
 			t.Errorf("%s: %v", archive, err)
 			continue
 		}
-		if name, got, err := s.ReadVMDescription(); err != nil || s.BareDiskName() == "" && (string(got) != emptyOVF || name != "web.ovf") {
+		if name, got, err := s.ReadVMDescription(); err != nil || s.StandaloneDiskName() == "" && (string(got) != emptyOVF || name != "web.ovf") {
 			t.Errorf("%s: description %s %q, %v", archive, name, got, err)
 		}
 		for _, name := range strings.Fields(disks) {
@@ -171,7 +171,7 @@ func TestBundleRejectsBadInput(t *testing.T) {
 			writeTestDisk(t, filepath.Join(dir, "disk.raw"))
 			shell(t, dir, test.make)
 			began := time.Now()
-			s, err := OpenSourceBundle(t.Context(), filepath.Join(dir, test.path), "")
+			s, err := OpenImportSource(t.Context(), filepath.Join(dir, test.path), "")
 			if err == nil {
 				_, _, err = s.ReadVMDescription()
 			}
@@ -193,7 +193,7 @@ func TestDiskDir(t *testing.T) {
 	images, dir := t.TempDir(), t.TempDir()
 	want := writeTestDisk(t, filepath.Join(images, "web.raw"))
 	shell(t, dir, "printf x >web.xml")
-	s, err := OpenSourceBundle(t.Context(), filepath.Join(dir, "web.xml"), images)
+	s, err := OpenImportSource(t.Context(), filepath.Join(dir, "web.xml"), images)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -228,7 +228,7 @@ func TestManifest(t *testing.T) {
 					shell(t, dir, archive)
 					path = "a.ova"
 				}
-				s, err := OpenSourceBundle(t.Context(), filepath.Join(dir, path), "")
+				s, err := OpenImportSource(t.Context(), filepath.Join(dir, path), "")
 				if err == nil {
 					err = s.Unpack(t.Context(), t.TempDir(), []string{"disk.raw"}, func(int64) {})
 				}

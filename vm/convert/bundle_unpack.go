@@ -132,7 +132,7 @@ func OpenDecompressed(ctx context.Context, filename string) (io.ReadCloser, erro
 }
 
 // NeedsUnpack reports whether any of the disks must be decompressed before it can be read.
-func (s *SourceBundle) NeedsUnpack(disks []string) bool {
+func (s *ImportSource) NeedsUnpack(disks []string) bool {
 	for _, name := range disks {
 		if _, err := s.unpackedFile(name); errors.Is(err, ErrCompressed) {
 			return true
@@ -142,7 +142,7 @@ func (s *SourceBundle) NeedsUnpack(disks []string) bool {
 }
 
 // Unpack decompresses the compressed disks into dir. onProgress receives the total bytes written.
-func (s *SourceBundle) Unpack(ctx context.Context, dir string, disks []string, onProgress func(bytes int64)) error {
+func (s *ImportSource) Unpack(ctx context.Context, dir string, disks []string, onProgress func(bytes int64)) error {
 	u := unpacker{ctx: ctx, dir: dir, onProgress: onProgress}
 	wanted := map[string]bool{}
 	for _, name := range disks {
@@ -182,7 +182,7 @@ func (s *SourceBundle) Unpack(ctx context.Context, dir string, disks []string, o
 	return nil
 }
 
-func (s *SourceBundle) unpackArchive(u *unpacker, wanted map[string]bool) error {
+func (s *ImportSource) unpackArchive(u *unpacker, wanted map[string]bool) error {
 	if s.archive == "zip" {
 		r, err := zip.OpenReader(s.Path)
 		if err != nil && !errors.Is(err, zip.ErrInsecurePath) {
@@ -232,7 +232,7 @@ func (m member) compression() (string, error) {
 	return detectCompression(start[:n]), err
 }
 
-func (s *SourceBundle) unpackDisk(u *unpacker, name string, m member, compression string) error {
+func (s *ImportSource) unpackDisk(u *unpacker, name string, m member, compression string) error {
 	r, err := m.open()
 	if err != nil {
 		return err

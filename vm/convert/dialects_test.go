@@ -32,17 +32,17 @@ func TestNestedVApp(t *testing.T) {
 	}
 	both := ovf(vApp(system("web") + vApp(vApp(system("db")))))
 	for _, which := range []string{"", "mail"} {
-		if _, err := ParseSelectedGuest("a.ovf", both, which); !errors.Is(err, ErrSelectGuest) || !strings.Contains(err.Error(), `"web", "db"`) {
+		if _, err := ParseVAppGuest("a.ovf", both, which); !errors.Is(err, ErrSelectGuest) || !strings.Contains(err.Error(), `"web", "db"`) {
 			t.Errorf("guest %q: %v", which, err)
 		}
 	}
-	if g, err := ParseSelectedGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Omitted, []string{`the other guests of the vApp ("web")`}) {
+	if g, err := ParseVAppGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Omitted, []string{`the other guests of the vApp ("web")`}) {
 		t.Errorf("db: %+v, %v", g, err)
 	}
 	if g, err := ParseVMDescription("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
 		t.Errorf("one nested guest: %+v, %v", g, err)
 	}
-	if g, err := ParseSelectedGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Omitted) != 1 {
+	if g, err := ParseVAppGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Omitted) != 1 {
 		t.Errorf("guests with the same name: %+v, %v", g, err)
 	}
 }

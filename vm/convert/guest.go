@@ -96,11 +96,11 @@ func (n NIC) unplugged() NIC {
 // ParseVMDescription parses the description of a single guest. The extension of the filename selects
 // the format.
 func ParseVMDescription(filename string, data []byte) (SourceGuest, error) {
-	return ParseSelectedGuest(filename, data, "")
+	return ParseVAppGuest(filename, data, "")
 }
 
-// ParseSelectedGuest is like ParseVMDescription, but selects one guest of a vApp by name or ID.
-func ParseSelectedGuest(filename string, data []byte, nameOrID string) (g SourceGuest, err error) {
+// ParseVAppGuest is like ParseVMDescription, but selects one guest of a vApp by name or ID.
+func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGuest, err error) {
 	if len(data) > maxDescriptionSize {
 		return g, fmt.Errorf("%w: it has more than %d MiB", errBadDescription, maxDescriptionSize>>20)
 	}

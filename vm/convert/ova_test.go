@@ -36,7 +36,7 @@ func TestWriteOVA(t *testing.T) {
 	if out, err := exec.CommandContext(t.Context(), "tar", "-xOf", path, "web-disk1.vmdk").Output(); err != nil || !bytes.Equal(out, content[0]) {
 		t.Errorf("the first disk has %d bytes, %v", len(out), err)
 	}
-	set, err := OpenSourceBundle(t.Context(), path, "")
+	set, err := OpenImportSource(t.Context(), path, "")
 	if err != nil {
 		t.Fatal(err)
 	}

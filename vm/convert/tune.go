@@ -9,9 +9,9 @@ import (
 //go:embed tune.sh
 var tuneScript string
 
-// GuestTuningScript returns the shell script that adapts an imported Linux guest. It must run as
+// PostImportTuningScript returns the shell script that adapts an imported Linux guest. It must run as
 // root in the guest. With dryRun it changes nothing.
-func GuestTuningScript(dryRun bool) string {
+func PostImportTuningScript(dryRun bool) string {
 	if dryRun {
 		return "dry=1\n" + tuneScript
 	}
@@ -26,9 +26,9 @@ type Step struct {
 	Text  string `json:"text"`
 }
 
-// ParseGuestTuningOutput extracts the step results from the output of the script that
-// GuestTuningScript returns.
-func ParseGuestTuningOutput(output string) []Step {
+// ParsePostImportTuningOutput extracts the step results from the output of the script that
+// PostImportTuningScript returns.
+func ParsePostImportTuningOutput(output string) []Step {
 	steps := []Step{}
 	for line := range strings.Lines(output) {
 		line = strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), "")

@@ -7,7 +7,7 @@ import (
 )
 
 func TestParseTuneOutput(t *testing.T) {
-	got := ParseGuestTuningOutput("Welcome\r\ntune: fstab changed UUIDs \x1b[2Jfor /dev/sda1\r\ntune: short\n")
+	got := ParsePostImportTuningOutput("Welcome\r\ntune: fstab changed UUIDs \x1b[2Jfor /dev/sda1\r\ntune: short\n")
 	if want := []Step{{"fstab", "changed", "UUIDs [2Jfor /dev/sda1"}}; !slices.Equal(got, want) {
 		t.Errorf("%q", got)
 	}
@@ -28,7 +28,7 @@ func TestIsVirtioReady(t *testing.T) {
 }
 
 func TestTuneScriptIsPOSIXShell(t *testing.T) {
-	if out, err := exec.Command("sh", "-n", "-c", GuestTuningScript(true)).CombinedOutput(); err != nil {
+	if out, err := exec.Command("sh", "-n", "-c", PostImportTuningScript(true)).CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}
 }

@@ -32,8 +32,8 @@ type Converter struct {
 	Path string // path of the program; empty means "qemu-img"
 }
 
-// SourceSizes holds the measured sizes of a SourceImage.
-type SourceSizes struct {
+// SourceImageSizes holds the measured sizes of a SourceImage.
+type SourceImageSizes struct {
 	Size     int64 // virtual size in bytes
 	DataSize int64 // estimated size of a sparse copy in bytes
 }
@@ -117,7 +117,7 @@ func (t Converter) runLimited(ctx context.Context, s *SourceImage, stdout io.Wri
 }
 
 // CheckAndMeasure measures an image and checks that every layer contains all the data it refers to.
-func (t Converter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes SourceSizes, err error) {
+func (t Converter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes SourceImageSizes, err error) {
 	if s.isDifferencing() {
 		if sizes, err = t.CheckAndMeasure(ctx, *s.Backing); err != nil {
 			return sizes, err
@@ -153,12 +153,12 @@ func (t Converter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes So
 	if s.Format == "vhdx" { // qemu-img does not see VHDX holes
 		required = min(required, sizes.DataSize)
 	}
-	return SourceSizes{Size: sizes.Size, DataSize: required}, nil
+	return SourceImageSizes{Size: sizes.Size, DataSize: required}, nil
 }
 
 // checkLayer checks the top layer of an image. DataSize in the result is the space allocated to the
 // file.
-func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceSizes, err error) {
+func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceImageSizes, err error) {
 	s.Backing = nil
 	var info struct {
 		Size   int64 `json:"virtual-size"`
@@ -184,7 +184,7 @@ func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceS
 	case info.Detail.Data.Corrupt:
 		err = errors.New(`it is marked as damaged, try "qemu-img check -r all" on a copy`)
 	case s.Format == "vdi": // qemu-img does not notice missing blocks
-		_, err = examineDifferencing(ctx, s, SourceSizes{})
+		_, err = examineDifferencing(ctx, s, SourceImageSizes{})
 	case slices.Contains([]string{"qcow2", "qed", "vmdk", "vhdx"}, s.Format):
 		var found struct {
 			Corruptions int64 `json:"corruptions"`
@@ -196,7 +196,7 @@ func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceS
 			err = errors.Join(errDamaged, checkErr)
 		}
 	}
-	return SourceSizes{Size: info.Size, DataSize: info.Taken}, err
+	return SourceImageSizes{Size: info.Size, DataSize: info.Taken}, err
 }
 
 // runJSON runs qemu-img and decodes its JSON output, which qemu-img may also print when it fails.

@@ -93,9 +93,9 @@ func partialFiles(path string) (list []string, err error) {
 	return list, err
 }
 
-// CreationProgressBytes returns how many bytes have been allocated so far for a disk that is being
+// BytesAllocatedDuringCreate returns how many bytes have been allocated so far for a disk that is being
 // created.
-func CreationProgressBytes(path string) (bytes int64) {
+func BytesAllocatedDuringCreate(path string) (bytes int64) {
 	list, _ := partialFiles(path)
 	for _, part := range list {
 		var stat unix.Stat_t

@@ -140,7 +140,7 @@ func walkVHD(r *io.SectionReader, visit func(diffRange) error) (int64, error) {
 }
 
 // examineDifferencing validates a differencing image and adds its sizes to those of its base.
-func examineDifferencing(ctx context.Context, s SourceImage, base SourceSizes) (image SourceSizes, err error) {
+func examineDifferencing(ctx context.Context, s SourceImage, base SourceImageSizes) (image SourceImageSizes, err error) {
 	image.DataSize = base.DataSize
 	err = s.WithReader(func(r *io.SectionReader) (err error) {
 		image.Size, err = walkDifferencing(ctx, s.Format, r, func(span diffRange) error {

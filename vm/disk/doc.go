@@ -12,19 +12,19 @@
 //
 // # Untrusted images
 //
-// InspectImage and ResolveSource validate the images that disks are created from. Every image is
+// InspectImage and ResolveSourceImage validate the images that disks are created from. Every image is
 // untrusted, so this package parses its header instead of letting qemu-img open it. Converter then
 // runs qemu-img under a memory limit to import or export the data, and HostBlockDevice writes to a
 // block device of the host. Invariants:
 //   - An accepted image consists only of existing regular files on this host. Protocols, json:
 //     filenames and devices are rejected.
 //   - A downloaded image refers to no other file.
-//   - A copy opens only the files that ResolveSource has listed in the SourceImage.
+//   - A copy opens only the files that ResolveSourceImage has listed in the SourceImage.
 //   - A HostBlockDevice is written only while it is open exclusively.
 //
 // # Image library
 //
-// ImageLibrary caches downloaded images so that many guests can share one download. It does not
+// ImageDownloadCache caches downloaded images so that many guests can share one download. It does not
 // validate their contents; InspectImage does. Invariants:
 //   - A listed image is complete: it has the length that the server announced, and matches its
 //     checksum if one is known.

@@ -44,7 +44,7 @@ func inspect(ctx context.Context, tool QEMUImg, path string) (Image, error) {
 	if err != nil {
 		return Image{}, err
 	}
-	source, err := ResolveSource(file, "", nil, hostFiles{})
+	source, err := ResolveSourceImage(file, "", nil, hostFiles{})
 	if err != nil {
 		return Image{}, err
 	}
@@ -86,21 +86,21 @@ func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) 
 	return tool.Create(ctx, options)
 }
 
-// hostFiles is a ReferenceFinder that lets a local image refer to any regular file on this host,
+// hostFiles is a BackingAndExtentResolver that lets a local image refer to any regular file on this host,
 // but not to a protocol.
 type hostFiles struct{}
 
-func (hostFiles) FindExtent(referrer File, name string) (File, error) {
+func (hostFiles) FindExtent(referrer SourceImageFile, name string) (SourceImageFile, error) {
 	if !filepath.IsAbs(name) {
 		name = filepath.Dir(referrer.Path) + "/" + name // not cleaned: symlinks resolve before ".."
 	}
 	return Stat(name)
 }
 
-func (h hostFiles) FindBacking(referrer File, name string) (File, error) {
+func (h hostFiles) FindBacking(referrer SourceImageFile, name string) (SourceImageFile, error) {
 	name, isFile := strings.CutPrefix(name, "file:")
 	if protocol, _, found := strings.Cut(name, ":"); found && !isFile && !strings.Contains(protocol, "/") {
-		return File{}, fmt.Errorf("%.200q is not a path on this host: point the image at a regular file with `qemu-img rebase -u`", name)
+		return SourceImageFile{}, fmt.Errorf("%.200q is not a path on this host: point the image at a regular file with `qemu-img rebase -u`", name)
 	}
 	return h.FindExtent(referrer, name)
 }

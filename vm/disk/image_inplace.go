@@ -17,7 +17,7 @@ func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string)
 	}
 	deps, err := ResolveReferencedFiles(path, format, nil)
 	referenced := slices.Concat(deps.Writable, deps.ReadOnly)
-	if (err != nil || len(referenced) > 0) && IsLibraryDownload(path) {
+	if (err != nil || len(referenced) > 0) && IsDownloadedImage(path) {
 		return Image{}, fmt.Errorf("disk %s: %w", path, ErrDownloadedReference)
 	}
 	if err != nil {

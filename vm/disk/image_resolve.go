@@ -12,29 +12,29 @@ var ErrDownloadedReference = errors.New("a downloaded image may not refer to oth
 // maxChainDepth limits the length of a backing chain.
 const maxChainDepth = 64
 
-// ReferenceFinder maps the filenames in an image header to files, and rejects those that may not be
+// BackingAndExtentResolver maps the filenames in an image header to files, and rejects those that may not be
 // read.
-type ReferenceFinder interface {
-	FindExtent(of File, name string) (File, error)
-	FindBacking(of File, name string) (File, error)
+type BackingAndExtentResolver interface {
+	FindExtent(of SourceImageFile, name string) (SourceImageFile, error)
+	FindBacking(of SourceImageFile, name string) (SourceImageFile, error)
 }
 
-// ResolveSource finds every file of an image by parsing headers; it runs no external program. Pass
+// ResolveSourceImage finds every file of an image by parsing headers; it runs no external program. Pass
 // format "raw" for a file that must not be probed because its guest may have written anything to
 // it. If a VM description defines the backing chain instead of the image, pass the chain as
 // parents, nearest first.
-func ResolveSource(file File, format string, parents []File, finder ReferenceFinder) (SourceImage, error) {
+func ResolveSourceImage(file SourceImageFile, format string, parents []SourceImageFile, finder BackingAndExtentResolver) (SourceImage, error) {
 	source, _, err := resolve(file, format, parents, finder, 0)
 	if err == nil && len(source.Extents) == 1 && source.Backing == nil {
 		if e := source.Extents[0]; e.InArchive() { // only a flat extent can be in an archive
-			source = SourceImage{File: e.File, Format: "raw"}
+			source = SourceImage{SourceImageFile: e.SourceImageFile, Format: "raw"}
 			source.Offset, source.Size = e.Offset+e.Start*512, e.Sectors*512
 		}
 	}
 	return source, err
 }
 
-func resolve(file File, format string, parents []File, find ReferenceFinder, depth int) (s SourceImage, h header, err error) {
+func resolve(file SourceImageFile, format string, parents []SourceImageFile, find BackingAndExtentResolver, depth int) (s SourceImage, h header, err error) {
 	if depth > maxChainDepth {
 		return s, h, fmt.Errorf("%w: it is based on itself, or its backing chain is too long", errBadImage)
 	}
@@ -45,14 +45,14 @@ func resolve(file File, format string, parents []File, find ReferenceFinder, dep
 	if err != nil {
 		return s, h, err
 	}
-	if reference := h.firstReference(); reference != "" && !file.InArchive() && IsLibraryDownload(file.Path) {
+	if reference := h.firstReference(); reference != "" && !file.InArchive() && IsDownloadedImage(file.Path) {
 		return s, h, fmt.Errorf("%w, and this one refers to %.200q; ask its publisher for a self-contained image", ErrDownloadedReference, reference)
 	}
-	s = SourceImage{File: file, Format: h.format}
+	s = SourceImage{SourceImageFile: file, Format: h.format}
 	if s.Extents, err = resolveExtents(file, h, find); err != nil {
 		return s, h, err
 	}
-	var parentFile File
+	var parentFile SourceImageFile
 	switch {
 	case len(parents) > 0 && (h.format == "raw" || h.format == "vhdx"):
 		return s, h, fmt.Errorf("%w: a %s image cannot be read as an overlay: remove the guest's snapshots first", errBadImage, h.format)
@@ -102,7 +102,7 @@ func ensureExtents(s *SourceImage) error {
 		return fmt.Errorf("%w: %s is the parent of a VMDK but is not a VMDK itself", errBadImage, s.Path)
 	}
 	if len(s.Extents) == 0 { // QEMU takes the size of a sparse extent from its header
-		s.Extents = []VMDKExtent{{File: s.File, Type: "SPARSE", Sectors: 1}}
+		s.Extents = []VMDKExtent{{SourceImageFile: s.SourceImageFile, Type: "SPARSE", Sectors: 1}}
 	}
 	if s.Extents[0].InArchive() {
 		return errInArchive
@@ -110,10 +110,10 @@ func ensureExtents(s *SourceImage) error {
 	return nil
 }
 
-func resolveExtents(file File, h header, find ReferenceFinder) (list []VMDKExtent, err error) {
+func resolveExtents(file SourceImageFile, h header, find BackingAndExtentResolver) (list []VMDKExtent, err error) {
 	for _, line := range h.extents {
 		e := VMDKExtent{Type: line.kind, Sectors: line.sectors, Start: line.start}
-		if e.File, err = line.name.find(file, find.FindExtent); err != nil {
+		if e.SourceImageFile, err = line.name.find(file, find.FindExtent); err != nil {
 			return nil, fmt.Errorf("its data is in another file: %w", err)
 		}
 		switch minSize := (e.Start + e.Sectors) * 512; {
@@ -136,7 +136,7 @@ type fileRef struct{ decoded, raw string }
 
 // find tries both forms of the name, because copying from Windows may or may not have converted the
 // filename.
-func (n fileRef) find(referrer File, find func(File, string) (File, error)) (File, error) {
+func (n fileRef) find(referrer SourceImageFile, find func(SourceImageFile, string) (SourceImageFile, error)) (SourceImageFile, error) {
 	file, err := find(referrer, n.decoded)
 	if err != nil && n.raw != n.decoded {
 		if other, rawErr := find(referrer, n.raw); rawErr == nil {

@@ -19,8 +19,8 @@ import (
 	"time"
 )
 
-// ImageLibrary is a directory of downloaded images. It is safe for concurrent use within one process.
-type ImageLibrary struct {
+// ImageDownloadCache is a directory of downloaded images. It is safe for concurrent use within one process.
+type ImageDownloadCache struct {
 	Dir    string
 	Client *http.Client // nil means http.DefaultClient
 
@@ -28,8 +28,8 @@ type ImageLibrary struct {
 	busy map[string]chan struct{} // per-image locks; closed on release
 }
 
-// LibraryEntry describes a downloaded image.
-type LibraryEntry struct {
+// DownloadedImage describes a downloaded image.
+type DownloadedImage struct {
 	Name     string    `json:"name"` // filename on the server
 	URL      string    `json:"url"`
 	Path     string    `json:"path"`
@@ -65,13 +65,13 @@ func parseImageURL(text string) (*url.URL, error) {
 }
 
 // imageDir returns the directory that holds the download of u.
-func (l *ImageLibrary) imageDir(u *url.URL) string {
+func (l *ImageDownloadCache) imageDir(u *url.URL) string {
 	sum := sha256.Sum256([]byte(u.String()))
 	return filepath.Join(l.Dir, hex.EncodeToString(sum[:8]))
 }
 
 // lockImage waits for exclusive access to the image in dir.
-func (l *ImageLibrary) lockImage(ctx context.Context, dir string) (release func(), err error) {
+func (l *ImageDownloadCache) lockImage(ctx context.Context, dir string) (release func(), err error) {
 	for {
 		l.mu.Lock()
 		other, taken := l.busy[dir]
@@ -98,17 +98,17 @@ func (l *ImageLibrary) lockImage(ctx context.Context, dir string) (release func(
 	}
 }
 
-func readEntry(dir string) (e LibraryEntry, err error) {
+func readEntry(dir string) (e DownloadedImage, err error) {
 	data, err := os.ReadFile(filepath.Join(dir, entryFileName))
 	if err == nil {
 		err = json.Unmarshal(data, &e)
 	}
 	if err != nil {
-		return LibraryEntry{}, err
+		return DownloadedImage{}, err
 	}
 	info, err := os.Stat(e.Path)
 	if err != nil {
-		return LibraryEntry{}, err
+		return DownloadedImage{}, err
 	}
 	e.Bytes = info.Size()
 	return e, nil
@@ -126,7 +126,7 @@ func writeJSON(path string, value any) error {
 }
 
 // List returns the downloaded images, sorted by name.
-func (l *ImageLibrary) List() (list []LibraryEntry, err error) {
+func (l *ImageDownloadCache) List() (list []DownloadedImage, err error) {
 	dirs, err := os.ReadDir(l.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -136,13 +136,13 @@ func (l *ImageLibrary) List() (list []LibraryEntry, err error) {
 			list = append(list, e)
 		}
 	}
-	slices.SortFunc(list, func(a, b LibraryEntry) int { return strings.Compare(a.Name+a.URL, b.Name+b.URL) })
+	slices.SortFunc(list, func(a, b DownloadedImage) int { return strings.Compare(a.Name+a.URL, b.Name+b.URL) })
 	return list, err
 }
 
 // Remove deletes the images with the given name or URL. Given a URL, it also deletes an incomplete
 // download.
-func (l *ImageLibrary) Remove(ctx context.Context, name string) error {
+func (l *ImageDownloadCache) Remove(ctx context.Context, name string) error {
 	list, err := l.List()
 	if err != nil {
 		return err

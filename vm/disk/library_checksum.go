@@ -71,7 +71,7 @@ func (c checksum) verify(path string) error {
 }
 
 // publishedChecksum looks up the file's checksum in the checksum lists next to it on the server.
-func (l *ImageLibrary) publishedChecksum(ctx context.Context, u *url.URL) (c checksum, err error) {
+func (l *ImageDownloadCache) publishedChecksum(ctx context.Context, u *url.URL) (c checksum, err error) {
 	name := path.Base(u.Path)
 	for _, list := range []string{"SHA512SUMS", "SHA256SUMS", name + ".sha256", name + ".sha512", "CHECKSUM"} {
 		listURL := *u
@@ -88,7 +88,7 @@ func (l *ImageLibrary) publishedChecksum(ctx context.Context, u *url.URL) (c che
 }
 
 // fetchText returns a small text file from the server, or "" if the server does not have it.
-func (l *ImageLibrary) fetchText(ctx context.Context, u *url.URL) (string, error) {
+func (l *ImageDownloadCache) fetchText(ctx context.Context, u *url.URL) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchIdleTimeout)
 	defer cancel()
 	response, err := l.do(ctx, http.MethodGet, u, nil)

@@ -5,10 +5,10 @@ import (
 	"path/filepath"
 )
 
-// IsLibraryDownload reports whether a file was downloaded by an ImageLibrary, whichever path or
+// IsDownloadedImage reports whether a file was downloaded by an ImageDownloadCache, whichever path or
 // symlink names it. It looks for the library's metadata files next to the file, which move with the
 // state directory.
-func IsLibraryDownload(path string) bool {
+func IsDownloadedImage(path string) bool {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return false

@@ -42,10 +42,10 @@ type downloadState struct {
 // Fetch returns the image at a URL, downloading it unless the cached copy is current. Compressed
 // images are decompressed. checksum is the expected checksum of the remote file. If it is empty,
 // Fetch uses the checksum that the server publishes next to the file, if there is one.
-func (l *ImageLibrary) Fetch(ctx context.Context, rawURL, checksum string, onProgress func(FetchProgress)) (LibraryEntry, error) {
+func (l *ImageDownloadCache) Fetch(ctx context.Context, rawURL, checksum string, onProgress func(FetchProgress)) (DownloadedImage, error) {
 	u, err := parseImageURL(rawURL)
 	if err != nil {
-		return LibraryEntry{}, err
+		return DownloadedImage{}, err
 	}
 	e, err := l.fetch(ctx, u, checksum, onProgress)
 	if err != nil {
@@ -54,7 +54,7 @@ func (l *ImageLibrary) Fetch(ctx context.Context, rawURL, checksum string, onPro
 	return e, nil
 }
 
-func (l *ImageLibrary) fetch(ctx context.Context, u *url.URL, checksum string, onProgress func(FetchProgress)) (e LibraryEntry, err error) {
+func (l *ImageDownloadCache) fetch(ctx context.Context, u *url.URL, checksum string, onProgress func(FetchProgress)) (e DownloadedImage, err error) {
 	wanted, err := parseChecksum(checksum)
 	if err != nil {
 		return e, err
@@ -112,7 +112,7 @@ func (l *ImageLibrary) fetch(ctx context.Context, u *url.URL, checksum string, o
 		return e, errors.Join(err, os.Remove(file)) // the next fetch starts over
 	}
 	state, _ := readDownloadState(dir)
-	e = LibraryEntry{Name: path.Base(u.Path), URL: u.String(), Checksum: wanted.String(), Fetched: time.Now(), Version: state.Version}
+	e = DownloadedImage{Name: path.Base(u.Path), URL: u.String(), Checksum: wanted.String(), Fetched: time.Now(), Version: state.Version}
 	if e.Path, err = unpack(ctx, file, dir, e.Name); err != nil {
 		return e, err
 	}
@@ -139,7 +139,7 @@ func readDownloadState(dir string) (p downloadState, err error) {
 	return p, err
 }
 
-func (l *ImageLibrary) do(ctx context.Context, method string, u *url.URL, header http.Header) (*http.Response, error) {
+func (l *ImageDownloadCache) do(ctx context.Context, method string, u *url.URL, header http.Header) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
 	if err != nil {
 		return nil, permanentError{err}
@@ -165,7 +165,7 @@ func contentVersion(r *http.Response) string {
 }
 
 // remoteVersion returns the version of the file on the server, using a HEAD request.
-func (l *ImageLibrary) remoteVersion(ctx context.Context, u *url.URL) (version string, reached bool) {
+func (l *ImageDownloadCache) remoteVersion(ctx context.Context, u *url.URL) (version string, reached bool) {
 	ctx, cancel := context.WithTimeout(ctx, fetchIdleTimeout/4)
 	defer cancel()
 	response, err := l.do(ctx, http.MethodHead, u, nil)
@@ -180,7 +180,7 @@ func (l *ImageLibrary) remoteVersion(ctx context.Context, u *url.URL) (version s
 }
 
 // download makes one attempt to fetch the rest of the file.
-func (l *ImageLibrary) download(ctx context.Context, u *url.URL, dir string, onProgress func(FetchProgress)) (err error) {
+func (l *ImageDownloadCache) download(ctx context.Context, u *url.URL, dir string, onProgress func(FetchProgress)) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	idleTimer := time.AfterFunc(fetchIdleTimeout, func() { cancel(fmt.Errorf("the server was silent for %v", fetchIdleTimeout)) })

@@ -100,7 +100,7 @@ func randomBytes(size int) []byte {
 	return data
 }
 
-func (l *ImageLibrary) mustFetch(t *testing.T, url, checksum string, want []byte) LibraryEntry {
+func (l *ImageDownloadCache) mustFetch(t *testing.T, url, checksum string, want []byte) DownloadedImage {
 	t.Helper()
 	e, err := l.Fetch(t.Context(), url, checksum, func(FetchProgress) {})
 	if err != nil {
@@ -115,7 +115,7 @@ func (l *ImageLibrary) mustFetch(t *testing.T, url, checksum string, want []byte
 // TestFetchResumesAfterDisconnects checks that no byte is downloaded twice over a connection that
 // keeps breaking, and that a second fetch uses the cache.
 func TestFetchResumesAfterDisconnects(t *testing.T) {
-	s, l, image := newImageServer(t), &ImageLibrary{Dir: t.TempDir()}, randomBytes(3<<20)
+	s, l, image := newImageServer(t), &ImageDownloadCache{Dir: t.TempDir()}, randomBytes(3<<20)
 	url := s.put("a.raw", image, true)
 	s.abortAfter = 1<<20 + 1
 	e := l.mustFetch(t, url, "", image)
@@ -149,7 +149,7 @@ func TestFetchResumesAfterCancel(t *testing.T) {
 		url := s.put("a.raw", image, true)
 		s.abortAfter = 1 << 20
 		ctx, cancel := context.WithCancel(t.Context())
-		if _, err := (&ImageLibrary{Dir: dir}).Fetch(ctx, url, "", func(FetchProgress) { cancel() }); !errors.Is(err, context.Canceled) {
+		if _, err := (&ImageDownloadCache{Dir: dir}).Fetch(ctx, url, "", func(FetchProgress) { cancel() }); !errors.Is(err, context.Canceled) {
 			t.Fatalf("interrupted: %v", err)
 		}
 		s.gets("")
@@ -158,7 +158,7 @@ func TestFetchResumesAfterCancel(t *testing.T) {
 			image = randomBytes(2 << 20)[1:]
 			s.put("a.raw", image, true)
 		}
-		(&ImageLibrary{Dir: dir}).mustFetch(t, url, "", image)
+		(&ImageDownloadCache{Dir: dir}).mustFetch(t, url, "", image)
 		if gets := s.gets("a.raw"); len(gets) != 1 || !strings.Contains(gets[0], "bytes=") {
 			t.Errorf("changed %t: unexpected requests: %q", changes, gets)
 		}
@@ -166,7 +166,7 @@ func TestFetchResumesAfterCancel(t *testing.T) {
 }
 
 func TestFetchValidatesChecksumAndURL(t *testing.T) {
-	s, l, image := newImageServer(t), &ImageLibrary{Dir: t.TempDir()}, randomBytes(1<<20)
+	s, l, image := newImageServer(t), &ImageDownloadCache{Dir: t.TempDir()}, randomBytes(1<<20)
 	url := s.put("a.raw", image, true)
 	s.files["a.raw"] = append(randomBytes(1<<20-1), 0)
 	wrong := s.files["a.raw"]
@@ -195,7 +195,7 @@ func TestFetchValidatesChecksumAndURL(t *testing.T) {
 }
 
 func TestFetchDecompresses(t *testing.T) {
-	s, l := newImageServer(t), &ImageLibrary{Dir: t.TempDir()}
+	s, l := newImageServer(t), &ImageDownloadCache{Dir: t.TempDir()}
 	image := append(append(randomBytes(100_000), make([]byte, 4<<20)...), randomBytes(70_000)...)
 	image = append(image, make([]byte, 1000)...)
 	var gz, zst bytes.Buffer

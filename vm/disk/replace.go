@@ -102,8 +102,8 @@ func DurableReplace(stagedPath, path string) error {
 	return SyncDirectory(filepath.Dir(path))
 }
 
-// CheckReplaceable fails if path is a mount point, which a rename cannot replace.
-func CheckReplaceable(path string) error {
+// CheckNotMountPoint fails if path is a mount point, which a rename cannot replace.
+func CheckNotMountPoint(path string) error {
 	var stat unix.Statx_t
 	if unix.Statx(unix.AT_FDCWD, path, 0, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
 		return fmt.Errorf("%s is a mount point, so it cannot be replaced: mount its directory instead", path)

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is a regular file on this host, or a member stored at an offset in an archive.
-type File struct {
+// SourceImageFile is a regular file on this host, or a member stored at an offset in an archive.
+type SourceImageFile struct {
 	Path         string
 	Offset, Size int64
 	// Info identifies the file at Path as it was when its header was read.
@@ -21,23 +21,23 @@ type File struct {
 }
 
 // Stat returns the regular file at path.
-func Stat(path string) (File, error) {
+func Stat(path string) (SourceImageFile, error) {
 	info, err := os.Stat(path) // opening a pipe would block
 	if err != nil {
-		return File{}, err
+		return SourceImageFile{}, err
 	}
 	if !info.Mode().IsRegular() {
-		return File{}, fmt.Errorf("%s is not a regular file", path)
+		return SourceImageFile{}, fmt.Errorf("%s is not a regular file", path)
 	}
-	return File{Path: path, Size: info.Size(), Info: info}, nil
+	return SourceImageFile{Path: path, Size: info.Size(), Info: info}, nil
 }
 
 // InArchive reports whether f covers only part of the file at Path.
-func (f File) InArchive() bool { return f.Offset != 0 || f.Size != f.Info.Size() }
+func (f SourceImageFile) InArchive() bool { return f.Offset != 0 || f.Size != f.Info.Size() }
 
 // open fails if the file was replaced or modified since Stat, because its header may now refer to
 // other files.
-func (f File) open() (*os.File, error) {
+func (f SourceImageFile) open() (*os.File, error) {
 	file, err := os.OpenFile(f.Path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func (f File) open() (*os.File, error) {
 }
 
 // WithReader calls read with the content of the file.
-func (f File) WithReader(read func(*io.SectionReader) error) error {
+func (f SourceImageFile) WithReader(read func(*io.SectionReader) error) error {
 	file, err := f.open()
 	if err != nil {
 		return err
@@ -64,7 +64,7 @@ func (f File) WithReader(read func(*io.SectionReader) error) error {
 
 // VMDKExtent is one file of a VMDK.
 type VMDKExtent struct {
-	File
+	SourceImageFile
 	Type           string // FLAT, SPARSE, VMFSSPARSE or SESPARSE
 	Sectors, Start int64  // Start is the first sector in a FLAT file
 }
@@ -73,7 +73,7 @@ type VMDKExtent struct {
 // the files and their formats explicitly, so it probes nothing and follows no filename found in an
 // image.
 type SourceImage struct {
-	File
+	SourceImageFile
 	Format string
 	// Extents hold the data of a VMDK. qemu-img reads a descriptor generated from them instead of
 	// File.
@@ -87,15 +87,15 @@ type SourceImage struct {
 // Files returns the paths of all files that a copy reads, the image itself first.
 func (s SourceImage) Files() (paths []string) {
 	seen := map[string]bool{}
-	add := func(f File) {
+	add := func(f SourceImageFile) {
 		if !seen[f.Path] {
 			seen[f.Path], paths = true, append(paths, f.Path)
 		}
 	}
 	for layer := &s; layer != nil; layer = layer.Backing {
-		add(layer.File)
+		add(layer.SourceImageFile)
 		for _, e := range layer.Extents {
-			add(e.File)
+			add(e.SourceImageFile)
 		}
 	}
 	return paths
@@ -175,7 +175,7 @@ func (g *graph) options(s SourceImage) (map[string]any, error) {
 const maxInherited = 100
 
 // descriptor generates a VMDK descriptor in a memfd. All descriptors get the same content ID (CID),
-// because QEMU requires an overlay's parent CID to match its base. ResolveSource has already
+// because QEMU requires an overlay's parent CID to match its base. ResolveSourceImage has already
 // compared the real CIDs.
 func (g *graph) descriptor(extents []VMDKExtent) (*os.File, error) {
 	text := []byte("# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=1\ncreateType=\"twoGbMaxExtentSparse\"\n")

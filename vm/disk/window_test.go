@@ -43,7 +43,7 @@ func TestConvertSkipsLargeHoles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		source := SourceImage{File: file, Format: c.format}
+		source := SourceImage{SourceImageFile: file, Format: c.format}
 		if windows, total := source.windows(t.Context()); len(windows) != 4 || total > 300<<20 {
 			t.Fatalf("%v: the windows are %v, with %d bytes", c, windows, total)
 		}
@@ -76,7 +76,7 @@ func TestDamagedTablesYieldTheWholeDisk(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if windows, _ := (SourceImage{File: file, Format: format}).windows(t.Context()); !slices.Equal(windows, []window{{}}) {
+			if windows, _ := (SourceImage{SourceImageFile: file, Format: format}).windows(t.Context()); !slices.Equal(windows, []window{{}}) {
 				t.Errorf("a %s of %d bytes has the windows %v", format, length, windows)
 			}
 		}

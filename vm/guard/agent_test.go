@@ -31,7 +31,7 @@ func fakeAgent() error {
 	fmt.Println("ready")
 	for {
 		deadline := BoottimeNS() + int64(300*time.Millisecond)
-		if err := c.Renew(ctx, c.Launch().Epoch, deadline); err == nil {
+		if err := c.RenewLease(ctx, c.LaunchConfig().Epoch, deadline); err == nil {
 			b.Deadline.Store(deadline)
 		}
 		time.Sleep(50 * time.Millisecond)

@@ -75,13 +75,13 @@ func (c *Client) identify(ctx context.Context) (Status, error) {
 		return s, fmt.Errorf("socket %s belongs to the guard of guest %s, not of %s", c.launch.Socket, s.UUID, c.launch.Guest.UUID)
 	}
 	if c.process, err = openProcess(s.PID); err != nil {
-		return s, &GoneError{Detail: err.Error()}
+		return s, &QEMUExitedError{Detail: err.Error()}
 	}
 	// Compare start times only after opening the pidfd. A match then proves that the pidfd refers
 	// to the guard's QEMU and not to a process that reused the pid.
 	start, err := startTime(s.PID)
 	if err != nil || start != s.StartTime {
-		return s, &GoneError{Detail: fmt.Sprintf("process %d is not the QEMU of this guard (started at tick %d, not %d)", s.PID, start, s.StartTime)}
+		return s, &QEMUExitedError{Detail: fmt.Sprintf("process %d is not the QEMU of this guard (started at tick %d, not %d)", s.PID, start, s.StartTime)}
 	}
 	c.pid, c.initial = s.PID, s
 	c.workers.Go(c.waitForExit)
@@ -176,13 +176,13 @@ func (c *Client) waitForExit() {
 // reported the exit or timed out. After Close the channel is never closed.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Dead returns a channel that is closed as soon as all QEMU threads have exited. Unlike Done, it
+// QEMUExited returns a channel that is closed as soon as all QEMU threads have exited. Unlike Done, it
 // does not wait for the guard's exit report.
-func (c *Client) Dead() <-chan struct{} { return c.dead }
+func (c *Client) QEMUExited() <-chan struct{} { return c.dead }
 
-// Exit returns QEMU's exit record. It returns false if QEMU is still running or the guard was
+// QEMUExitRecord returns QEMU's exit record. It returns false if QEMU is still running or the guard was
 // killed too.
-func (c *Client) Exit() (record ExitRecord, known bool) {
+func (c *Client) QEMUExitRecord() (record ExitRecord, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.record == nil {
@@ -191,18 +191,18 @@ func (c *Client) Exit() (record ExitRecord, known bool) {
 	return *c.record, true
 }
 
-// PID returns QEMU's process ID.
-func (c *Client) PID() int { return c.pid }
+// QEMUPID returns QEMU's process ID.
+func (c *Client) QEMUPID() int { return c.pid }
 
-// Launch returns the configuration that the guard was started with.
-func (c *Client) Launch() LaunchConfig { return c.launch }
+// LaunchConfig returns the configuration that the guard was started with.
+func (c *Client) LaunchConfig() LaunchConfig { return c.launch }
 
 // InitialStatus returns the status that the guard reported when this client connected.
 func (c *Client) InitialStatus() Status { return c.initial }
 
-// KillNow sends SIGKILL directly to QEMU, for use when the guard is unresponsive. The caller must
+// KillQEMUDirectly sends SIGKILL directly to QEMU, for use when the guard is unresponsive. The caller must
 // wait for Done, because a process in uninterruptible sleep does not exit immediately.
-func (c *Client) KillNow() error {
+func (c *Client) KillQEMUDirectly() error {
 	if err := c.process.kill(); err != nil {
 		return fmt.Errorf("kill QEMU (pid %d): %w", c.pid, err)
 	}

@@ -33,7 +33,7 @@ var (
 // the guest, so that scenario needs a new guest for each deadline.
 var agentFailures = []struct {
 	name      string
-	isolation IsolationPolicy
+	isolation LeaseExpiryPolicy
 	inject    func(b *fixture, agent int) error
 }{
 	{"stopped (SIGSTOP)", Freeze, func(_ *fixture, agent int) error { return syscall.Kill(agent, stopSignal) }},
@@ -71,7 +71,7 @@ func TestLastTick(t *testing.T) {
 
 // startWithOwnBinaries starts a guest whose guard and agents each run from their own copy of the
 // test binary.
-func startWithOwnBinaries(t *testing.T, i IsolationPolicy) *fixture {
+func startWithOwnBinaries(t *testing.T, i LeaseExpiryPolicy) *fixture {
 	t.Helper()
 	b := newFixture(t, "FAKE_GAP_US=0")
 	b.launch.Isolation = i

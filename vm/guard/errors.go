@@ -79,15 +79,15 @@ func decodeErrorCode(code string) error {
 	return fmt.Errorf("guard answered with error %q, unknown to this version", code)
 }
 
-// GoneError is an ErrGone that carries QEMU's exit record, if there is one.
-type GoneError struct {
+// QEMUExitedError is an ErrGone that carries QEMU's exit record, if there is one.
+type QEMUExitedError struct {
 	// Record is nil if no exit record was found, which means that the guard itself was killed.
 	Record *ExitRecord
 	// Detail describes how the exit was detected.
 	Detail string
 }
 
-func (e *GoneError) Error() string {
+func (e *QEMUExitedError) Error() string {
 	if e.Record == nil {
 		return fmt.Sprintf("%v: %s; there is no exit record", ErrGone, e.Detail)
 	}
@@ -95,4 +95,4 @@ func (e *GoneError) Error() string {
 }
 
 // Is reports whether target is ErrGone.
-func (e *GoneError) Is(target error) bool { return target == ErrGone }
+func (e *QEMUExitedError) Is(target error) bool { return target == ErrGone }

@@ -35,11 +35,11 @@ func TestRefreezeAfterStraySIGCONT(t *testing.T) {
 	b.expireIn(200 * time.Millisecond)
 	b.waitStopped()
 	for range 3 {
-		if err := syscall.Kill(b.client.PID(), syscall.SIGCONT); err != nil {
+		if err := syscall.Kill(b.client.QEMUPID(), syscall.SIGCONT); err != nil {
 			t.Fatal(err)
 		}
 		b.waitStopped()
-		b.waitUntil("every thread stopped", func() bool { return len(runningThreads(t, b.client.PID())) == 0 })
+		b.waitUntil("every thread stopped", func() bool { return len(runningThreads(t, b.client.QEMUPID())) == 0 })
 		b.assertFrozen()
 	}
 	if s := b.status(); s.Freezes != 1 {
@@ -62,17 +62,17 @@ func TestRenewRefusals(t *testing.T) {
 		{"past", 7, BoottimeNS(), errPastDeadline},
 		{"negative", 7, -5, errPastDeadline},
 	} {
-		if err := b.client.Renew(ctx, c.epoch, c.at); !errors.Is(err, c.want) {
+		if err := b.client.RenewLease(ctx, c.epoch, c.at); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
 	}
-	if err := b.client.Revoke(ctx, 6); !errors.Is(err, errStaleEpoch) {
+	if err := b.client.KillQEMUOfEpoch(ctx, 6); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("stale revoke: %v", err)
 	}
-	if err := b.client.Revoke(ctx, 8); !errors.Is(err, errUnknownEpoch) {
+	if err := b.client.KillQEMUOfEpoch(ctx, 8); !errors.Is(err, errUnknownEpoch) {
 		t.Errorf("unknown revoke: %v", err)
 	}
-	if err := b.client.Claim(ctx, 8, Forever); !errors.Is(err, errNotStandby) {
+	if err := b.client.ActivateStandbyWithLease(ctx, 8, Forever); !errors.Is(err, errNotStandby) {
 		t.Errorf("claim of a guest that is not a standby: %v", err)
 	}
 	// Rejected renewals must not thaw a frozen guest.
@@ -80,10 +80,10 @@ func TestRenewRefusals(t *testing.T) {
 	b.waitStopped()
 	for epoch := range uint64(10) {
 		if epoch != b.launch.Epoch {
-			_ = b.client.Renew(ctx, epoch, Forever)
+			_ = b.client.RenewLease(ctx, epoch, Forever)
 		}
 	}
-	_ = b.client.Renew(ctx, b.launch.Epoch, BoottimeNS()-1)
+	_ = b.client.RenewLease(ctx, b.launch.Epoch, BoottimeNS()-1)
 	b.assertFrozen()
 }
 
@@ -96,11 +96,11 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 		sig  syscall.Signal
 		env  string
 	}{
-		{"revoke", func(b *fixture) error { return b.client.Revoke(b.Context(), 7) }, ReasonRevoked, syscall.SIGKILL, ""},
+		{"revoke", func(b *fixture) error { return b.client.KillQEMUOfEpoch(b.Context(), 7) }, ReasonRevoked, syscall.SIGKILL, ""},
 		{"revoke frozen", func(b *fixture) error {
 			b.expireIn(200 * time.Millisecond)
 			b.waitStopped()
-			return b.client.Revoke(b.Context(), 7)
+			return b.client.KillQEMUOfEpoch(b.Context(), 7)
 		}, ReasonRevoked, syscall.SIGKILL, ""},
 		{"kill", func(b *fixture) error { return b.client.Kill(b.Context()) }, ReasonKilled, syscall.SIGKILL, ""},
 		{"terminate", func(b *fixture) error { return b.client.Terminate(b.timeoutContext(), time.Minute) }, ReasonTerminated, syscall.SIGTERM, ""},
@@ -115,13 +115,13 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 			return b.client.Terminate(b.timeoutContext(), time.Minute)
 		}, ReasonTerminated, syscall.SIGKILL, "FAKE_DEAF=1"},
 		{"guard asked", func(b *fixture) error { return syscall.Kill(b.status().GuardPID, syscall.SIGTERM) }, ReasonTerminated, syscall.SIGTERM, ""},
-		{"others", func(b *fixture) error { return b.client.KillNow() }, ReasonExited, syscall.SIGKILL, ""},
+		{"others", func(b *fixture) error { return b.client.KillQEMUDirectly() }, ReasonExited, syscall.SIGKILL, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			b := startFixture(t, c.env)
 			other := b.attach()
-			pid := b.client.PID()
+			pid := b.client.QEMUPID()
 			b.waitForTicks()
 			if err := c.end(b); err != nil {
 				t.Fatal(err)
@@ -137,14 +137,14 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 				t.Errorf("record lacks the output: %q", r.Output)
 			}
 			<-other.Done()
-			if _, ok := other.Exit(); !ok {
+			if _, ok := other.QEMUExitRecord(); !ok {
 				t.Error("the other client was not notified of the exit")
 			}
-			if err := b.client.Renew(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
+			if err := b.client.RenewLease(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
 				t.Errorf("renewal of a guest that is gone: %v", err)
 			}
 			_, err := Attach(t.Context(), b.launch.ConfigPath)
-			var gone *GoneError
+			var gone *QEMUExitedError
 			if !errors.As(err, &gone) || gone.Record == nil || gone.Record.PID != pid {
 				t.Errorf("attach to a guest that is gone: %v", err)
 			}
@@ -159,10 +159,10 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 func TestFrozenGuestDoesNotRunWhenKilled(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(b *fixture) error{
-		"revoke":    func(b *fixture) error { return b.client.Revoke(b.Context(), 7) },
+		"revoke":    func(b *fixture) error { return b.client.KillQEMUOfEpoch(b.Context(), 7) },
 		"kill":      func(b *fixture) error { return b.client.Kill(b.Context()) },
 		"terminate": func(b *fixture) error { return b.client.Terminate(b.timeoutContext(), time.Minute) },
-		"others":    func(b *fixture) error { return b.client.KillNow() },
+		"others":    func(b *fixture) error { return b.client.KillQEMUDirectly() },
 		"guard":     func(b *fixture) error { return syscall.Kill(b.status().GuardPID, syscall.SIGKILL) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -172,7 +172,7 @@ func TestFrozenGuestDoesNotRunWhenKilled(t *testing.T) {
 			b.expireIn(200 * time.Millisecond)
 			b.waitStopped()
 			b.assertFrozen()
-			pid, ticks := b.client.PID(), b.shared.ticks()
+			pid, ticks := b.client.QEMUPID(), b.shared.ticks()
 			if err := end(b); err != nil {
 				t.Fatal(err)
 			}
@@ -206,7 +206,7 @@ func TestKillWithoutGuard(t *testing.T) {
 	b := startFixture(t)
 	s := b.status()
 	_ = syscall.Kill(s.GuardPID, syscall.SIGSTOP)
-	if err := b.client.KillNow(); err != nil {
+	if err := b.client.KillQEMUDirectly(); err != nil {
 		t.Fatal(err)
 	}
 	b.waitUntil("QEMU is gone", func() bool { return !isAlive(s.PID) })

@@ -57,10 +57,10 @@ func harden() (hardening, error) {
 	return h, errors.Join(errs...)
 }
 
-// ProtectFromStarvation locks the current process in memory, gives it real-time priority and
+// LockMemoryAndRaisePriority locks the current process in memory, gives it real-time priority and
 // shields it from the OOM killer, as a guard does for itself. The error lists the protections that
 // failed; the others remain in effect.
-func ProtectFromStarvation() error {
+func LockMemoryAndRaisePriority() error {
 	_, err := harden()
 	return err
 }

@@ -95,7 +95,7 @@ func TestEveryThreadGetsSIGSTOP(t *testing.T) {
 	b.waitForTicks()
 	b.expireIn(200 * time.Millisecond)
 	b.waitStopped()
-	threads, err := filepath.Glob("/proc/" + strconv.Itoa(b.client.PID()) + "/task/*/status")
+	threads, err := filepath.Glob("/proc/" + strconv.Itoa(b.client.QEMUPID()) + "/task/*/status")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -115,7 +115,7 @@ func newFixture(t testing.TB, env ...string) *fixture {
 	}
 	t.Cleanup(func() {
 		for _, c := range b.clients {
-			_ = c.KillNow()
+			_ = c.KillQEMUDirectly()
 			_ = c.Close()
 		}
 		b.launcher.WaitForChildren()
@@ -171,7 +171,7 @@ func (b *fixture) status() Status {
 
 func (b *fixture) renew(deadline int64) {
 	b.Helper()
-	if err := b.client.Renew(b.Context(), b.launch.Epoch, deadline); err != nil {
+	if err := b.client.RenewLease(b.Context(), b.launch.Epoch, deadline); err != nil {
 		b.Fatal(err)
 	}
 }
@@ -192,7 +192,7 @@ func (b *fixture) expireIn(d time.Duration) (deadline int64) {
 	b.Helper()
 	for {
 		deadline = deadlineIn(d)
-		err := b.client.Renew(b.Context(), b.launch.Epoch, deadline)
+		err := b.client.RenewLease(b.Context(), b.launch.Epoch, deadline)
 		if err == nil {
 			return deadline
 		}
@@ -220,7 +220,7 @@ func (b *fixture) waitForExit() ExitRecord {
 	case <-time.After(15 * time.Second):
 		b.Fatal("QEMU did not exit")
 	}
-	r, ok := b.client.Exit()
+	r, ok := b.client.QEMUExitRecord()
 	if !ok {
 		return ExitRecord{PID: -1}
 	}
@@ -231,7 +231,7 @@ func (b *fixture) waitForExit() ExitRecord {
 func (b *fixture) assertFrozen() {
 	b.Helper()
 	before := b.shared.ticks()
-	if running := runningThreads(b.TB, b.client.PID()); len(running) > 0 {
+	if running := runningThreads(b.TB, b.client.QEMUPID()); len(running) > 0 {
 		b.Errorf("threads of a frozen QEMU are not stopped: %v", running)
 	}
 	time.Sleep(50 * time.Millisecond) // give a running thread time to show progress

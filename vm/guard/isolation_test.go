@@ -11,8 +11,8 @@ func TestIsolation(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
-		launch  IsolationPolicy
-		set     IsolationPolicy // the policy to set while the guest runs; empty sets none
+		launch  LeaseExpiryPolicy
+		set     LeaseExpiryPolicy // the policy to set while the guest runs; empty sets none
 		stopped bool
 	}{
 		{"default", "", "", false},
@@ -27,12 +27,12 @@ func TestIsolation(t *testing.T) {
 			b.launch.Isolation = c.launch
 			b.start()
 			if c.set != "" {
-				if err := b.client.SetIsolation(t.Context(), c.set); err != nil {
+				if err := b.client.SetLeaseExpiryPolicy(t.Context(), c.set); err != nil {
 					t.Fatal(err)
 				}
 			}
 			b.waitForTicks()
-			pid, deadline := b.client.PID(), b.expireIn(200*time.Millisecond)
+			pid, deadline := b.client.QEMUPID(), b.expireIn(200*time.Millisecond)
 			if !c.stopped {
 				b.waitStopped()
 				b.assertFrozen()
@@ -47,7 +47,7 @@ func TestIsolation(t *testing.T) {
 			if at := r.Time.Sub(time.Now().Add(time.Duration(deadline - BoottimeNS()))); at < -time.Millisecond {
 				t.Errorf("QEMU was killed %v before the deadline", -at)
 			}
-			if err := b.client.Renew(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
+			if err := b.client.RenewLease(t.Context(), 7, Forever); !errors.Is(err, ErrGone) {
 				t.Errorf("renewal after QEMU exited: got %v, want ErrGone", err)
 			}
 		})
@@ -57,7 +57,7 @@ func TestIsolation(t *testing.T) {
 func TestIsolationRefused(t *testing.T) {
 	t.Parallel()
 	b := startFixture(t)
-	if err := b.client.SetIsolation(t.Context(), "thaw"); !errors.Is(err, errMalformed) {
+	if err := b.client.SetLeaseExpiryPolicy(t.Context(), "thaw"); !errors.Is(err, errMalformed) {
 		t.Errorf("unknown isolation name: %v", err)
 	}
 	if _, err := b.client.call(t.Context(), verbIsolation, 2); !errors.Is(err, errMalformed) {

@@ -50,9 +50,9 @@ type LaunchConfig struct {
 
 	// Isolation selects whether the guest is frozen (the default) or killed when its lease expires.
 	// A standby QEMU has no lease until Client.Claim is called.
-	Isolation IsolationPolicy `json:"isolation,omitempty"`
+	Isolation LeaseExpiryPolicy `json:"isolation,omitempty"`
 
-	Sentinel *ActivityLogSentinel `json:"sentinel,omitempty"`
+	Sentinel *ActivityLogInvalidator `json:"sentinel,omitempty"`
 
 	Limits ProcessPriorities `json:"limits"`
 	Jail   *Jail             `json:"jail,omitempty"` // nil runs QEMU as the guard's user, without a sandbox

@@ -25,7 +25,7 @@ type eventLoop struct {
 	server *server
 	lease  lease
 	// isolation is the current policy for lease expiry.
-	isolation  IsolationPolicy
+	isolation  LeaseExpiryPolicy
 	pause      pauseTracker
 	userfault  userfault
 	background *background

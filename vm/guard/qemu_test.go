@@ -42,7 +42,7 @@ func TestRealQEMU(t *testing.T) {
 		do("query-status", &s)
 		return s.Status == want
 	}
-	pid := b.client.PID()
+	pid := b.client.QEMUPID()
 	do("cont", nil)
 
 	// The agent never finishes a pause.
@@ -110,14 +110,14 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 	if err := b.client.BeginPause(t.Context(), 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
 		t.Errorf("pause: %v", err)
 	}
-	if err := b.client.Renew(t.Context(), 7, Forever); !errors.Is(err, errUnclaimed) {
+	if err := b.client.RenewLease(t.Context(), 7, Forever); !errors.Is(err, errUnclaimed) {
 		t.Errorf("renewal: %v", err)
 	}
 	time.Sleep(2 * qmpRecheckDelay)
 	if s := b.status(); !is("paused") || s.Resuming || s.LastPause != 0 || !s.Standby {
 		t.Errorf("the guard interfered with the standby: %+v", s)
 	}
-	if err := b.client.Claim(t.Context(), 8, Forever); err != nil {
+	if err := b.client.ActivateStandbyWithLease(t.Context(), 8, Forever); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.client.BeginPause(t.Context(), 1, time.Millisecond); err != nil {

@@ -13,11 +13,11 @@ import (
 	"time"
 )
 
-// ActivityLogSentinel configures the guard to delete File when the agent disconnects from Socket.
+// ActivityLogInvalidator configures the guard to delete File when the agent disconnects from Socket.
 // File is the activity log, in which the agent records the recently written disk extents, as in
 // DRBD. Without an agent, QEMU's writes proceed unrecorded, so the log must be deleted before a
 // resync can rely on it.
-type ActivityLogSentinel struct {
+type ActivityLogInvalidator struct {
 	Socket string `json:"socket"`
 	File   string `json:"file"`
 }
@@ -31,7 +31,7 @@ type sentinelServer struct {
 	listener net.Listener
 }
 
-func (s *ActivityLogSentinel) listen() (*sentinelServer, error) {
+func (s *ActivityLogInvalidator) listen() (*sentinelServer, error) {
 	if s == nil {
 		return nil, nil
 	}
@@ -47,7 +47,7 @@ func (s *ActivityLogSentinel) listen() (*sentinelServer, error) {
 }
 
 // run accepts one agent at a time, and deletes the activity log after that agent has disconnected.
-// Only then does it send the next agent the byte that ConnectActivityLogSentinel waits for.
+// Only then does it send the next agent the byte that ConnectActivityLogInvalidator waits for.
 func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 	defer s.listener.Close()
 	defer context.AfterFunc(ctx, func() { s.listener.Close() })()
@@ -91,10 +91,10 @@ func removeDurably(path string) error {
 // the agent disconnects.
 var ErrNoSentinel = errors.New("the guest was started by an earlier version of vmctl")
 
-// ConnectActivityLogSentinel connects to the socket on which a guard watches for the agent's exit.
+// ConnectActivityLogInvalidator connects to the socket on which a guard watches for the agent's exit.
 // The caller may create the activity log only while the connection is open. The guard deletes the
 // log after the connection closes.
-func ConnectActivityLogSentinel(ctx context.Context, socket string) (io.Closer, error) {
+func ConnectActivityLogInvalidator(ctx context.Context, socket string) (io.Closer, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNoSentinel

@@ -87,7 +87,7 @@ func TestManyClientsAtOnce(t *testing.T) {
 			all.Go(func() {
 				for range 50 {
 					deadline := deadlineIn(time.Minute)
-					if err := c.Renew(t.Context(), 7, deadline); err != nil {
+					if err := c.RenewLease(t.Context(), 7, deadline); err != nil {
 						t.Error(err)
 						return
 					}

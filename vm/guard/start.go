@@ -189,7 +189,7 @@ func startError(r *ExitRecord) error {
 	case ReasonFailed:
 		return errors.New(r.Message)
 	}
-	return &GoneError{Record: r, Detail: "QEMU exited immediately"}
+	return &QEMUExitedError{Record: r, Detail: "QEMU exited immediately"}
 }
 
 func describeLogTail(path string, from int64) string {
@@ -200,7 +200,7 @@ func describeLogTail(path string, from int64) string {
 }
 
 // Attach connects to a running guard, for example after an agent restart, and verifies the identity
-// of its QEMU process. If the guest has exited, Attach fails with a *GoneError (ErrGone), which
+// of its QEMU process. If the guest has exited, Attach fails with a *QEMUExitedError (ErrGone), which
 // holds the exit record if there is one. If the configuration file does not exist, Attach fails
 // with ErrNoGuard.
 func Attach(ctx context.Context, configPath string) (*Client, error) {
@@ -221,7 +221,7 @@ func Attach(ctx context.Context, configPath string) (*Client, error) {
 		return c, nil
 	}
 	if ctx.Err() == nil && isGuardGone(err) {
-		gone := &GoneError{Detail: err.Error()}
+		gone := &QEMUExitedError{Detail: err.Error()}
 		if r, readErr := readExitRecord(l.ExitPath); readErr == nil {
 			gone.Record = &r
 		}

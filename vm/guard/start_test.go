@@ -39,7 +39,7 @@ func TestStartFailures(t *testing.T) {
 			if err == nil { // QEMU may fail only after Start has stopped waiting
 				b.client, b.clients = client, []*Client{client}
 				r := b.waitForExit()
-				err = &GoneError{Record: &r}
+				err = &QEMUExitedError{Record: &r}
 			}
 			if c.want != nil && !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.wantText) {
 				t.Errorf("error %q, want %v and %q", err, c.want, c.wantText)
@@ -98,11 +98,11 @@ func TestLimitsAndEnvironment(t *testing.T) {
 	score, nice := 250, 3
 	b.launch.Limits = ProcessPriorities{OOMScoreAdj: &score, Nice: &nice}
 	b.start()
-	dir := "/proc/" + strconv.Itoa(b.client.PID())
+	dir := "/proc/" + strconv.Itoa(b.client.QEMUPID())
 	if got, _ := os.ReadFile(dir + "/oom_score_adj"); strings.TrimSpace(string(got)) != "250" {
 		t.Errorf("oom_score_adj %s", got)
 	}
-	if got, _ := syscall.Getpriority(syscall.PRIO_PROCESS, b.client.PID()); 20-got != nice {
+	if got, _ := syscall.Getpriority(syscall.PRIO_PROCESS, b.client.QEMUPID()); 20-got != nice {
 		t.Errorf("nice %d", 20-got)
 	}
 	if env, _ := os.ReadFile(dir + "/environ"); strings.Contains(string(env), "NOTIFY_SOCKET") {
@@ -122,10 +122,10 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	b.launch.Standby = true
 	b.start()
 	ctx := t.Context()
-	if err := b.client.Claim(ctx, 6, Forever); !errors.Is(err, errStaleEpoch) {
+	if err := b.client.ActivateStandbyWithLease(ctx, 6, Forever); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("stale claim: %v", err)
 	}
-	if err := b.client.Renew(ctx, 7, Forever); !errors.Is(err, errUnclaimed) {
+	if err := b.client.RenewLease(ctx, 7, Forever); !errors.Is(err, errUnclaimed) {
 		t.Errorf("renewal before the claim: %v", err)
 	}
 	if err := b.client.BeginPause(ctx, 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
@@ -133,20 +133,20 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	}
 	for { // retry if this process is delayed past the deadline
 		deadline := deadlineIn(200 * time.Millisecond)
-		if err := b.client.Claim(ctx, 9, deadline); err == nil {
+		if err := b.client.ActivateStandbyWithLease(ctx, 9, deadline); err == nil {
 			break
 		} else if !errors.Is(err, errPastDeadline) || BoottimeNS() < deadline {
 			t.Fatal(err)
 		}
 	}
 	b.waitStopped()
-	if err := b.client.Renew(ctx, 7, Forever); !errors.Is(err, errStaleEpoch) {
+	if err := b.client.RenewLease(ctx, 7, Forever); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("renewal under the standby's epoch: %v", err)
 	}
-	if err := b.client.Claim(ctx, 10, Forever); !errors.Is(err, errNotStandby) {
+	if err := b.client.ActivateStandbyWithLease(ctx, 10, Forever); !errors.Is(err, errNotStandby) {
 		t.Errorf("second claim: %v", err)
 	}
-	if err := b.client.Renew(ctx, 9, Forever); err != nil {
+	if err := b.client.RenewLease(ctx, 9, Forever); err != nil {
 		t.Errorf("renewal: %v", err)
 	}
 	b.waitForTicks()

@@ -44,7 +44,7 @@ func killGuardAndChildren(ctx context.Context, l LaunchConfig) error {
 	conn, err := d.DialContext(ctx, "unixpacket", l.Socket)
 	if err != nil {
 		if isGuardGone(err) {
-			err = &GoneError{Detail: err.Error()}
+			err = &QEMUExitedError{Detail: err.Error()}
 		}
 		return err
 	}
@@ -56,7 +56,7 @@ func killGuardAndChildren(ctx context.Context, l LaunchConfig) error {
 	pid := int(cred.Pid)
 	guard, err := openProcess(pid)
 	if err != nil {
-		return &GoneError{Detail: err.Error()}
+		return &QEMUExitedError{Detail: err.Error()}
 	}
 	defer guard.close()
 	// Read the command line after opening the pidfd, so that the check applies to the process that

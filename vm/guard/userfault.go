@@ -109,15 +109,15 @@ func (b *background) runUserfaultWorker(ctx context.Context) {
 	}
 }
 
-// CreateUserfault asks the guard to create QEMU's userfaultfd, which is possible only once. Call it
+// CreateUserfaultFD asks the guard to create QEMU's userfaultfd, which is possible only once. Call it
 // before the guest first runs: for uffd.Sync, QEMU has /dev/userfaultfd open during the call.
-func (c *Client) CreateUserfault(ctx context.Context, mode uffd.WriteFaultMode) error {
+func (c *Client) CreateUserfaultFD(ctx context.Context, mode uffd.WriteFaultMode) error {
 	_, err := c.call(ctx, verbUffdCreate, uint64(slices.Index(uffdModes[:], mode)))
 	return err
 }
 
-// Userfault returns a duplicate of QEMU's userfaultfd.
-func (c *Client) Userfault(ctx context.Context) (*os.File, uffd.WriteFaultMode, error) {
+// DupUserfaultFD returns a duplicate of QEMU's userfaultfd.
+func (c *Client) DupUserfaultFD(ctx context.Context) (*os.File, uffd.WriteFaultMode, error) {
 	fields, err := c.call(ctx, verbUffd)
 	switch {
 	case errors.Is(err, errMalformed):
@@ -156,12 +156,12 @@ func (c *Client) dupGuardFD(guardFD int) (int, error) {
 	return fd, os.NewSyscallError("pidfd_getfd", err)
 }
 
-// Supervise tells the guard that this client handles the write faults of a memory range. The client
+// RenewWriteFaultWatchdog tells the guard that this client handles the write faults of a memory range. The client
 // must repeat the call every uffd.Heartbeat, and an empty range cancels it. So that the guest
 // cannot hang, the guard lifts the range's write protection in these cases:
 //   - The guard freezes the guest or aborts a checkpoint pause.
 //   - This connection closes, or the call is not repeated.
-func (c *Client) Supervise(ctx context.Context, memory uffd.AddressRange) error {
+func (c *Client) RenewWriteFaultWatchdog(ctx context.Context, memory uffd.AddressRange) error {
 	_, err := c.call(ctx, verbUffdSupervise, memory.Start, memory.Length)
 	return err
 }

@@ -33,7 +33,7 @@ const probeRuleVersion = 2
 // accelCacheEntry is the content of the cache file.
 type accelCacheEntry struct {
 	Subject accelCacheKey `json:"subject"`
-	AccelResult
+	AccelProbeResult
 }
 
 func currentAccelCacheKey(ctx context.Context, qemu, firmware string) accelCacheKey {
@@ -64,16 +64,16 @@ func (s accelCacheKey) equal(t accelCacheKey) bool {
 		s.QEMU == t.QEMU && s.Firmware == t.Firmware && s.Guest == t.Guest && s.Rule == t.Rule
 }
 
-func readAccelCache(path string, s accelCacheKey) (AccelResult, bool) {
+func readAccelCache(path string, s accelCacheKey) (AccelProbeResult, bool) {
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return AccelResult{}, false
+		return AccelProbeResult{}, false
 	}
 	var m accelCacheEntry
 	if json.Unmarshal(data, &m) != nil || !m.Subject.equal(s) || (m.Accel != KVM && m.Accel != TCG) {
-		return AccelResult{}, false
+		return AccelProbeResult{}, false
 	}
-	return m.AccelResult, true
+	return m.AccelProbeResult, true
 }
 
 // writeAccelCache atomically replaces the cache file. It needs no fsync, because a reboot

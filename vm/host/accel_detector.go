@@ -12,11 +12,11 @@ import (
 type AccelDetector struct {
 	cachePath string // cache file; if it is unusable, KVM is just probed again
 	cacheKey  accelCacheKey
-	probe     func(context.Context, time.Duration) (AccelResult, error)
+	probe     func(context.Context, time.Duration) (AccelProbeResult, error)
 	log       *slog.Logger
 
 	mu          sync.Mutex
-	result      AccelResult
+	result      AccelProbeResult
 	resolveOnce sync.Once
 	resolved    chan struct{} // closed once the result is conclusive or the longest probe was inconclusive
 	probeNow    chan struct{} // requests the next probe at once, because a caller is waiting for the result
@@ -27,14 +27,14 @@ type AccelDetector struct {
 // modules, QEMU or firmware change. An inconclusive result stays pending until ProbeUntilConclusive
 // resolves it. DetectAccel fails only if ctx ends or QEMU cannot be started.
 func DetectAccel(ctx context.Context, cachePath, qemuPath, firmwarePath string, log *slog.Logger) (*AccelDetector, error) {
-	return detectAccel(ctx, cachePath, currentAccelCacheKey(ctx, qemuPath, firmwarePath), kvmDeviceProblem("/dev/kvm") == "", log, func(ctx context.Context, timeout time.Duration) (AccelResult, error) {
+	return detectAccel(ctx, cachePath, currentAccelCacheKey(ctx, qemuPath, firmwarePath), kvmDeviceProblem("/dev/kvm") == "", log, func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error) {
 		return ProbeKVM(ctx, qemuPath, firmwarePath, timeout)
 	})
 }
 
 // detectAccel implements DetectAccel. The cache is used only if deviceOK reports that /dev/kvm is
 // usable.
-func detectAccel(ctx context.Context, path string, s accelCacheKey, deviceOK bool, log *slog.Logger, probe func(context.Context, time.Duration) (AccelResult, error)) (*AccelDetector, error) {
+func detectAccel(ctx context.Context, path string, s accelCacheKey, deviceOK bool, log *slog.Logger, probe func(context.Context, time.Duration) (AccelProbeResult, error)) (*AccelDetector, error) {
 	d := &AccelDetector{cachePath: path, cacheKey: s, probe: probe, log: log, resolved: make(chan struct{}), probeNow: make(chan struct{}, 1)}
 	if r, ok := readAccelCache(path, s); ok && deviceOK {
 		d.setResult(r, quickProbeTimeout)
@@ -52,13 +52,13 @@ func (d *AccelDetector) probeAndCache(ctx context.Context, timeout time.Duration
 	if r.Pending || r.Passing {
 		return nil
 	}
-	if err := writeAccelCache(d.cachePath, accelCacheEntry{Subject: d.cacheKey, AccelResult: r}); err != nil {
+	if err := writeAccelCache(d.cachePath, accelCacheEntry{Subject: d.cacheKey, AccelProbeResult: r}); err != nil {
 		d.log.Warn("cannot cache the KVM test result; the next start tests KVM again", "error", err)
 	}
 	return nil
 }
 
-func (d *AccelDetector) setResult(r AccelResult, timeout time.Duration) {
+func (d *AccelDetector) setResult(r AccelProbeResult, timeout time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r != d.result {
@@ -71,7 +71,7 @@ func (d *AccelDetector) setResult(r AccelResult, timeout time.Duration) {
 }
 
 // LatestResult returns the latest result without blocking.
-func (d *AccelDetector) LatestResult() AccelResult {
+func (d *AccelDetector) LatestResult() AccelProbeResult {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.result
@@ -81,7 +81,7 @@ func (d *AccelDetector) LatestResult() AccelResult {
 // to timeout for ProbeUntilConclusive, which must be running, to resolve it. The call does not wait
 // once a probe with the longest timeout has been inconclusive. If the last probe failed for a
 // transient reason, the call first probes KVM again.
-func (d *AccelDetector) WaitForResult(ctx context.Context, timeout time.Duration) AccelResult {
+func (d *AccelDetector) WaitForResult(ctx context.Context, timeout time.Duration) AccelProbeResult {
 	if d.LatestResult().Passing {
 		if err := d.probeAndCache(ctx, quickProbeTimeout); err != nil && ctx.Err() == nil {
 			d.log.Warn("cannot test KVM; will retry", "error", err)

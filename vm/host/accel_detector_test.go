@@ -48,10 +48,10 @@ func TestAccelResultIsCached(t *testing.T) {
 	if s.BootID == "" || s.Kernel == "" || len(s.Modules) == 0 || !strings.Contains(s.QEMU, "version") || s.Firmware == firmware {
 		t.Fatalf("the cache key is incomplete: %+v", s)
 	}
-	verdict, fault := AccelResult{Accel: TCG, Reason: "first"}, error(nil)
+	verdict, fault := AccelProbeResult{Accel: TCG, Reason: "first"}, error(nil)
 	var calls int
-	ask := func(s accelCacheKey) (AccelResult, error) {
-		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) { calls++; return verdict, fault })
+	ask := func(s accelCacheKey) (AccelProbeResult, error) {
+		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelProbeResult, error) { calls++; return verdict, fault })
 		return f.LatestResult(), err
 	}
 	want := func(what string, s accelCacheKey, reason string, probes int) {
@@ -102,17 +102,17 @@ func TestAccelResultIsNotCached(t *testing.T) {
 	broken := errors.New("broken")
 	for _, test := range []struct {
 		name, path string
-		result     AccelResult
+		result     AccelProbeResult
 		err        error
 	}{
-		{"no answer", filepath.Join(t.TempDir(), "f"), AccelResult{Accel: TCG, Reason: "late", Pending: true}, nil},
-		{"for the moment", filepath.Join(t.TempDir(), "f"), AccelResult{Accel: TCG, Reason: "no device", Passing: true}, nil},
-		{"error", filepath.Join(t.TempDir(), "f"), AccelResult{}, broken},
-		{"no directory", "/nowhere/f", AccelResult{Accel: KVM, Reason: "good"}, nil},
+		{"no answer", filepath.Join(t.TempDir(), "f"), AccelProbeResult{Accel: TCG, Reason: "late", Pending: true}, nil},
+		{"for the moment", filepath.Join(t.TempDir(), "f"), AccelProbeResult{Accel: TCG, Reason: "no device", Passing: true}, nil},
+		{"error", filepath.Join(t.TempDir(), "f"), AccelProbeResult{}, broken},
+		{"no directory", "/nowhere/f", AccelProbeResult{Accel: KVM, Reason: "good"}, nil},
 	} {
 		for range 2 {
 			calls := 0
-			f, err := detectAccel(t.Context(), test.path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) { calls++; return test.result, test.err })
+			f, err := detectAccel(t.Context(), test.path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelProbeResult, error) { calls++; return test.result, test.err })
 			if r := f.LatestResult(); calls != 1 || !errors.Is(err, test.err) || r != test.result {
 				t.Errorf("%s: got %+v, %v after %d probes", test.name, r, err, calls)
 			}
@@ -130,13 +130,13 @@ func TestDetectorRetriesUntilConclusive(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "f")
 		s := accelCacheKey{BootID: "b"}
 		var timeouts []time.Duration
-		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(_ context.Context, timeout time.Duration) (AccelResult, error) {
+		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(_ context.Context, timeout time.Duration) (AccelProbeResult, error) {
 			timeouts = append(timeouts, timeout)
 			if len(timeouts) < 3 {
 				time.Sleep(timeout)
-				return AccelResult{Accel: TCG, Reason: "late", Pending: true}, nil
+				return AccelProbeResult{Accel: TCG, Reason: "late", Pending: true}, nil
 			}
-			return AccelResult{Accel: KVM, Reason: "good"}, nil
+			return AccelProbeResult{Accel: KVM, Reason: "good"}, nil
 		})
 		if r := f.LatestResult(); err != nil || !r.Pending || r.Accel != TCG {
 			t.Fatalf("at first: got %+v, %v", r, err)
@@ -165,11 +165,11 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 	for _, asked := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			var free atomic.Bool
-			f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{BootID: "b"}, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) {
+			f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{BootID: "b"}, true, discardLogger(), func(context.Context, time.Duration) (AccelProbeResult, error) {
 				if free.Load() {
-					return AccelResult{Accel: KVM, Reason: "good"}, nil
+					return AccelProbeResult{Accel: KVM, Reason: "good"}, nil
 				}
-				return AccelResult{Accel: TCG, Reason: "busy", Passing: true}, nil
+				return AccelProbeResult{Accel: TCG, Reason: "busy", Passing: true}, nil
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -181,7 +181,7 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 				t.Errorf("KVM busy: %+v after %v", r, time.Since(began))
 			}
 			free.Store(true)
-			var r AccelResult
+			var r AccelProbeResult
 			if asked {
 				r = f.WaitForResult(t.Context(), time.Minute)
 			} else {
@@ -201,13 +201,13 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 func TestWaitStopsBlockingAfterLongestProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probes atomic.Int32
-		f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{}, true, discardLogger(), func(ctx context.Context, timeout time.Duration) (AccelResult, error) {
+		f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{}, true, discardLogger(), func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error) {
 			probes.Add(1)
 			select {
 			case <-time.After(timeout):
 			case <-ctx.Done():
 			}
-			return AccelResult{Accel: TCG, Reason: "late", Pending: true}, nil
+			return AccelProbeResult{Accel: TCG, Reason: "late", Pending: true}, nil
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -28,8 +28,8 @@ const (
 	conclusiveCPUTime = 30 * time.Second
 )
 
-// AccelResult states which accelerator works on this host, and why.
-type AccelResult struct {
+// AccelProbeResult states which accelerator works on this host, and why.
+type AccelProbeResult struct {
 	Accel string `json:"accel"` // KVM or TCG
 	// Reason describes the finding in one sentence without a final period.
 	Reason string `json:"reason"`
@@ -44,11 +44,11 @@ type AccelResult struct {
 
 // ProbeKVM runs the test guest under KVM for at most timeout. qemu and firmware are the paths that
 // real guests use. ProbeKVM fails only if ctx ends or QEMU cannot be started.
-func ProbeKVM(ctx context.Context, qemu, firmware string, timeout time.Duration) (AccelResult, error) {
+func ProbeKVM(ctx context.Context, qemu, firmware string, timeout time.Duration) (AccelProbeResult, error) {
 	return probeKVM(ctx, accelProbe{qemu: qemu, firmware: firmware, accel: KVM, cpu: "max", cpus: 2, timeout: timeout, conclusiveCPUTime: conclusiveCPUTime, hasHardware: hasHardwareVirtualization()}, kvmDeviceProblem("/dev/kvm"))
 }
 
-func (r AccelResult) logTo(log *slog.Logger) {
+func (r AccelProbeResult) logTo(log *slog.Logger) {
 	switch {
 	case r.Accel == KVM:
 		log.Info("guests run with KVM", "reason", r.Reason)
@@ -61,9 +61,9 @@ func (r AccelResult) logTo(log *slog.Logger) {
 
 // probeKVM runs the probe and judges its outcome. A non-empty deviceProblem skips the probe and
 // becomes the reason.
-func probeKVM(ctx context.Context, t accelProbe, deviceProblem string) (AccelResult, error) {
+func probeKVM(ctx context.Context, t accelProbe, deviceProblem string) (AccelProbeResult, error) {
 	if deviceProblem != "" {
-		return AccelResult{Accel: TCG, Reason: deviceProblem, Passing: true}, nil
+		return AccelProbeResult{Accel: TCG, Reason: deviceProblem, Passing: true}, nil
 	}
 	if !t.hasHardware {
 		t.timeout = min(t.timeout, quickProbeTimeout) // without hardware support, waiting longer cannot help
@@ -71,16 +71,16 @@ func probeKVM(ctx context.Context, t accelProbe, deviceProblem string) (AccelRes
 	started := time.Now()
 	o, err := t.run(ctx, guestImage)
 	if err != nil {
-		return AccelResult{}, err
+		return AccelProbeResult{}, err
 	}
 	reason := o.failureReason(t.timeout)
 	if reason == "" {
-		return AccelResult{Accel: KVM, Reason: fmt.Sprintf("a test guest ran to its end in %d ms", time.Since(started).Milliseconds())}, nil
+		return AccelProbeResult{Accel: KVM, Reason: fmt.Sprintf("a test guest ran to its end in %d ms", time.Since(started).Milliseconds())}, nil
 	}
 	if !t.hasHardware {
-		return AccelResult{Accel: TCG, Reason: reason + "; the CPU has neither vmx nor svm, so KVM cannot run guests here"}, nil
+		return AccelProbeResult{Accel: TCG, Reason: reason + "; the CPU has neither vmx nor svm, so KVM cannot run guests here"}, nil
 	}
-	return AccelResult{
+	return AccelProbeResult{
 		Accel: TCG, Reason: reason, Pending: o.timedOut && !o.wrongResult && !o.kvmError && o.cpuTime < t.conclusiveCPUTime,
 		Passing: !o.timedOut && !o.kvmError && o.stage == 0, // the guest never started
 	}, nil

@@ -102,9 +102,9 @@ func (p *QEMUProber) ProbeIfChanged() (QEMUCapabilities, error) {
 		p.info, p.lastKernelProbe = info, time.Time{}
 		p.set(p.probeKernel(caps))
 	} else {
-		p.set(p.probeKernel(p.Cached()))
+		p.set(p.probeKernel(p.CachedCapabilities()))
 	}
-	return p.Cached(), nil
+	return p.CachedCapabilities(), nil
 }
 
 func (p *QEMUProber) set(caps QEMUCapabilities) {
@@ -113,8 +113,8 @@ func (p *QEMUProber) set(caps QEMUCapabilities) {
 	p.cached = caps
 }
 
-// Cached returns the result of the last successful probe. It never waits for QEMU.
-func (p *QEMUProber) Cached() QEMUCapabilities {
+// CachedCapabilities returns the result of the last successful probe. It never waits for QEMU.
+func (p *QEMUProber) CachedCapabilities() QEMUCapabilities {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.cached

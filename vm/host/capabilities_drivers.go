@@ -12,9 +12,9 @@ import (
 // keeps writing.
 var snapshotDrivers = []string{"copy-before-write", "snapshot-access"}
 
-// MissingSnapshotDrivers returns the block drivers that snapshots of running guests need and that
+// MissingSnapshotBlockDrivers returns the block drivers that snapshots of running guests need and that
 // the QEMU at program lacks. RHEL's QEMU has a driver whitelist that omits them.
-func MissingSnapshotDrivers(ctx context.Context, program string) ([]string, error) {
+func MissingSnapshotBlockDrivers(ctx context.Context, program string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, qemuProbeTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, program, "-drive", "format=help").Output()

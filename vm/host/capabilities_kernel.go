@@ -18,7 +18,7 @@ const (
 // probeKernel adds the capabilities that depend on kernel modules, which may be loaded after the
 // agent has started. The caller must hold probeMu.
 func (p *QEMUProber) probeKernel(caps QEMUCapabilities) QEMUCapabilities {
-	needKVM, needVhost := !caps.KVM.IsReported() && exists(kvmDevice), !caps.Vhost && exists(VhostDevice)
+	needKVM, needVhost := !caps.KVM.FeaturesKnown() && exists(kvmDevice), !caps.Vhost && exists(VhostDevice)
 	if !needKVM && !needVhost || time.Since(p.lastKernelProbe) < kernelRetryInterval {
 		return caps
 	}
@@ -35,7 +35,7 @@ func (p *QEMUProber) probeKernel(caps QEMUCapabilities) QEMUCapabilities {
 // HasVhost reports whether the kernel has vhost-net. It never waits for QEMU, so it is safe to call
 // during a failover.
 func (p *QEMUProber) HasVhost() bool {
-	return p != nil && p.Cached().Vhost && exists(VhostDevice) || canOpen(VhostDevice)
+	return p != nil && p.CachedCapabilities().Vhost && exists(VhostDevice) || canOpen(VhostDevice)
 }
 
 func exists(device string) bool {

@@ -60,8 +60,8 @@ type CPUSupport struct {
 	PhysBits int `msgpack:"phys_bits,omitempty"`
 }
 
-// IsReported reports whether the host has reported its features.
-func (s CPUSupport) IsReported() bool { return s.Vendor != "" }
+// FeaturesKnown reports whether the host has reported its features.
+func (s CPUSupport) FeaturesKnown() bool { return s.Vendor != "" }
 
 // HighestPSABILevel returns the name of the highest x86-64 level that the host fully supports, such
 // as "x86-64-v3".
@@ -85,14 +85,14 @@ type ClusterCPUs struct {
 	KVM   bool
 }
 
-// AllReported reports whether all hosts have reported their features.
-func (t ClusterCPUs) AllReported() bool {
-	return len(t.Hosts) > 0 && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.IsReported() })
+// AllFeaturesKnown reports whether all hosts have reported their features.
+func (t ClusterCPUs) AllFeaturesKnown() bool {
+	return len(t.Hosts) > 0 && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.FeaturesKnown() })
 }
 
 // allSupport reports whether every host is known to support the feature.
 func (t ClusterCPUs) allSupport(feature string) bool {
-	return t.AllReported() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
+	return t.AllFeaturesKnown() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
 }
 
 // ExpandModel turns "", AutoCPU or a level name such as x86-64-v3 into a QEMU CPU model, and keeps
@@ -103,7 +103,7 @@ func (t ClusterCPUs) ExpandModel(model string) string {
 	index := slices.IndexFunc(cpuLevels, func(l cpuLevel) bool { return l.name == name })
 	var expanded string
 	switch auto := IsAutoCPUModel(model); {
-	case auto && !t.AllReported():
+	case auto && !t.AllFeaturesKnown():
 		expanded = BaselineCPU
 	case auto:
 		expanded = t.buildModel(highestLevel(maxAutoLevel, t.allSupport), false)
@@ -135,7 +135,7 @@ func propertyOf(flag string) string {
 
 // MixesVendors reports whether the hosts' CPUs are known to come from different vendors.
 func (t ClusterCPUs) MixesVendors() bool {
-	return t.AllReported() && slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return s.Vendor != t.Hosts[0].Vendor })
+	return t.AllFeaturesKnown() && slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return s.Vendor != t.Hosts[0].Vendor })
 }
 
 func (t ClusterCPUs) buildModel(index int, withAES bool) string {
@@ -181,7 +181,7 @@ func parseCPUFlags(model string) (features, others []string, ok bool) {
 // nil if the host's features are unknown, or if the model was not produced by ExpandModel.
 func (s CPUSupport) MissingFeatures(model string) (missing []string) {
 	features, _, ok := parseCPUFlags(model)
-	if !ok || !s.IsReported() {
+	if !ok || !s.FeaturesKnown() {
 		return nil
 	}
 	for _, l := range cpuLevels {
@@ -232,7 +232,7 @@ func (t ClusterCPUs) AddHyperVFlags(model string) string {
 	switch {
 	case HasHyperVFlags(model):
 		return model
-	case t.AllReported():
+	case t.AllFeaturesKnown():
 		return model + hyperVClock + hyperVTimers
 	}
 	return model + hyperVClock

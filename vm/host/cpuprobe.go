@@ -24,7 +24,7 @@ func probeCPU(ctx context.Context, program, accel string) (CPUSupport, error) {
 	var stderr bytes.Buffer
 	qemu.Stderr = &stderr
 	out, err := qemu.Output()
-	if support := parseCPUSupport(out); support.IsReported() {
+	if support := parseCPUSupport(out); support.FeaturesKnown() {
 		if accel == "kvm" {
 			support.PhysBits = PhysBits()
 		}

@@ -45,7 +45,7 @@
 // acts. The estimate is MemAvailable from /proc/meminfo, capped by each enclosing cgroup's limit
 // minus its usage, not counting reclaimable file cache.
 //
-// [RAMCopyBudget] uses that figure to decide which copies of guest RAM the host can afford. It does
+// [CheckpointRAMBudget] uses that figure to decide which copies of guest RAM the host can afford. It does
 // not know what the copies are for or how they are dropped, and its decisions depend only on the
 // arguments of its methods. It evicts one copy at a time and admits no new copy that would use the
 // reserve.

@@ -9,12 +9,12 @@ import (
 	"strings"
 )
 
-// KernelFiles reads the kernel's /proc and /sys files below Root. The zero value reads this host.
-type KernelFiles struct{ Root string }
+// ProcAndSysFS reads the kernel's /proc and /sys files below Root. The zero value reads this host.
+type ProcAndSysFS struct{ Root string }
 
 // AvailableMemoryBytes returns how many bytes can still be allocated, taking cgroup limits into
 // account. The result is never negative.
-func (s KernelFiles) AvailableMemoryBytes() (int64, error) {
+func (s ProcAndSysFS) AvailableMemoryBytes() (int64, error) {
 	data, err := os.ReadFile(s.path("/proc/meminfo"))
 	if err != nil {
 		return 0, fmt.Errorf("read available memory: %w", err)
@@ -32,14 +32,14 @@ func (s KernelFiles) AvailableMemoryBytes() (int64, error) {
 	return max(0, left), nil
 }
 
-func (s KernelFiles) path(name string) string { return filepath.Join("/", s.Root, name) }
+func (s ProcAndSysFS) path(name string) string { return filepath.Join("/", s.Root, name) }
 
 // memoryCgroup is a cgroup directory with the file and counter names of its cgroup version.
 type memoryCgroup struct{ dir, limit, usage, cache string }
 
 // memoryCgroups returns this process's memory cgroup and its ancestors. The directories may not
 // exist: a container may mount them elsewhere and cannot see its ancestors.
-func (s KernelFiles) memoryCgroups() (list []memoryCgroup) {
+func (s ProcAndSysFS) memoryCgroups() (list []memoryCgroup) {
 	data, _ := os.ReadFile(s.path("/proc/self/cgroup"))
 	for line := range strings.Lines(string(data)) {
 		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")

@@ -33,9 +33,9 @@ func DefaultMemoryReserve(totalBytes int64) int64 {
 	return min(max(totalBytes/20, 256*mib), 2*gib, totalBytes/4)
 }
 
-// RAMCopyBudget decides which of the copies of guest RAM that checkpoints need this host can afford.
+// CheckpointRAMBudget decides which of the copies of guest RAM that checkpoints need this host can afford.
 // It is safe for concurrent use.
-type RAMCopyBudget struct {
+type CheckpointRAMBudget struct {
 	reserve int64 // new copies must leave this much free; eviction starts below half of it
 
 	mu           sync.Mutex
@@ -44,9 +44,9 @@ type RAMCopyBudget struct {
 	backoffs     map[string]evictionBackoff // guests whose copy was evicted
 }
 
-// NewRAMCopyBudget returns a budget that keeps reserve bytes of the host's memory free.
-func NewRAMCopyBudget(reserveBytes int64) *RAMCopyBudget {
-	return &RAMCopyBudget{reserve: reserveBytes, backoffs: map[string]evictionBackoff{}}
+// NewCheckpointRAMBudget returns a budget that keeps reserve bytes of the host's memory free.
+func NewCheckpointRAMBudget(reserveBytes int64) *CheckpointRAMBudget {
+	return &CheckpointRAMBudget{reserve: reserveBytes, backoffs: map[string]evictionBackoff{}}
 }
 
 // evictionBackoff is a period after an eviction during which a guest gets no new copy of its RAM.
@@ -55,18 +55,18 @@ type evictionBackoff struct {
 	duration time.Duration
 }
 
-// RAMCopy is a copy of a guest's RAM held on this host.
-type RAMCopy struct {
+// CheckpointRAMCopy is a copy of a guest's RAM held on this host.
+type CheckpointRAMCopy struct {
 	Guest string
 	Bytes int64
 }
 
 // ReservedBytes returns the number of bytes that the budget keeps free.
-func (b *RAMCopyBudget) ReservedBytes() int64 { return b.reserve }
+func (b *CheckpointRAMBudget) ReservedBytes() int64 { return b.reserve }
 
-// UpdateAndPickVictim records the available memory. If memory is short, it returns the copy that
+// UpdateAndPickCopyToEvict records the available memory. If memory is short, it returns the copy that
 // the caller must evict: the largest, because that frees the most.
-func (b *RAMCopyBudget) UpdateAndPickVictim(now time.Time, availableBytes int64, copies []RAMCopy) (victim RAMCopy, evict bool) {
+func (b *CheckpointRAMBudget) UpdateAndPickCopyToEvict(now time.Time, availableBytes int64, copies []CheckpointRAMCopy) (victim CheckpointRAMCopy, evict bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.available = availableBytes
@@ -76,7 +76,7 @@ func (b *RAMCopyBudget) UpdateAndPickVictim(now time.Time, availableBytes int64,
 		}
 	}
 	if availableBytes >= b.reserve/2 || now.Sub(b.lastEviction) < evictionInterval {
-		return RAMCopy{}, false
+		return CheckpointRAMCopy{}, false
 	}
 	for _, c := range copies {
 		if c.Bytes > victim.Bytes {
@@ -84,17 +84,17 @@ func (b *RAMCopyBudget) UpdateAndPickVictim(now time.Time, availableBytes int64,
 		}
 	}
 	if victim.Bytes == 0 {
-		return RAMCopy{}, false
+		return CheckpointRAMCopy{}, false
 	}
 	duration := min(max(minEvictionBackoff, 2*b.backoffs[victim.Guest].duration), maxEvictionBackoff)
 	b.lastEviction, b.backoffs[victim.Guest] = now, evictionBackoff{now.Add(duration), duration}
 	return victim, true
 }
 
-// BytesAllowed returns by how many more bytes the copy of a guest's RAM may grow. A negative result
+// AllowedGrowthBytes returns by how many more bytes the copy of a guest's RAM may grow. A negative result
 // means that the copy must be dropped. A new copy must leave the whole reserve free. An existing
 // copy, even a partial one, must leave only half of it free.
-func (b *RAMCopyBudget) BytesAllowed(guest string, hasCopy bool, now time.Time) int64 {
+func (b *CheckpointRAMBudget) AllowedGrowthBytes(guest string, hasCopy bool, now time.Time) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if now.Before(b.backoffs[guest].until) {

@@ -10,24 +10,24 @@ import (
 // free.
 func TestMemoryBudget(t *testing.T) {
 	const reserve = 1000
-	b := NewRAMCopyBudget(reserve)
+	b := NewCheckpointRAMBudget(reserve)
 	now := time.Unix(1000, 0)
-	copies := []RAMCopy{{"small", 10}, {"large", 90}, {"none", 0}}
+	copies := []CheckpointRAMCopy{{"small", 10}, {"large", 90}, {"none", 0}}
 	update := func(available int64, want string) {
 		t.Helper()
-		if victim, short := b.UpdateAndPickVictim(now, available, copies); victim.Guest != want || short != (want != "") {
+		if victim, short := b.UpdateAndPickCopyToEvict(now, available, copies); victim.Guest != want || short != (want != "") {
 			t.Errorf("%d available: victim %q, low on memory %t; want %q", available, victim.Guest, short, want)
 		}
 	}
 	wantNewAllowance := func(guest string, want int64) {
 		t.Helper()
-		if got := b.BytesAllowed(guest, false, now); got != want {
+		if got := b.AllowedGrowthBytes(guest, false, now); got != want {
 			t.Errorf("bytes allowed for %s: %d, want %d", guest, got, want)
 		}
 	}
 	wantGrowAllowance := func(guest string, want int64) {
 		t.Helper()
-		if got := b.BytesAllowed(guest, true, now); got != want {
+		if got := b.AllowedGrowthBytes(guest, true, now); got != want {
 			t.Errorf("bytes allowed for %s, which has a copy: %d, want %d", guest, got, want)
 		}
 	}

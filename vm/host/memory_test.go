@@ -44,7 +44,7 @@ func TestAvailableMemory(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		got, err := KernelFiles{root}.AvailableMemoryBytes()
+		got, err := ProcAndSysFS{root}.AvailableMemoryBytes()
 		if got != c.want || (err != nil) != c.fails {
 			t.Errorf("%s: %d, %v; want %d", name, got, err, c.want)
 		}
@@ -57,7 +57,7 @@ func TestAvailableMemoryOnThisHost(t *testing.T) {
 	if err := unix.Sysinfo(&info); err != nil {
 		t.Fatal(err)
 	}
-	got, err := KernelFiles{}.AvailableMemoryBytes()
+	got, err := ProcAndSysFS{}.AvailableMemoryBytes()
 	if err != nil || got <= 0 || got > int64(info.Totalram)*int64(info.Unit) {
 		t.Errorf("%d of %d bytes, %v", got, info.Totalram, err)
 	}

@@ -66,7 +66,7 @@ func (s *SynICPageReader) locate(ctx context.Context, monitor qmp.Executor, pid 
 	}
 	blocks := map[string]int64{}
 	for _, address := range mapped {
-		name, at, err := qmp.TranslateAddress(ctx, monitor, address)
+		name, at, err := qmp.TranslateGuestPhysAddress(ctx, monitor, address)
 		if err != nil && !errors.Is(err, qmp.ErrNotMapped) {
 			return err
 		}

@@ -15,12 +15,12 @@ type ConnTrackerConfig struct {
 	Taps  []string       // by NIC index; empty for a NIC without a tap
 	VLANs map[string]int // VLAN ID by tap name
 	// Resumed is set for a guest that was resumed from a checkpoint.
-	Resumed *CheckpointResume
+	Resumed *ConnResetAfterResume
 	Log     *slog.Logger
 }
 
-// CheckpointResume describes the resume of a guest from a checkpoint.
-type CheckpointResume struct {
+// ConnResetAfterResume describes the resume of a guest from a checkpoint.
+type ConnResetAfterResume struct {
 	// Connections lists the guest's open TCP connections, as EncodedConnections returned them at
 	// the checkpoint or later. It is empty if nothing is known.
 	Connections []byte

@@ -5,17 +5,17 @@ import (
 	"fmt"
 )
 
-// GuestActivity holds the signs of life that QEMU can observe without the guest's cooperation.
-type GuestActivity struct {
+// GuestLivenessSignals holds the signs of life that QEMU can observe without the guest's cooperation.
+type GuestLivenessSignals struct {
 	// PortOpen means that a program in the guest has the virtio-serial port open.
 	PortOpen bool
 	// DiskOps is the total number of the guest's reads, writes, flushes and discards.
 	DiskOps uint64
 }
 
-// QueryGuestActivity returns a guest's activity. portChardev is the ID of the chardev behind the
+// QueryGuestLivenessSignals returns a guest's activity. portChardev is the ID of the chardev behind the
 // virtio-serial port to check.
-func QueryGuestActivity(ctx context.Context, c Executor, portChardev string) (activity GuestActivity, err error) {
+func QueryGuestLivenessSignals(ctx context.Context, c Executor, portChardev string) (activity GuestLivenessSignals, err error) {
 	var ports []struct {
 		Label string `json:"label"`
 		Open  bool   `json:"frontend-open"`

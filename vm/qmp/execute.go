@@ -16,13 +16,13 @@ type Executor interface {
 	Execute(ctx context.Context, command string, args, reply any) error
 }
 
-// FileExecutor is an Executor that can also pass file descriptors to QEMU.
-type FileExecutor interface {
+// FDPassingExecutor is an Executor that can also pass file descriptors to QEMU.
+type FDPassingExecutor interface {
 	Executor
 	ExecuteWithFile(ctx context.Context, command string, args, reply any, f *os.File) error
 }
 
-var _ FileExecutor = (*Client)(nil)
+var _ FDPassingExecutor = (*Client)(nil)
 
 // Execute runs a command and decodes its return value into reply. args must be nil or encode to a
 // JSON object, and reply must be nil or a pointer. Numbers decoded into an any become json.Number,

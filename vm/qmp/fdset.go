@@ -15,7 +15,7 @@ const stateOpaque = "vmctl-state"
 func fdsetPath(id int64) string { return fmt.Sprintf("/dev/fdset/%d", id) }
 
 // addFD passes f to QEMU in a new fdset and returns the set's ID.
-func addFD(ctx context.Context, c FileExecutor, f *os.File) (set int64, err error) {
+func addFD(ctx context.Context, c FDPassingExecutor, f *os.File) (set int64, err error) {
 	var added struct {
 		Set int64 `json:"fdset-id"`
 	}

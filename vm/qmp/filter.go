@@ -6,9 +6,9 @@ import (
 	"fmt"
 )
 
-// OutputRedirector redirects the frames that a NIC sends to another process, which sends back those
+// NICOutputRedirector redirects the frames that a NIC sends to another process, which sends back those
 // that may leave the host. It is the QEMU side of output buffering.
-type OutputRedirector struct {
+type NICOutputRedirector struct {
 	Name   string // prefix of the QEMU object and chardev IDs
 	Netdev string // ID of the NIC's backend
 	Out    string // unix socket on which QEMU emits each frame
@@ -16,11 +16,11 @@ type OutputRedirector struct {
 }
 
 // chardevIDs returns the IDs of the filter's two chardevs.
-func (f OutputRedirector) chardevIDs() (out, in string) { return f.Name + "-out", f.Name + "-in" }
+func (f NICOutputRedirector) chardevIDs() (out, in string) { return f.Name + "-out", f.Name + "-in" }
 
 // OpenSockets makes QEMU listen on the filter's sockets, without filtering yet. Sockets that already
 // exist are left alone.
-func (f OutputRedirector) OpenSockets(ctx context.Context, c Executor) error {
+func (f NICOutputRedirector) OpenSockets(ctx context.Context, c Executor) error {
 	existing, err := qomList(ctx, c, "/chardevs")
 	if err != nil {
 		return err
@@ -45,13 +45,13 @@ func (f OutputRedirector) OpenSockets(ctx context.Context, c Executor) error {
 
 // redirectorIDs returns the IDs of the two filter-redirector objects. One diverts all frames from
 // the NIC, and the other injects the released frames.
-func (f OutputRedirector) redirectorIDs() (divert, inject string) {
+func (f NICOutputRedirector) redirectorIDs() (divert, inject string) {
 	return f.Name + "-give", f.Name + "-take"
 }
 
 // AddFilters starts filtering. While nothing is connected to the filter's sockets, the NIC's frames
 // are dropped. Call it again after reconnecting.
-func (f OutputRedirector) AddFilters(ctx context.Context, c Executor) error {
+func (f NICOutputRedirector) AddFilters(ctx context.Context, c Executor) error {
 	existing, err := qomList(ctx, c, "/objects")
 	if err != nil {
 		return err
@@ -72,7 +72,7 @@ func (f OutputRedirector) AddFilters(ctx context.Context, c Executor) error {
 	return f.addRedirector(ctx, c, divert, "outdev", out, "tail")
 }
 
-func (f OutputRedirector) addRedirector(ctx context.Context, c Executor, name, property, chardev, position string) error {
+func (f NICOutputRedirector) addRedirector(ctx context.Context, c Executor, name, property, chardev, position string) error {
 	return c.Execute(ctx, "object-add", map[string]any{
 		"qom-type": "filter-redirector", "id": name, "netdev": f.Netdev,
 		"queue":  "rx", // from the backend's view: frames sent by the NIC
@@ -81,7 +81,7 @@ func (f OutputRedirector) addRedirector(ctx context.Context, c Executor, name, p
 }
 
 // Remove deletes whichever of the filter's redirectors and sockets exist.
-func (f OutputRedirector) Remove(ctx context.Context, c Executor) error {
+func (f NICOutputRedirector) Remove(ctx context.Context, c Executor) error {
 	divert, inject := f.redirectorIDs()
 	out, in := f.chardevIDs()
 	var errs error

@@ -26,7 +26,7 @@ const (
 //
 // A QEMU that fails to load the state is unusable. QEMU 7.2 exits (ErrClosed), and newer versions
 // may stay in the "inmigrate" state.
-func LoadDeviceState(ctx context.Context, c FileExecutor, deviceState io.Reader) error {
+func LoadDeviceState(ctx context.Context, c FDPassingExecutor, deviceState io.Reader) error {
 	state, err := io.ReadAll(io.LimitReader(deviceState, maxStateSize+1))
 	switch {
 	case err != nil:
@@ -60,7 +60,7 @@ func LoadDeviceState(ctx context.Context, c FileExecutor, deviceState io.Reader)
 	return err
 }
 
-func load(ctx context.Context, c FileExecutor, r *os.File) error {
+func load(ctx context.Context, c FDPassingExecutor, r *os.File) error {
 	name := struct {
 		Name string `json:"fdname"`
 	}{incomingName}

@@ -25,7 +25,7 @@ func EnablePostcopy(ctx context.Context, c Executor) error {
 // StartIncomingMigration starts an incoming migration from qemuEnd, one end of a socket pair. QEMU
 // also keeps sourceEnd open under the name sourceFDName, so that the connection survives if the
 // calling process dies.
-func StartIncomingMigration(ctx context.Context, c FileExecutor, qemuEnd, sourceEnd *os.File, sourceFDName string) error {
+func StartIncomingMigration(ctx context.Context, c FDPassingExecutor, qemuEnd, sourceEnd *os.File, sourceFDName string) error {
 	type named struct {
 		Name string `json:"fdname"`
 	}

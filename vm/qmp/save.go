@@ -30,7 +30,7 @@ func save(ctx context.Context, c Executor, set int64) error {
 // Each save takes one command and leaks no descriptor. A DeviceStateFile is valid for the life of
 // the connection and is not safe for concurrent use.
 type DeviceStateFile struct {
-	c     FileExecutor
+	c     FDPassingExecutor
 	set   int64
 	read  *os.File // the memfd
 	write *os.File // shares its offset with QEMU's descriptor
@@ -39,7 +39,7 @@ type DeviceStateFile struct {
 }
 
 // NewDeviceStateFile creates the memfd and passes it to QEMU.
-func NewDeviceStateFile(ctx context.Context, c FileExecutor) (*DeviceStateFile, error) {
+func NewDeviceStateFile(ctx context.Context, c FDPassingExecutor) (*DeviceStateFile, error) {
 	s := &DeviceStateFile{c: c}
 	if err := s.open(ctx); err != nil {
 		return nil, err

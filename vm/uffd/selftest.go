@@ -98,7 +98,7 @@ func selfTest(mode WriteFaultMode) (err error) {
 	// Make the second chunk a huge page, if one is available.
 	p.ram[chunkSize] = 1
 	huge := unix.Madvise(p.ram[chunkSize:], unix.MADV_COLLAPSE) == nil
-	if p.tracker, err = TrackDirtyPages(TrackingTarget{PID: os.Getpid(), RAM: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, Descriptor: descriptor}); err != nil {
+	if p.tracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAM: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, Descriptor: descriptor}); err != nil {
 		return err
 	}
 	p.tracker.huge = huge && mode == Async

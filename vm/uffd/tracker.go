@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TrackingTarget identifies the process and the RAM file to track.
-type TrackingTarget struct {
+// DirtyTrackingTarget identifies the process and the RAM file to track.
+type DirtyTrackingTarget struct {
 	PID  int
 	RAM  string
 	Mode WriteFaultMode
@@ -61,7 +61,7 @@ const (
 // DirtyPageTracker reports the pages of a RAM file that a process has dirtied. Pages are numbered
 // from the start of the file. It is not safe for concurrent use.
 type DirtyPageTracker struct {
-	target  TrackingTarget
+	target  DirtyTrackingTarget
 	fd      int
 	pidfd   int
 	ram     *os.File
@@ -80,7 +80,7 @@ type DirtyPageTracker struct {
 
 // TrackDirtyPages starts tracking the target's mapping of its RAM file. The first Collect reports
 // all memory that has data.
-func TrackDirtyPages(target TrackingTarget) (_ *DirtyPageTracker, err error) {
+func TrackDirtyPages(target DirtyTrackingTarget) (_ *DirtyPageTracker, err error) {
 	t := &DirtyPageTracker{target: target, fd: int(target.Descriptor.Fd()), pidfd: -1, now: time.Now, started: time.Now()}
 	defer func() {
 		if err != nil {

@@ -53,7 +53,7 @@ func newTrackedRAM(t testing.TB, mode WriteFaultMode, huge string, size int) *tr
 	descriptor, err := Open(mode)
 	must(t, err)
 	g := &trackedRAM{file: file, ram: ram}
-	g.DirtyPageTracker, err = TrackDirtyPages(TrackingTarget{PID: os.Getpid(), RAM: file.Name(), Mode: mode, Descriptor: descriptor})
+	g.DirtyPageTracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAM: file.Name(), Mode: mode, Descriptor: descriptor})
 	must(t, err)
 	g.clock, g.now = g.started, func() time.Time { return g.clock }
 	t.Cleanup(func() {
@@ -92,7 +92,7 @@ func forEachMode(t *testing.T, test func(t *testing.T, mode WriteFaultMode, huge
 func TestNoWriteIsMissed(t *testing.T) {
 	forEachMode(t, func(t *testing.T, mode WriteFaultMode, huge string) {
 		const size = 6*chunkSize + 5*pageSize
-		g, random := newTrackedRAM(t, mode, huge, size), seedtest.New()
+		g, random := newTrackedRAM(t, mode, huge, size), seedtest.NewRand()
 		replica, now := make([]byte, size), make([]byte, size)
 		var runs [][2]uint64
 		note := func(first, count uint64) { runs = append(runs, [2]uint64{first, count}) }

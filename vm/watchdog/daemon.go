@@ -181,13 +181,13 @@ func (d *daemon) applyReport(r report) {
 
 // addGuest starts monitoring a guard, unless the guard is already monitored.
 func (d *daemon) addGuest(ctx context.Context, c *guard.Client) {
-	if _, known := d.idByLaunch[c.Launch().ID]; known {
+	if _, known := d.idByLaunch[c.LaunchConfig().ID]; known {
 		_ = c.Close()
 		return
 	}
 	d.serial++
 	id := d.serial
-	d.idByLaunch[c.Launch().ID] = id
+	d.idByLaunch[c.LaunchConfig().ID] = id
 	// A guard that hangs before the first poll must still count as having a lease.
 	d.guests[id] = stateOf(c.InitialStatus(), guard.BoottimeNS())
 	d.tasks.Go(func() { d.monitorGuard(ctx, id, c) })

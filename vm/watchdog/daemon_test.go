@@ -23,7 +23,7 @@ func TestArmedOnlyUnderALease(t *testing.T) {
 	b.renew(c, 300*time.Millisecond)
 	b.waitArmed(true)
 	b.renew(c, 1500*time.Millisecond)
-	if err := c.Renew(t.Context(), 7, guard.Forever); err != nil { // as when the witness is removed
+	if err := c.RenewLease(t.Context(), 7, guard.Forever); err != nil { // as when the witness is removed
 		t.Fatal(err)
 	}
 	b.waitArmed(false)
@@ -76,7 +76,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 	if fired < deadline-stall {
 		t.Errorf("reset %v before the deadline", time.Duration(deadline-fired))
 	}
-	_ = other.KillNow()
+	_ = other.KillQEMUDirectly()
 }
 
 // The host is not reset if the agent kills QEMU in time when the guard is unresponsive.
@@ -90,7 +90,7 @@ func TestKilledInTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer syscall.Kill(pid, syscall.SIGCONT)
-	if err := c.KillNow(); err != nil {
+	if err := c.KillQEMUDirectly(); err != nil {
 		t.Fatal(err)
 	}
 	b.waitArmed(false)
@@ -166,7 +166,7 @@ func TestWatchTwice(t *testing.T) {
 	b := newFixture(t)
 	c := b.startGuest(guard.Forever)
 	for range 3 {
-		if s, err := b.agent.WatchGuard(t.Context(), c.Launch().ConfigPath); err != nil || s.Guests != 1 {
+		if s, err := b.agent.WatchGuard(t.Context(), c.LaunchConfig().ConfigPath); err != nil || s.Guests != 1 {
 			t.Errorf("%+v, %v", s, err)
 		}
 	}
@@ -202,7 +202,7 @@ func TestOpenRejectsNonWatchdog(t *testing.T) {
 func TestLeaseCountsBeforeTheFirstPoll(t *testing.T) {
 	t.Parallel()
 	deadline := guard.BoottimeNS() + 600*second
-	attached, err := guard.Attach(t.Context(), newFixture(t).startGuest(deadline).Launch().ConfigPath)
+	attached, err := guard.Attach(t.Context(), newFixture(t).startGuest(deadline).LaunchConfig().ConfigPath)
 	if err != nil {
 		t.Fatal(err)
 	}

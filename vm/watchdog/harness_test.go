@@ -210,8 +210,8 @@ func (b *fixture) startGuest(deadline int64) *guard.Client {
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { _ = client.KillNow(); session.WaitForChildren(); client.Close() })
-	if s, err := b.agent.WatchGuard(b.Context(), client.Launch().ConfigPath); err != nil || s.Refused != "" {
+	b.Cleanup(func() { _ = client.KillQEMUDirectly(); session.WaitForChildren(); client.Close() })
+	if s, err := b.agent.WatchGuard(b.Context(), client.LaunchConfig().ConfigPath); err != nil || s.Refused != "" {
 		b.Fatalf("%+v, %v", s, err)
 	}
 	return client
@@ -232,7 +232,7 @@ func (b *fixture) renew(c *guard.Client, duration time.Duration) (deadline int64
 	b.Helper()
 	for end := guard.BoottimeNS() + int64(duration); guard.BoottimeNS() < end; time.Sleep(200 * time.Millisecond) {
 		deadline = guard.BoottimeNS() + 2*second
-		if err := c.Renew(b.Context(), 7, deadline); err != nil {
+		if err := c.RenewLease(b.Context(), 7, deadline); err != nil {
 			b.Fatal(err)
 		}
 	}

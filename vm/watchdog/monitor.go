@@ -21,7 +21,7 @@ func (d *daemon) monitorGuard(ctx context.Context, id int, c *guard.Client) {
 		select {
 		case <-timer.C:
 			timer.Reset(d.pollGuard(ctx, id, c))
-		case <-c.Dead():
+		case <-c.QEMUExited():
 			d.send(ctx, report{id: id, gone: true})
 			return
 		case <-ctx.Done():

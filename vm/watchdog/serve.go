@@ -27,7 +27,7 @@ func RunDaemon(ctx context.Context, config DaemonConfig) error {
 	if err != nil {
 		return fmt.Errorf("start the watchdog daemon for %s: %w", config.Device, err)
 	}
-	if err := guard.ProtectFromStarvation(); err != nil {
+	if err := guard.LockMemoryAndRaisePriority(); err != nil {
 		config.Log.Warn("the watchdog daemon is not fully protected", "error", err)
 	}
 	return runDaemon(ctx, config, listener)

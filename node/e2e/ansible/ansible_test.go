@@ -100,7 +100,7 @@ func TestPlaybook(t *testing.T) {
 	twice("-t", "guest", "-e", `{"pinned": true}`)
 	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "2M"}]}`)
 	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "4M"}]}`)
-	if v, err := l.B.ShowGuest(ctx); err != nil || v.UUID != first.UUID || v.Owner != "b" || v.Run || v.Memory != "160MiB" || len(v.Disks) != 2 {
+	if v, err := l.B.GetTestGuest(ctx); err != nil || v.UUID != first.UUID || v.Owner != "b" || v.Run || v.Memory != "160MiB" || len(v.Disks) != 2 {
 		t.Errorf("%+v, %v", v, err)
 	}
 	if out, err := run("ansible-playbook", "testdata/site.yml", "-e", "vmctl_cluster=other"); err == nil || !strings.Contains(out, "it is one of shop") {

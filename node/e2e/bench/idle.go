@@ -16,7 +16,7 @@ const idleTime = 30 * time.Second
 
 // measureIdle measures the resident memory and CPU time of both agents, the witness and the guard
 // while the cluster runs one unprotected guest. It returns a Markdown report.
-func measureIdle(ctx context.Context, binary string, files lab.GuestFiles) (table string, err error) {
+func measureIdle(ctx context.Context, binary string, files lab.GuestBootFiles) (table string, err error) {
 	err = inLab(ctx, binary, func(l *lab.Lab) error {
 		if err := l.FormCluster(ctx); err != nil {
 			return err

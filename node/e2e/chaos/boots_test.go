@@ -12,23 +12,23 @@ import (
 // TestUnexplainedBoots proves that bootChecker flags boots without a cause and accepts all others.
 func TestUnexplainedBoots(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
-	on := func(node, token string, first, last int) lab.RunPeriod {
-		return lab.RunPeriod{Node: node, Token: token, First: at(first), Last: at(last)}
+	on := func(node, token string, first, last int) lab.GuestRunPeriod {
+		return lab.GuestRunPeriod{Node: node, Token: token, First: at(first), Last: at(last)}
 	}
 	for name, test := range map[string]struct {
-		runPeriods []lab.RunPeriod
+		runPeriods []lab.GuestRunPeriod
 		causes     []bootCause
 		violations int
 	}{
-		"resumed":                                       {[]lab.RunPeriod{on("a", "x", 1, 10), on("b", "x", 13, 20)}, nil, 0},
-		"booted without cause":                          {[]lab.RunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, nil, 1},
-		"killed here, booted here":                      {[]lab.RunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(10), "a", "kill-qemu"}}, 0},
-		"killed before, booted without cause":           {[]lab.RunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(5), "a", "kill-qemu"}}, 1},
-		"the peer lost its power":                       {[]lab.RunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(10), "b", "power-cut"}}, 1},
-		"power lost here, booted there":                 {[]lab.RunPeriod{on("a", "x", 1, 10), on("b", "y", 13, 20)}, []bootCause{{at(10), "a", "power-cut"}}, 1},
-		"power lost here twice, booted here in between": {[]lab.RunPeriod{on("a", "x", 1, 10), on("b", "y", 13, 20)}, []bootCause{{at(10), "a", "power-cut"}, {at(12), "a", "power-cut"}}, 0},
-		"killed there, booted there":                    {[]lab.RunPeriod{on("a", "x", 1, 10), on("b", "y", 13, 20)}, []bootCause{{at(12), "b", "kill-qemu"}}, 0},
-		"a user's stop, asked for anywhere":             {[]lab.RunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(10), "", "stop"}}, 0},
+		"resumed":                                       {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("b", "x", 13, 20)}, nil, 0},
+		"booted without cause":                          {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, nil, 1},
+		"killed here, booted here":                      {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(10), "a", "kill-qemu"}}, 0},
+		"killed before, booted without cause":           {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(5), "a", "kill-qemu"}}, 1},
+		"the peer lost its power":                       {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(10), "b", "power-cut"}}, 1},
+		"power lost here, booted there":                 {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("b", "y", 13, 20)}, []bootCause{{at(10), "a", "power-cut"}}, 1},
+		"power lost here twice, booted here in between": {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("b", "y", 13, 20)}, []bootCause{{at(10), "a", "power-cut"}, {at(12), "a", "power-cut"}}, 0},
+		"killed there, booted there":                    {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("b", "y", 13, 20)}, []bootCause{{at(12), "b", "kill-qemu"}}, 0},
+		"a user's stop, asked for anywhere":             {[]lab.GuestRunPeriod{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(10), "", "stop"}}, 0},
 	} {
 		var j bootChecker
 		started := func(node string, from, to time.Time) bool { // only one test case has a logged boot, 11 s after its start

@@ -34,7 +34,7 @@ type chaos struct {
 	*lab.Lab
 	t             *testing.T
 	vm            api.VM
-	recorder      *lab.GuestRecorder
+	recorder      *lab.SplitBrainDetector
 	hosts         map[string]*supervisedHost
 	began         time.Time
 	bootChecker   bootChecker
@@ -114,7 +114,7 @@ func (c *chaos) setUp() {
 	for _, h := range c.Hosts() {
 		c.must(h.MountStateTmpfs(diskSize))
 		if h != c.W {
-			c.must(h.MountRAMTmpfs(diskSize))
+			c.must(h.MountGuestRAMTmpfs(diskSize))
 		}
 	}
 	c.must(c.FormCluster(ctx))
@@ -122,7 +122,7 @@ func (c *chaos) setUp() {
 	c.must(err)
 	_, err = c.A.API().Change(ctx, lab.GuestName, []byte("restart: {attempts: 1000, backoff_seconds: 0.01}"))
 	c.must(err)
-	c.recorder, err = c.StartGuestRecorder(context.WithoutCancel(ctx), c.vm.UUID)
+	c.recorder, err = c.StartSplitBrainDetector(context.WithoutCancel(ctx), c.vm.UUID)
 	c.must(err)
 	t.Cleanup(func() {
 		for _, overlap := range c.recorder.Stop() {
@@ -156,7 +156,7 @@ func (c *chaos) violationf(format string, args ...any) {
 // finish stops the guest and verifies its disk on the owner and on the peer.
 func (c *chaos) finish() {
 	ctx := c.t.Context()
-	v, err := c.A.ShowGuest(ctx)
+	v, err := c.A.GetTestGuest(ctx)
 	c.must(err)
 	owner := c.hosts[v.Owner]
 	_, err = owner.RunVmctl(ctx, "vm", "stop", lab.GuestName, "--timeout", "20s")
@@ -181,7 +181,7 @@ func (c *chaos) saveLogs() {
 	lines := append([]string(nil), c.log...)
 	c.mu.Unlock()
 	if c.recorder != nil {
-		for _, s := range c.recorder.RunPeriods() {
+		for _, s := range c.recorder.GuestRunPeriods() {
 			lines = append(lines, fmt.Sprintf("stint on %s %s-%s counter %d-%d token %s", s.Node, s.First.Format("15:04:05.000"), s.Last.Format("15:04:05.000"), s.From, s.To, s.Token))
 		}
 	}

@@ -42,8 +42,8 @@ func (c *chaos) check() {
 	c.mu.Lock()
 	causes := slices.Clone(c.causes)
 	c.mu.Unlock()
-	runPeriods := c.recorder.RunPeriods()
-	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(runPeriods, causes, c.hasBootedOn), c.claims.check(runPeriods, c.recorder.StepCounterAt)) {
+	runPeriods := c.recorder.GuestRunPeriods()
+	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(runPeriods, causes, c.hasBootedOn), c.claims.check(runPeriods, c.recorder.WorkloadStepCountAt)) {
 		c.violationf("%s", line)
 	}
 	for _, h := range c.Hosts() {
@@ -58,7 +58,7 @@ func (c *chaos) check() {
 // verifyRunningDisk verifies a point-in-time copy of the guest's disk on the host that runs the
 // guest.
 func (c *chaos) verifyRunningDisk() {
-	_, node, _ := c.recorder.LastStatus()
+	_, node, _ := c.recorder.LastGuestStatus()
 	report, err := c.hosts[node].VerifyRunningGuestDisks(c.t.Context(), c.vm.UUID)
 	if err != nil {
 		c.violationf("%v", err)
@@ -113,7 +113,7 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 			return fmt.Errorf("%s is not calm: %s, alarms %+v", name, status.Summary, status.Node.Alarms)
 		}
 	}
-	if _, node, lastSeen := c.recorder.LastStatus(); node != owner.Name || lastSeen.Before(since) || time.Since(lastSeen) > time.Second {
+	if _, node, lastSeen := c.recorder.LastGuestStatus(); node != owner.Name || lastSeen.Before(since) || time.Since(lastSeen) > time.Second {
 		return fmt.Errorf("the guest was last heard from %s, %v ago; %s owns it", node, time.Since(lastSeen), owner.Name)
 	}
 	return errors.Join(c.checkResources(ctx, owner, true), c.checkResources(ctx, standby, false))
@@ -184,7 +184,7 @@ type bootChecker struct{ seen int }
 // random token at boot and keeps it when it resumes on another host, so a new token means a boot. A
 // boot requires a fault that terminated the guest, either on its previous host or on the host that
 // runs it now.
-func (j *bootChecker) unexplainedBoots(runPeriods []lab.RunPeriod, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
+func (j *bootChecker) unexplainedBoots(runPeriods []lab.GuestRunPeriod, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
 	for i := max(j.seen, 1); i < len(runPeriods); i++ {
 		before, now := runPeriods[i-1], runPeriods[i]
 		if before.Token == now.Token {

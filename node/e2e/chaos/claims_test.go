@@ -82,7 +82,7 @@ func (l *claims) record(s reportedCheckpoint) {
 // check returns the violations since the last call. There are two kinds:
 //   - Both nodes reported running the guest in the same epoch.
 //   - The guest resumed from a state older than a checkpoint that was reported before the resume.
-func (l *claims) check(runPeriods []lab.RunPeriod, counterAt func(time.Time) uint64) (violations []string) {
+func (l *claims) check(runPeriods []lab.GuestRunPeriod, counterAt func(time.Time) uint64) (violations []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := max(l.checkedPeriods, 1); i < len(runPeriods); i++ {
@@ -109,7 +109,7 @@ func (l *claims) check(runPeriods []lab.RunPeriod, counterAt func(time.Time) uin
 // summary returns the statistics of the run.
 func (c *chaos) summary() string {
 	resumed, booted := 0, 0
-	runPeriods := c.recorder.RunPeriods()
+	runPeriods := c.recorder.GuestRunPeriods()
 	for i := 1; i < len(runPeriods); i++ {
 		if runPeriods[i].Token == runPeriods[i-1].Token {
 			resumed++
@@ -120,13 +120,13 @@ func (c *chaos) summary() string {
 	c.claims.mu.Lock()
 	defer c.claims.mu.Unlock()
 	return fmt.Sprintf("%d records of the guest heard; it was resumed elsewhere %d times and booted anew %d times; %d epochs, %d checkpoints reported",
-		c.recorder.StatusRecordCount(), resumed, booted, len(c.claims.owners), len(c.claims.checkpoints))
+		c.recorder.GuestDatagramCount(), resumed, booted, len(c.claims.owners), len(c.claims.checkpoints))
 }
 
 // TestClaimsCheck proves that claims.check detects violations, and reports each only once.
 func TestClaimsCheck(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
-	runPeriods := []lab.RunPeriod{
+	runPeriods := []lab.GuestRunPeriod{
 		{Node: "a", First: at(1), Last: at(10), From: 1, To: 90, Token: "x"},
 		{Node: "b", First: at(13), Last: at(20), From: 80, To: 160, Token: "x"},
 		{Node: "b", First: at(30), Last: at(40), From: 1, To: 100, Token: "y"},

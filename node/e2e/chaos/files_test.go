@@ -59,12 +59,12 @@ var hexNumberRE = regexp.MustCompile(`[0-9a-f]{16}`)
 // guestFiles returns the sorted, normalized names of the guest's files on h. It omits diverged
 // disks, which are retained on purpose.
 func (c *chaos) guestFiles(h *lab.Host) (list []string, err error) {
-	for _, root := range []string{filepath.Join(h.StateDir(), "guests"), filepath.Join(h.Dir(), "r", "g"), h.RAMDir()} {
+	for _, root := range []string{filepath.Join(h.StateDir(), "guests"), filepath.Join(h.Dir(), "r", "g"), h.GuestRAMDir()} {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() {
 				return nil // the file may just have been removed
 			}
-			name := strings.TrimPrefix(strings.TrimPrefix(path, h.Dir()+"/"), h.RAMDir())
+			name := strings.TrimPrefix(strings.TrimPrefix(path, h.Dir()+"/"), h.GuestRAMDir())
 			name = hexNumberRE.ReplaceAllString(c.normalizePath(name), "N")
 			if !strings.Contains(name, "/kept-epoch-") {
 				list = append(list, name)

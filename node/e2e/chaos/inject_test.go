@@ -24,7 +24,7 @@ func (c *chaos) injectBatch(n int, faults []fault) {
 	c.mu.Lock()
 	clear(c.batchKinds)
 	c.mu.Unlock()
-	_, node, _ := c.recorder.LastStatus()
+	_, node, _ := c.recorder.LastGuestStatus()
 	c.logf("batch %d, guest on %s", n, node)
 	var tasks sync.WaitGroup
 	for _, f := range faults {
@@ -49,7 +49,7 @@ func (c *chaos) injectBatch(n int, faults []fault) {
 // resolveHost returns the name of the host that currently has the role, judging by where the
 // guest's network traffic comes from.
 func (c *chaos) resolveHost(role string) string {
-	_, node, _ := c.recorder.LastStatus()
+	_, node, _ := c.recorder.LastGuestStatus()
 	switch {
 	case role == "o":
 		return node
@@ -116,7 +116,7 @@ func (c *chaos) injectEnvironmentFault(ctx context.Context, h *supervisedHost, f
 		"drop-from-witness": func() error { return h.DropPacketsFrom(ctx, c.W) },
 		"slow-link":         func() error { return h.LimitBandwidth(ctx, 4_000_000) },
 		"full-disk":         h.FillStateDir,
-		"full-ram":          h.FillRAMDir,
+		"full-ram":          h.FillGuestRAMDir,
 	}[f.kind], map[string]func() error{
 		"cable-cut": func() error { return c.plug(ctx, h) },
 		"slow-link": func() error { return h.RemoveBandwidthLimit(ctx) },

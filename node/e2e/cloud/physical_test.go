@@ -124,7 +124,7 @@ func TestInstaller(t *testing.T) {
 		xorriso -as mkisofs -b isolinux.bin -no-emul-boot -boot-load-size 4 -boot-info-table -o debian.iso cd`)
 	d.vmctl("vm create new --memory 1G --disk 4G,bus=sata --nic bridge=br0,model=e1000e --cdrom debian.iso --start")
 	d.awaitSerialOutput("new", "Hostname:")
-	d.sh("ip netns exec " + d.SwitchNamespace() + " busybox ping -c1 -W20 " + lab.GuestAddr)
+	d.sh("ip netns exec " + d.SwitchNetNamespace() + " busybox ping -c1 -W20 " + lab.GuestAddr)
 }
 
 // TestImportWithUEFI checks that an imported guest boots although only a UEFI variable of the

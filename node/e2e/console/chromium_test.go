@@ -53,7 +53,7 @@ func startChromium(t *testing.T, l *lab.Lab) *chromium {
 	responses, childResponses, err := os.Pipe()
 	must(t, err)
 	// The lab needs root, and Chromium starts as root only with --no-sandbox.
-	cmd := exec.Command("sh", "-c", browserNetScript, l.SwitchNamespace(), *browser, "--headless", "--no-sandbox", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(),
+	cmd := exec.Command("sh", "-c", browserNetScript, l.SwitchNetNamespace(), *browser, "--headless", "--no-sandbox", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(),
 		"--ignore-certificate-errors", "--no-proxy-server", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync")
 	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{childRequests, childResponses}, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWPID}

@@ -33,7 +33,7 @@ func (u *user) testWhatIf() {
 		on                   *lab.Host
 		name, address, level string
 	}{{u.A, "kiosk", "10.77.0.51", "none"}, {u.B, "stock", "10.77.0.52", "restart"}} {
-		_, err := lab.StartShellGuest(u.t.Context(), guest.on, guest.name, guest.address, u.files,
+		_, err := lab.StartSerialShellGuest(u.t.Context(), guest.on, guest.name, guest.address, u.files,
 			"--disk", "image="+u.files.Disk, "--protection", guest.level)
 		must(u.t, err)
 	}

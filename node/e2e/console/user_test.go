@@ -21,7 +21,7 @@ type user struct {
 	*chromium
 	*lab.Lab
 	t      *testing.T
-	files  lab.GuestFiles
+	files  lab.GuestBootFiles
 	origin string // host and port of the console
 }
 

@@ -57,7 +57,7 @@ func run(ctx context.Context) (err error) {
 	return nil
 }
 
-func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
+func scenario(ctx context.Context, l *lab.Lab, files lab.GuestBootFiles) error {
 	logStep("forming a cluster of nodes a and b and a witness, each in its own network namespace")
 	if err := l.FormCluster(ctx); err != nil {
 		return err
@@ -67,7 +67,7 @@ func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
 	if err != nil {
 		return err
 	}
-	recorder, err := l.StartGuestRecorder(ctx, v.UUID)
+	recorder, err := l.StartSplitBrainDetector(ctx, v.UUID)
 	if err != nil {
 		return err
 	}
@@ -102,8 +102,8 @@ func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
 }
 
 // failover cuts the power of host a and measures the outage that a client of the guest sees.
-func failover(ctx context.Context, l *lab.Lab, recorder *lab.GuestRecorder, first lab.GuestStatus) error {
-	v, err := l.A.ShowGuest(ctx)
+func failover(ctx context.Context, l *lab.Lab, recorder *lab.SplitBrainDetector, first lab.GuestStatus) error {
+	v, err := l.A.GetTestGuest(ctx)
 	if err != nil {
 		return err
 	}
@@ -111,9 +111,9 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.GuestRecorder, firs
 	if err := l.A.PowerCut(ctx); err != nil {
 		return err
 	}
-	before, _, _ := recorder.LastStatus()
+	before, _, _ := recorder.LastGuestStatus()
 	logStep("POWER CUT on a: every process killed, link down. Last counter seen: %d", before.Counter)
-	runPeriod, err := recorder.WaitForRunPeriod(ctx, "b", cut, 30*time.Second)
+	runPeriod, err := recorder.WaitForGuestRunningOn(ctx, "b", cut, 30*time.Second)
 	if err != nil {
 		return err
 	}
@@ -125,7 +125,7 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.GuestRecorder, firs
 	if proof.Token != first.Token || proof.Broken {
 		return fmt.Errorf("the guest on b has rebooted or is corrupted: %+v", proof)
 	}
-	if minCounter := recorder.StepCounterAt(v.Checkpoint.Time.Time); runPeriod.From < minCounter {
+	if minCounter := recorder.WorkloadStepCountAt(v.Checkpoint.Time.Time); runPeriod.From < minCounter {
 		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.From, v.Checkpoint.Sequence, minCounter)
 	}
 	lost := int64(before.Counter) - int64(runPeriod.From) + 1

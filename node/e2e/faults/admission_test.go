@@ -31,7 +31,7 @@ func TestStoppedGuestsTakeNoMemory(t *testing.T) {
 				s.t.Fatal(problem)
 			}
 			problem := s.eventually(defaultTimeout, func() string {
-				if images, _ := filepath.Glob(filepath.Join(s.B.RAMDir(), "*.ram")); len(images) > 0 {
+				if images, _ := filepath.Glob(filepath.Join(s.B.GuestRAMDir(), "*.ram")); len(images) > 0 {
 					return "the peer holds " + images[0]
 				}
 				return ""
@@ -54,7 +54,7 @@ func TestNothingIsSilentlyDisabled(t *testing.T) {
 			if !s.A.HasAgentExited() {
 				s.must(s.A.KillAgent())
 			}
-			dirs := map[string]string{"state-dir": s.A.StateDir(), "runtime-dir": filepath.Dir(s.A.APISocket()), "ram-dir": s.A.RAMDir()}
+			dirs := map[string]string{"state-dir": s.A.StateDir(), "runtime-dir": filepath.Dir(s.A.APISocket()), "ram-dir": s.A.GuestRAMDir()}
 			dirs[option] = dir(s)
 			args := []string{"netns", "exec", s.A.NetNamespace(), s.Binary, "node", "run", "--name", "a", "--accel", "tcg"}
 			for flag, value := range dirs {
@@ -87,7 +87,7 @@ func TestNothingIsSilentlyDisabled(t *testing.T) {
 			return expectOutput("would have to run", "vm", "start", "second")(s)
 		}},
 		{"state-dir changes", "the agent runs", refused("state-dir", func(s *site) string { return filepath.Join(s.dir, "data") })},
-		{"ram-dir changes", "the agent runs", refused("ram-dir", func(s *site) string { return filepath.Join(s.A.RAMDir(), "other") })},
+		{"ram-dir changes", "the agent runs", refused("ram-dir", func(s *site) string { return filepath.Join(s.A.GuestRAMDir(), "other") })},
 		{"runtime-dir changes", "the agent runs", refused("runtime-dir", func(s *site) string { return filepath.Join(filepath.Dir(s.A.APISocket()), "2") })},
 		{"the MAC filter is off without a warning", "it is done", func(s *site) string {
 			s.launchAgent(s.A, `set -- setpriv --bounding-set -bpf,-sys_admin "$@"; `, "--name", "a", "--jail=false")

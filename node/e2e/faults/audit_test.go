@@ -37,7 +37,7 @@ func (s *site) consoleCall(token, method, path, body string) int {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, network, address string) (conn net.Conn, err error) {
-			return conn, lab.RunInNetNamespace(s.SwitchNamespace(), func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
+			return conn, lab.RunInNetNamespace(s.SwitchNetNamespace(), func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
 		},
 	}
 	request, err := http.NewRequestWithContext(s.t.Context(), method, "https://"+s.A.Addr+":7443"+path, strings.NewReader(body))

@@ -74,7 +74,7 @@ func (s *site) launchAgent(h *lab.Host, prelude string, flags ...string) {
 		s.must(h.KillAgent())
 	}
 	args := append([]string{"netns", "exec", h.NetNamespace(), "unshare", "--uts", "sh", "-c", prelude + `exec "$@"`, "sh", s.Binary, "node", "run",
-		"--state-dir", h.StateDir(), "--runtime-dir", filepath.Dir(h.APISocket()), "--ram-dir", h.RAMDir(), "--accel", "tcg"}, flags...)
+		"--state-dir", h.StateDir(), "--runtime-dir", filepath.Dir(h.APISocket()), "--ram-dir", h.GuestRAMDir(), "--accel", "tcg"}, flags...)
 	cmd := exec.Command("ip", args...)
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(h.DefaultQEMUPath())+":"+os.Getenv("PATH"))
 	s.must(h.StartCommandAsAgent(cmd))

@@ -158,11 +158,11 @@ func (u userDisk) lastEvent(h *lab.Host, kind string) (last api.Event) {
 // hosts have read more than half the size of the disk, or if the images differ.
 func (u userDisk) expectPartialRead(action func()) string {
 	u.t.Helper()
-	before, err := u.SampleBytesRead(u.t.Context())
+	before, err := u.BytesReadPerProcess(u.t.Context())
 	u.must(err)
 	action()
 	owner, peer := u.awaitRoles()
-	after, err := u.SampleBytesRead(u.t.Context())
+	after, err := u.BytesReadPerProcess(u.t.Context())
 	u.must(err)
 	if read := after.TotalSince(before); read > dataBytes/2 {
 		return fmt.Sprintf("all data was read: %d MiB; %s", read>>20, u.lastEvent(owner, "replica-synced").Message)

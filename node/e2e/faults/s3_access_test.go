@@ -45,7 +45,7 @@ func (s *site) serveStrictS3(secure bool, wants ...string) (target, ca string) {
 		}
 		s3.ServeHTTP(w, r)
 	})}}
-	s.must(lab.RunInNetNamespace(s.SwitchNamespace(), func() (err error) { server.Listener, err = net.Listen("tcp", lab.SwitchAddr+":0"); return err }))
+	s.must(lab.RunInNetNamespace(s.SwitchNetNamespace(), func() (err error) { server.Listener, err = net.Listen("tcp", lab.SwitchAddr+":0"); return err }))
 	s.t.Cleanup(server.Close)
 	if !secure {
 		server.Start()

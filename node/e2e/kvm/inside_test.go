@@ -71,7 +71,7 @@ func selectedSteps() []step {
 const waitTimeout = 2 * time.Minute
 
 // guestFiles are the test guest's files on the emulated host's second disk.
-var guestFiles = lab.GuestFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", AgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
+var guestFiles = lab.GuestBootFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", AgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
 
 // kernelArgs selects a light workload, because guest work is expensive in an emulated host.
 var kernelArgs = lab.GuestKernelCmdline() + " guest.rate=2 guest.dirty=64K"
@@ -83,7 +83,7 @@ type pair struct {
 	suiteCtx    context.Context // spans all steps, because the recorder outlives a step
 	owner, peer *lab.Host
 	vm          api.VM
-	recorder    *lab.GuestRecorder
+	recorder    *lab.SplitBrainDetector
 	firstProof  lab.GuestStatus
 	powerCuts   int // power cuts that the guest has survived
 }
@@ -146,7 +146,7 @@ func (p *pair) dumpLogs() {
 		}
 	}
 	if p.recorder != nil {
-		fmt.Printf("--- stints %+v\n", p.recorder.RunPeriods())
+		fmt.Printf("--- stints %+v\n", p.recorder.GuestRunPeriods())
 	}
 }
 
@@ -191,7 +191,7 @@ func (p *pair) create(flags ...string) {
 	var err error
 	p.vm, err = p.owner.CreateGuest(p.Context(), guestFiles, append(flags, "--protection", "resume", "--interval", "2")...)
 	p.must(err)
-	p.recorder, err = p.StartGuestRecorder(p.suiteCtx, p.vm.UUID)
+	p.recorder, err = p.StartSplitBrainDetector(p.suiteCtx, p.vm.UUID)
 	p.must(err)
 	p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout)
 	p.must(err)
@@ -224,7 +224,7 @@ func (p *pair) awaitStandby() {
 // checkpoint in saved. It then swaps owner and peer.
 func (p *pair) expectResumed(since time.Time, saved api.VM) {
 	p.Helper()
-	runPeriod, err := p.recorder.WaitForRunPeriod(p.Context(), p.peer.Name, since, waitTimeout)
+	runPeriod, err := p.recorder.WaitForGuestRunningOn(p.Context(), p.peer.Name, since, waitTimeout)
 	p.must(err)
 	p.Logf("on %s after %v", p.peer.Name, runPeriod.First.Sub(since).Round(time.Millisecond))
 	proof, err := p.WaitForGuestResponse(p.Context(), waitTimeout)
@@ -232,7 +232,7 @@ func (p *pair) expectResumed(since time.Time, saved api.VM) {
 	if proof.Token != p.firstProof.Token || proof.Broken || proof.Counter < runPeriod.From {
 		p.Fatalf("not the guest that was started, or broken: first %+v, then %+v", p.firstProof, proof)
 	}
-	if minCounter := p.recorder.StepCounterAt(saved.Checkpoint.Time.Time); runPeriod.From < minCounter {
+	if minCounter := p.recorder.WorkloadStepCountAt(saved.Checkpoint.Time.Time); runPeriod.From < minCounter {
 		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.From, saved.Checkpoint.Sequence, minCounter)
 	}
 	p.owner, p.peer = p.peer, p.owner
@@ -321,7 +321,7 @@ func (p *pair) checkSwitchover() {
 	_, err := p.owner.RunVmctl(p.Context(), "node", "maintenance", "on")
 	p.must(err)
 	p.expectResumed(since, saved)
-	runPeriods := p.recorder.RunPeriods()
+	runPeriods := p.recorder.GuestRunPeriods()
 	if turn := runPeriods[len(runPeriods)-2:]; turn[1].From <= turn[0].To {
 		p.Errorf("work was lost: %+v", turn)
 	}
@@ -332,7 +332,7 @@ func (p *pair) checkSwitchover() {
 func (p *pair) checkReboot() {
 	p.awaitSynced()
 	since := time.Now()
-	p.must(lab.RunInNetNamespace(p.SwitchNamespace(), func() error {
+	p.must(lab.RunInNetNamespace(p.SwitchNetNamespace(), func() error {
 		conn, err := net.DialTimeout("tcp", lab.GuestAddr+":80", 5*time.Second)
 		if err != nil {
 			return err
@@ -342,7 +342,7 @@ func (p *pair) checkReboot() {
 		_, readErr := io.ReadAll(conn)
 		return errors.Join(err, readErr)
 	}))
-	runPeriod, err := p.recorder.WaitForRunPeriod(p.Context(), p.owner.Name, since, waitTimeout)
+	runPeriod, err := p.recorder.WaitForGuestRunningOn(p.Context(), p.owner.Name, since, waitTimeout)
 	p.must(err)
 	if p.firstProof, err = p.WaitForGuestResponse(p.Context(), waitTimeout); err != nil || p.firstProof.Token != runPeriod.Token || p.firstProof.Broken || p.firstProof.Boots != 2 {
 		p.Fatalf("after its reboot: %+v, %v", p.firstProof, err)
@@ -405,7 +405,7 @@ func (p *pair) checkLimits() {
 	p.owner.Cgroups = true
 	p.must(p.owner.KillAgent())
 	p.must(p.owner.StartAgent(ctx))
-	g, err := lab.StartShellGuest(ctx, p.owner, "hog", lab.GuestAddr, guestFiles, "--max-cpus", "2", "--memory-max", "300M")
+	g, err := lab.StartSerialShellGuest(ctx, p.owner, "hog", lab.GuestAddr, guestFiles, "--max-cpus", "2", "--memory-max", "300M")
 	p.must(err)
 	set := func(flags ...string) {
 		_, err := p.owner.RunVmctl(ctx, append([]string{"vm", "set", "hog"}, flags...)...)

@@ -32,9 +32,9 @@ func (l *Lab) inSwitch(f func() error) error {
 // RunInNetNamespace runs f on a thread in the named network namespace.
 func RunInNetNamespace(name string, f func() error) error { return inNamespace(name, f) }
 
-// SwitchNamespace returns the name of the switch's network namespace, where the clients of guests
+// SwitchNetNamespace returns the name of the switch's network namespace, where the clients of guests
 // run.
-func (l *Lab) SwitchNamespace() string { return l.switchNS() }
+func (l *Lab) SwitchNetNamespace() string { return l.switchNS() }
 
 func inNamespace(name string, f func() error) error {
 	done := make(chan error, 1)

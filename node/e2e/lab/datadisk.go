@@ -81,8 +81,8 @@ type processReads struct {
 	bytes  int64
 }
 
-// SampleBytesRead returns how many bytes each process that is now running in the lab has read.
-func (l *Lab) SampleBytesRead(ctx context.Context) (BytesReadByPID, error) {
+// BytesReadPerProcess returns how many bytes each process that is now running in the lab has read.
+func (l *Lab) BytesReadPerProcess(ctx context.Context) (BytesReadByPID, error) {
 	reads := BytesReadByPID{}
 	for _, h := range l.hosts() {
 		processes, err := h.Processes(ctx)

@@ -67,7 +67,7 @@ func (h *Host) copyDisks(ctx context.Context, uuid, dir string) error {
 // copyRelocatedDisks copies the test guest's disks that were relocated out of the default
 // directory. The guest must be owned by h.
 func copyRelocatedDisks(ctx context.Context, h *Host, uuid, dir string) error {
-	v, err := h.ShowGuest(ctx)
+	v, err := h.GetTestGuest(ctx)
 	for _, d := range v.Disks {
 		if filepath.Dir(d.Path) == h.diskDir(uuid) {
 			continue
@@ -148,7 +148,7 @@ func checkQcow2(ctx context.Context, path string) (raw, summary string, err erro
 
 // CopyDiskWithRandomData copies the guest's disk into dir and adds a file of random data to the copy,
 // because a resync has to compare data but can skip holes. It returns the path of the copy.
-func (f GuestFiles) CopyDiskWithRandomData(ctx context.Context, dir string, dataBytes int64) (path string, err error) {
+func (f GuestBootFiles) CopyDiskWithRandomData(ctx context.Context, dir string, dataBytes int64) (path string, err error) {
 	disk, load := filepath.Join(dir, "laden.raw"), filepath.Join(dir, "load")
 	data := make([]byte, dataBytes)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)

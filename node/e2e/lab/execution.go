@@ -70,7 +70,7 @@ func firstRun(trace string) (time.Time, error) {
 // checkOverlap examines QEMUs whose vCPU threads used CPU time in the same sampling interval. It
 // records split brain if all of them had executed guest code by then, and a benign overlap
 // otherwise.
-func (r *GuestRecorder) checkOverlap(at time.Time, both []busyQEMU) {
+func (r *SplitBrainDetector) checkOverlap(at time.Time, both []busyQEMU) {
 	text, executions := at.Format(time.StampMilli)+": vCPUs ran on both hosts", 0
 	for _, q := range both {
 		why, executed := q.hasExecuted(at)

@@ -89,7 +89,7 @@ func TestRecorderSeesExecution(t *testing.T) {
 
 	standby := startSpinningQEMU(t, dir, "b", "-S", "-incoming", "defer")
 	ctx, cancel := context.WithCancel(t.Context())
-	r := &GuestRecorder{hosts: []*watchedHost{primary, standby}, cancel: cancel}
+	r := &SplitBrainDetector{hosts: []*watchedHost{primary, standby}, cancel: cancel}
 	if err := Eventually(ctx, 20*time.Second, func() error {
 		defer standby.close()
 		if standby.sampleVCPUs(standby.qemuPID(ctx)); standby.vcpus == nil {
@@ -151,7 +151,7 @@ func TestRecorderFindsTheNextQEMU(t *testing.T) {
 				}
 				return found.qemuPID(ctx)
 			}}
-			r := &GuestRecorder{hosts: []*watchedHost{primary, b}, cancel: cancel}
+			r := &SplitBrainDetector{hosts: []*watchedHost{primary, b}, cancel: cancel}
 			r.tasks.Go(func() { r.sample(ctx) })
 			<-scanned // the recorder has found the first QEMU
 			other.Store(true)
@@ -183,7 +183,7 @@ func TestRecorderIgnoresKilledStandby(t *testing.T) {
 	dir := t.TempDir()
 	primary, standby := startSpinningQEMU(t, dir, "a"), startSpinningQEMU(t, dir, "b", "-S", "-incoming", "defer")
 	both := []busyQEMU{{watchedHost: primary, pid: primary.qemuPID(t.Context())}, {watchedHost: standby, pid: standby.qemuPID(t.Context())}}
-	var r GuestRecorder
+	var r SplitBrainDetector
 	if err := Eventually(t.Context(), 20*time.Second, func() error { _, err := os.Stat(standby.tracePath(0)); return err }); err != nil {
 		t.Fatal(err)
 	}

@@ -181,8 +181,8 @@ func (h *Host) TapDevices(ctx context.Context) ([]string, error) {
 // Hosts returns the two nodes, a and b, and the witness, w.
 func (l *Lab) Hosts() []*Host { return l.hosts() }
 
-// RAMDir returns the directory that holds the RAM files of the host's guests.
-func (h *Host) RAMDir() string { return h.ram }
+// GuestRAMDir returns the directory that holds the RAM files of the host's guests.
+func (h *Host) GuestRAMDir() string { return h.ram }
 
 // HasAgentExited reports whether the host's agent has exited. On the witness host, it reports on
 // the witness process.

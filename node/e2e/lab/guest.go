@@ -17,8 +17,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// GuestFiles holds the paths of the test guest's kernel, initrds and base disk.
-type GuestFiles struct {
+// GuestBootFiles holds the paths of the test guest's kernel, initrds and base disk.
+type GuestBootFiles struct {
 	Kernel, Initrd, AgentInitrd, Disk string
 }
 
@@ -48,7 +48,7 @@ func kernelCmdline(rate int) string {
 // CreateGuest creates and starts the test guest on the host, passing the given flags to `vmctl vm
 // create`. The guest gets little more memory than it needs to boot, because both hosts store every
 // page.
-func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+func (h *Host) CreateGuest(ctx context.Context, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	memory := "96M"
 	if slices.Contains(createFlags, files.AgentInitrd) { // this initrd is larger and may not unpack in 96M
 		memory = "112M"
@@ -57,7 +57,7 @@ func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, createFlags ..
 }
 
 // CreateBenchGuest is like CreateGuest, with the memory size and workload of benchmarks.
-func (h *Host) CreateBenchGuest(ctx context.Context, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+func (h *Host) CreateBenchGuest(ctx context.Context, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	return h.create(ctx, GuestName, benchMemory, files, BenchKernelCmdline(), append(createFlags, "--nic", "bridge=br0")...)
 }
 
@@ -65,11 +65,11 @@ const benchMemory = "128M"
 
 // CreateBenchGuestWithoutNIC creates and starts an additional guest that runs the benchmark
 // workload. It has no network, because the test guest's address is taken.
-func (h *Host) CreateBenchGuestWithoutNIC(ctx context.Context, name string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+func (h *Host) CreateBenchGuestWithoutNIC(ctx context.Context, name string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchStepsPerSecond), createFlags...)
 }
 
-func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles, cmdline string, flags ...string) (v api.VM, err error) {
+func (h *Host) create(ctx context.Context, name, memory string, files GuestBootFiles, cmdline string, flags ...string) (v api.VM, err error) {
 	args := append([]string{"--output", "json", "vm", "create", name, "--disk", "image=" + files.Disk, "--start"}, flags...)
 	// The baseline CPU is used because emulating the wider registers of the default CPU slows these
 	// busy guests by a quarter.
@@ -87,14 +87,14 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles
 
 // CreateGuestWithIP creates and starts an additional guest with its own address on the switch and
 // extra kernel arguments.
-func CreateGuestWithIP(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+func CreateGuestWithIP(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	cmdline := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelArgs, address, subnetSuffix, StepsPerSecond, kernelArgs)
 	return h.create(ctx, name, benchMemory, files, cmdline, append(createFlags, "--nic", "bridge=br0")...)
 }
 
 // CreateIdleGuest creates and starts an additional guest that has no network and does only one
 // small step of work per second.
-func (h *Host) CreateIdleGuest(ctx context.Context, name string, files GuestFiles, createFlags ...string) (v api.VM, err error) {
+func (h *Host) CreateIdleGuest(ctx context.Context, name string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	return h.create(ctx, name, benchMemory, files, testguest.KernelArgs+" panic=-1 guest.rate=1 guest.dirty=64K", createFlags...)
 }
 
@@ -107,15 +107,15 @@ func (h *Host) CheckGuestBooted(guestUUID string) error {
 	return err
 }
 
-// ShowGuest returns the test guest as the host's agent sees it.
-func (h *Host) ShowGuest(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
+// GetTestGuest returns the test guest as the host's agent sees it.
+func (h *Host) GetTestGuest(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
 
 // WaitForGuestState polls the host's agent for the test guest's state until condition returns nil,
 // and returns the last state that the agent reported.
 func (h *Host) WaitForGuestState(ctx context.Context, timeout time.Duration, condition func(api.VM) error) (v api.VM, err error) {
 	err = Eventually(ctx, timeout, func() error {
 		var err error
-		if v, err = h.ShowGuest(ctx); err != nil {
+		if v, err = h.GetTestGuest(ctx); err != nil {
 			return err
 		}
 		return condition(v)
@@ -179,12 +179,12 @@ func (h *Host) SerialLogTail(guestUUID string) string {
 
 // BuildVmctlAndGuest builds what every lab needs from the sources in repoRoot. It writes vmctl to
 // outDir, and the test guest to the repository's cache.
-func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files GuestFiles, err error) {
+func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files GuestBootFiles, err error) {
 	if binary, err = BuildVmctl(ctx, repoRoot, outDir); err != nil {
 		return "", files, err
 	}
 	image, err := testguest.Build(ctx, filepath.Join(repoRoot, ".cache", "guest"))
-	return binary, GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, AgentInitrd: image.AgentInitrd, Disk: image.DiskBase}, err
+	return binary, GuestBootFiles{Kernel: image.Kernel, Initrd: image.Initrd, AgentInitrd: image.AgentInitrd, Disk: image.DiskBase}, err
 }
 
 // BuildVmctl builds vmctl into outDir. If VMCTL_RACE is set it enables the race detector, whose

@@ -15,14 +15,14 @@ fi
 exec QEMU "$@"
 `
 
-// InstallIncompatibleQEMUToggle installs a QEMU wrapper that SetIncompatibleQEMU can make unable to
+// InstallIncompatibleQEMUWrapper installs a QEMU wrapper that SetIncompatibleQEMU can make unable to
 // load the other host's device state.
-func (h *Host) InstallIncompatibleQEMUToggle() error {
+func (h *Host) InstallIncompatibleQEMUWrapper() error {
 	return h.InstallScript(filepath.Base(h.DefaultQEMUPath()), strings.Replace(switchableQEMUScript, "QEMU", h.DefaultQEMUPath(), 1))
 }
 
 // SetIncompatibleQEMU sets whether the host's QEMU is unable to load the other host's device state.
-// It requires InstallIncompatibleQEMUToggle, and takes effect when the next QEMU starts.
+// It requires InstallIncompatibleQEMUWrapper, and takes effect when the next QEMU starts.
 func (h *Host) SetIncompatibleQEMU(incompatible bool) error {
 	flagFile := filepath.Join(h.binDir(), filepath.Base(h.DefaultQEMUPath())) + ".another"
 	if incompatible {

@@ -179,7 +179,7 @@ func (l *Lab) Partition(ctx context.Context, x, y *Host) error {
 }
 
 // HealFaults removes all partitions and bandwidth limits, frees the space taken by FillStateDir and
-// FillRAMDir, and brings all links up.
+// FillGuestRAMDir, and brings all links up.
 func (l *Lab) HealFaults(ctx context.Context) error {
 	var failed error
 	for _, h := range l.hosts() {

@@ -10,25 +10,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// GuestRecorder detects split brain from outside: two QEMUs must never execute the guest at once. It
+// SplitBrainDetector detects split brain from outside: two QEMUs must never execute the guest at once. It
 // watches two things:
 //   - the UDP status records that the guest sends, which it attributes to a host by their switch
 //     port;
 //   - the CPU time of the guest's vCPU threads on both hosts.
-type GuestRecorder struct {
+type SplitBrainDetector struct {
 	hosts  []*watchedHost
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 
 	mu             sync.Mutex
 	last           GuestStatus
-	node           string      // host that sent the last record
-	lastSeen       time.Time   // when the last record arrived
-	runPeriods     []RunPeriod // oldest first
-	violations     []string    // split brain, corruption or unexpected rewinds
-	benignOverlaps []string    // vCPU time on both hosts that was not split brain
-	allowedRewinds int         // rewinds still allowed by ExpectSnapshotRestore
-	receipts       []receipt   // one entry per record
+	node           string           // host that sent the last record
+	lastSeen       time.Time        // when the last record arrived
+	runPeriods     []GuestRunPeriod // oldest first
+	violations     []string         // split brain, corruption or unexpected rewinds
+	benignOverlaps []string         // vCPU time on both hosts that was not split brain
+	allowedRewinds int              // rewinds still allowed by ExpectSnapshotRestore
+	receipts       []receipt        // one entry per record
 }
 
 // receipt holds the arrival time of one status record from the guest, and the step counter in that
@@ -38,18 +38,18 @@ type receipt struct {
 	counter uint64
 }
 
-// RunPeriod is a period in which one host ran the guest without a reboot or a restore.
-type RunPeriod struct {
+// GuestRunPeriod is a period in which one host ran the guest without a reboot or a restore.
+type GuestRunPeriod struct {
 	Node        string
 	First, Last time.Time
 	From, To    uint64 // first and last step counter of the guest's workload
 	Token       string
 }
 
-// StartGuestRecorder starts watching a guest for split brain and corruption.
-func (l *Lab) StartGuestRecorder(ctx context.Context, guestUUID string) (*GuestRecorder, error) {
+// StartSplitBrainDetector starts watching a guest for split brain and corruption.
+func (l *Lab) StartSplitBrainDetector(ctx context.Context, guestUUID string) (*SplitBrainDetector, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &GuestRecorder{cancel: cancel, hosts: []*watchedHost{l.A.watch(guestUUID), l.B.watch(guestUUID)}}
+	r := &SplitBrainDetector{cancel: cancel, hosts: []*watchedHost{l.A.watch(guestUUID), l.B.watch(guestUUID)}}
 	for _, h := range []*Host{l.A, l.B} {
 		fd, err := l.sniff("p" + h.Name)
 		if err != nil {
@@ -63,7 +63,7 @@ func (l *Lab) StartGuestRecorder(ctx context.Context, guestUUID string) (*GuestR
 }
 
 // listen receives the guest's UDP status records from one switch port.
-func (r *GuestRecorder) listen(ctx context.Context, fd int, node string) {
+func (r *SplitBrainDetector) listen(ctx context.Context, fd int, node string) {
 	defer unix.Close(fd)
 	packet := make([]byte, 4096)
 	for ctx.Err() == nil {
@@ -88,7 +88,7 @@ func (r *GuestRecorder) listen(ctx context.Context, fd int, node string) {
 //   - the guest reports corruption;
 //   - records from both hosts interleave;
 //   - the step counter decreases within a run period.
-func (r *GuestRecorder) addRecord(node string, status GuestStatus) {
+func (r *SplitBrainDetector) addRecord(node string, status GuestStatus) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -105,7 +105,7 @@ func (r *GuestRecorder) addRecord(node string, status GuestStatus) {
 		if n >= 2 && r.runPeriods[n-2].Node == node && r.runPeriods[n-2].Token == status.Token && status.Counter > r.runPeriods[n-2].To && now.Sub(r.runPeriods[n-1].First) < 500*time.Millisecond {
 			r.violations = append(r.violations, fmt.Sprintf("%s: records from %s and %s at the same time", now.Format(time.StampMilli), node, r.runPeriods[n-1].Node))
 		}
-		r.runPeriods = append(r.runPeriods, RunPeriod{Node: node, First: now, From: status.Counter, Token: status.Token})
+		r.runPeriods = append(r.runPeriods, GuestRunPeriod{Node: node, First: now, From: status.Counter, Token: status.Token})
 		n++
 	}
 	s := &r.runPeriods[n-1]
@@ -121,7 +121,7 @@ func (r *GuestRecorder) addRecord(node string, status GuestStatus) {
 const sampleInterval = 20 * time.Millisecond
 
 // sample watches the CPU time of the vCPU threads on both hosts until ctx is done.
-func (r *GuestRecorder) sample(ctx context.Context) {
+func (r *SplitBrainDetector) sample(ctx context.Context) {
 	seen := map[string]vcpuSample{}
 	ticker := time.NewTicker(sampleInterval)
 	defer ticker.Stop()
@@ -162,30 +162,30 @@ const maxCounterJump = 20
 
 // ExpectSnapshotRestore permits one jump of the guest to an earlier or later state, as caused by a
 // restore. The jump begins a new run period.
-func (r *GuestRecorder) ExpectSnapshotRestore() {
+func (r *SplitBrainDetector) ExpectSnapshotRestore() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.allowedRewinds++
 }
 
-// LastStatus returns the guest's latest status record, the host that sent it and its arrival time.
-func (r *GuestRecorder) LastStatus() (status GuestStatus, node string, received time.Time) {
+// LastGuestStatus returns the guest's latest status record, the host that sent it and its arrival time.
+func (r *SplitBrainDetector) LastGuestStatus() (status GuestStatus, node string, received time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.last, r.node, r.lastSeen
 }
 
-// StatusRecordCount returns the number of status records received from the guest.
-func (r *GuestRecorder) StatusRecordCount() int {
+// GuestDatagramCount returns the number of status records received from the guest.
+func (r *SplitBrainDetector) GuestDatagramCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.receipts)
 }
 
-// OutOfOrderRecords describes the guest's duplicated and reordered status records from either host,
+// OutOfOrderGuestDatagrams describes the guest's duplicated and reordered status records from either host,
 // ignoring the given number of initial records. Gaps are not reported, because buffered UDP output
 // may be lost.
-func (r *GuestRecorder) OutOfOrderRecords(skipFirst int) (descriptions []string) {
+func (r *SplitBrainDetector) OutOfOrderGuestDatagrams(skipFirst int) (descriptions []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := skipFirst + 1; i < len(r.receipts); i++ {
@@ -196,9 +196,9 @@ func (r *GuestRecorder) OutOfOrderRecords(skipFirst int) (descriptions []string)
 	return descriptions
 }
 
-// StepCounterAt returns the latest step counter received from the guest by the given time. Any guest
+// WorkloadStepCountAt returns the latest step counter received from the guest by the given time. Any guest
 // state saved at or after that time has at least this counter.
-func (r *GuestRecorder) StepCounterAt(at time.Time) uint64 {
+func (r *SplitBrainDetector) WorkloadStepCountAt(at time.Time) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := len(r.receipts) - 1; i >= 0; i-- {
@@ -209,17 +209,17 @@ func (r *GuestRecorder) StepCounterAt(at time.Time) uint64 {
 	return 0
 }
 
-// RunPeriods returns the periods in which the guest has run on one host without a reboot or a
+// GuestRunPeriods returns the periods in which the guest has run on one host without a reboot or a
 // restore, oldest first.
-func (r *GuestRecorder) RunPeriods() []RunPeriod {
+func (r *SplitBrainDetector) GuestRunPeriods() []GuestRunPeriod {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]RunPeriod(nil), r.runPeriods...)
+	return append([]GuestRunPeriod(nil), r.runPeriods...)
 }
 
 // BenignVCPUOverlaps describes the samples in which vCPU threads used CPU time on both hosts although
 // one of the QEMUs had not executed the guest. Each entry gives the reason.
-func (r *GuestRecorder) BenignVCPUOverlaps() (descriptions []string) {
+func (r *SplitBrainDetector) BenignVCPUOverlaps() (descriptions []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.benignOverlaps...)
@@ -227,7 +227,7 @@ func (r *GuestRecorder) BenignVCPUOverlaps() (descriptions []string) {
 
 // Stop stops the recorder and describes the violations that it found: split brain, corruption, or
 // an unexpected jump back to an earlier state.
-func (r *GuestRecorder) Stop() (violations []string) {
+func (r *SplitBrainDetector) Stop() (violations []string) {
 	r.cancel()
 	r.tasks.Wait()
 	r.mu.Lock()
@@ -235,12 +235,12 @@ func (r *GuestRecorder) Stop() (violations []string) {
 	return r.violations
 }
 
-// WaitForRunPeriod waits until the guest has begun to run on node after the given time, and returns
+// WaitForGuestRunningOn waits until the guest has begun to run on node after the given time, and returns
 // the first such run period.
-func (r *GuestRecorder) WaitForRunPeriod(ctx context.Context, node string, after time.Time, timeout time.Duration) (RunPeriod, error) {
-	var found RunPeriod
+func (r *SplitBrainDetector) WaitForGuestRunningOn(ctx context.Context, node string, after time.Time, timeout time.Duration) (GuestRunPeriod, error) {
+	var found GuestRunPeriod
 	err := eventually(ctx, fastPollInterval, timeout, func() error {
-		for _, s := range r.RunPeriods() {
+		for _, s := range r.GuestRunPeriods() {
 			if s.Node == node && s.First.After(after) {
 				found = s
 				return nil

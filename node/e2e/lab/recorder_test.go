@@ -21,7 +21,7 @@ func TestRecorderFindsViolations(t *testing.T) {
 		"a broken guest":               {[]record{{"a", "x", 1, true}}, 1},
 		"a return to an earlier state": {[]record{{"a", "x", 9, false}, {"a", "x", 5, false}}, 1},
 	} {
-		var r GuestRecorder
+		var r SplitBrainDetector
 		for _, v := range test.records {
 			r.addRecord(v.node, GuestStatus{Token: v.token, Counter: v.counter, Broken: v.broken})
 		}
@@ -32,12 +32,12 @@ func TestRecorderFindsViolations(t *testing.T) {
 }
 
 func TestRecorderFindsOutOfOrderRecords(t *testing.T) {
-	var r GuestRecorder
+	var r SplitBrainDetector
 	for _, counter := range []uint64{1, 1, 3, 2, 4, 9} {
 		r.addRecord("a", GuestStatus{Token: "x", Counter: counter})
 	}
 	for after, want := range []int{2, 1, 1, 0} {
-		if wrong := r.OutOfOrderRecords(after); len(wrong) != want {
+		if wrong := r.OutOfOrderGuestDatagrams(after); len(wrong) != want {
 			t.Errorf("after %d: %v", after, wrong)
 		}
 	}

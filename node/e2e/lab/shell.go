@@ -12,15 +12,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ShellGuest is a test guest that runs no workload, only a shell on its serial console.
-type ShellGuest struct {
+// SerialShellGuest is a test guest that runs no workload, only a shell on its serial console.
+type SerialShellGuest struct {
 	Host       *Host // where the guest runs
 	Name, UUID string
 }
 
-// StartShellGuest creates and starts a guest that runs only a shell, and waits for its prompt. The
+// StartSerialShellGuest creates and starts a guest that runs only a shell, and waits for its prompt. The
 // guest has the NICs that the `vmctl vm create` flags give it, and the first NIC gets address.
-func StartShellGuest(ctx context.Context, h *Host, name, address string, files GuestFiles, createFlags ...string) (*ShellGuest, error) {
+func StartSerialShellGuest(ctx context.Context, h *Host, name, address string, files GuestBootFiles, createFlags ...string) (*SerialShellGuest, error) {
 	cmdline := strings.Replace(GuestKernelCmdline(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
 	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", cmdline, "--start"}
 	if _, err := h.RunVmctl(ctx, append(args, createFlags...)...); err != nil {
@@ -30,12 +30,12 @@ func StartShellGuest(ctx context.Context, h *Host, name, address string, files G
 	if err != nil {
 		return nil, err
 	}
-	s := &ShellGuest{h, name, v.UUID}
+	s := &SerialShellGuest{h, name, v.UUID}
 	_, err = s.waitForOutputBetween(ctx, "", "ready> ")
 	return s, err
 }
 
-func (s *ShellGuest) waitForOutputBetween(ctx context.Context, first, last string) (output string, err error) {
+func (s *SerialShellGuest) waitForOutputBetween(ctx context.Context, first, last string) (output string, err error) {
 	err = Eventually(ctx, 2*time.Minute, func() error {
 		log := ReadFileFrom(filepath.Join(s.Host.StateDir(), "guests", s.UUID, "serial.log"), 0)
 		_, rest, _ := strings.Cut(string(log), first)
@@ -50,7 +50,7 @@ func (s *ShellGuest) waitForOutputBetween(ctx context.Context, first, last strin
 
 // Run runs a command in the guest and returns its output, with each run of white space collapsed to
 // one space.
-func (s *ShellGuest) Run(ctx context.Context, command string) (output string, err error) {
+func (s *SerialShellGuest) Run(ctx context.Context, command string) (output string, err error) {
 	var console io.ReadWriteCloser
 	if err := Eventually(ctx, 10*time.Second, func() (err error) { console, err = s.Host.API().Console(ctx, s.Name); return err }); err != nil {
 		return "", err
@@ -66,7 +66,7 @@ func (s *ShellGuest) Run(ctx context.Context, command string) (output string, er
 }
 
 // WaitForOutput repeats a command, for up to a minute, until its output equals want.
-func (s *ShellGuest) WaitForOutput(ctx context.Context, command, want string) error {
+func (s *SerialShellGuest) WaitForOutput(ctx context.Context, command, want string) error {
 	return Eventually(ctx, time.Minute, func() error {
 		output, err := s.Run(ctx, command)
 		if err == nil && output != want {

@@ -13,18 +13,18 @@ import (
 // before the host first starts. The tmpfs survives a power cut.
 func (h *Host) MountStateTmpfs(size int64) error { return h.mountSmall(h.StateDir(), size) }
 
-// MountRAMTmpfs mounts a tmpfs of size bytes on the host's RAM directory. It must be called before
+// MountGuestRAMTmpfs mounts a tmpfs of size bytes on the host's RAM directory. It must be called before
 // the host first starts. A power cut empties the tmpfs.
-func (h *Host) MountRAMTmpfs(size int64) error {
+func (h *Host) MountGuestRAMTmpfs(size int64) error {
 	h.ramSize = size
 	return h.mountSmall(h.ram, size)
 }
 
-// MountHugePageTmpfs is MountRAMTmpfs with transparent huge pages, like the tmpfs that an agent
+// MountHugePageTmpfs is MountGuestRAMTmpfs with transparent huge pages, like the tmpfs that an agent
 // mounts for itself.
 func (h *Host) MountHugePageTmpfs(size int64) error {
 	h.hugeRAM = true
-	return h.MountRAMTmpfs(size)
+	return h.MountGuestRAMTmpfs(size)
 }
 
 // MountHugePageTmpfsOnNodes gives both hosts a tmpfs with huge pages, sized for guests with
@@ -68,12 +68,12 @@ func (h *Host) clearRAM() error {
 // RemoveFillerFiles is called.
 func (h *Host) FillStateDir() error { return h.fill(h.StateDir()) }
 
-// FillRAMDir uses up all free space in the host's RAM directory until RemoveFillerFiles is called.
-func (h *Host) FillRAMDir() error { return h.fill(h.ram) }
+// FillGuestRAMDir uses up all free space in the host's RAM directory until RemoveFillerFiles is called.
+func (h *Host) FillGuestRAMDir() error { return h.fill(h.ram) }
 
-// FillRAMDirExcept is like FillRAMDir but leaves the given number of bytes free.
-func (h *Host) FillRAMDirExcept(freeBytes int64) error {
-	if err := h.FillRAMDir(); err != nil {
+// FillGuestRAMDirExcept is like FillGuestRAMDir but leaves the given number of bytes free.
+func (h *Host) FillGuestRAMDirExcept(freeBytes int64) error {
+	if err := h.FillGuestRAMDir(); err != nil {
 		return err
 	}
 	info, err := os.Stat(ballastPath(h.ram))
@@ -112,7 +112,7 @@ func (h *Host) fill(dir string) error {
 	return nil
 }
 
-// RemoveFillerFiles frees the space taken by FillStateDir and FillRAMDir.
+// RemoveFillerFiles frees the space taken by FillStateDir and FillGuestRAMDir.
 func (h *Host) RemoveFillerFiles() error {
 	var failed error
 	for _, dir := range []string{h.StateDir(), h.ram} {

@@ -33,9 +33,9 @@ func StartDriver(t *testing.T, db *store.DB, selfName string, cluster ha.Cluster
 
 type noGuests struct{}
 
-func (noGuests) SetOwner(ha.GuestRecord)                      {}
-func (noGuests) Renew(ha.Renew)                               {}
-func (noGuests) TakeOver(ha.TakeOver)                         {}
-func (noGuests) Yield(ha.Yield)                               {}
-func (noGuests) ConfirmReplicaState(ha.GuestID, uint64, bool) {}
-func (noGuests) Settled(ha.Settled)                           {}
+func (noGuests) SetOwner(ha.GuestRecord)                           {}
+func (noGuests) RenewLease(ha.Renew)                               {}
+func (noGuests) TakeOver(ha.TakeOver)                              {}
+func (noGuests) Yield(ha.Yield)                                    {}
+func (noGuests) ConfirmReplicaAttachment(ha.GuestID, uint64, bool) {}
+func (noGuests) CountAckedLeaseChange(ha.Settled)                  {}

@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// MainOrGuard runs a package's tests, or acts as a guard when the test binary is started as one.
-func MainOrGuard(m *testing.M) {
+// RunTestsOrActAsGuard runs a package's tests, or acts as a guard when the test binary is started as one.
+func RunTestsOrActAsGuard(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		if err := guard.Main(context.Background(), os.Args[2], slog.New(slog.DiscardHandler)); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -37,7 +37,7 @@ func StartGuard(t *testing.T, launch guard.LaunchConfig) *guard.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		_ = client.KillNow()
+		_ = client.KillQEMUDirectly()
 		_ = client.Close()
 		session.WaitForChildren()
 	})

@@ -24,7 +24,7 @@ type StateFields struct {
 	Failover    *ha.TakeOver
 	Detached    bool
 	Attached    bool
-	Plan        *scheduler.AttemptStart
+	Plan        *scheduler.AttemptGuestStart
 	Machine     *state.Machine
 	Protector   *checkpoint.Protector
 	Replica     *checkpoint.Replica

@@ -128,7 +128,7 @@ func startGuard(ctx context.Context, agent *watchdog.Client, name string) (*guar
 	if err != nil {
 		return nil, err
 	}
-	if s, err := agent.WatchGuard(ctx, guest.Launch().ConfigPath); err != nil || s.Refused != "" {
+	if s, err := agent.WatchGuard(ctx, guest.LaunchConfig().ConfigPath); err != nil || s.Refused != "" {
 		return nil, fmt.Errorf("%s, %w", s.Refused, err)
 	}
 	return guest, retry(func() error { return checkArmed(ctx, agent, true) })
@@ -136,7 +136,7 @@ func startGuard(ctx context.Context, agent *watchdog.Client, name string) (*guar
 
 func renewFor(ctx context.Context, guest *guard.Client, duration time.Duration) error {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		if err := guest.Renew(ctx, 1, guard.BoottimeNS()+lease); err != nil {
+		if err := guest.RenewLease(ctx, 1, guard.BoottimeNS()+lease); err != nil {
 			return err
 		}
 	}

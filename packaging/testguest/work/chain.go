@@ -7,18 +7,18 @@ import (
 	"encoding/hex"
 )
 
-// BootToken identifies one boot of a guest. It is generated at startup and never restored from
+// BootID identifies one boot of a guest. It is generated at startup and never restored from
 // disk, so a guest that presents the same token was resumed rather than rebooted.
-type BootToken [16]byte
+type BootID [16]byte
 
-// NewBootToken returns a random token.
-func NewBootToken() BootToken {
-	var t BootToken
+// NewBootID returns a random token.
+func NewBootID() BootID {
+	var t BootID
 	_, _ = rand.Read(t[:]) // never fails on Linux
 	return t
 }
 
-func (t BootToken) String() string { return hex.EncodeToString(t[:]) }
+func (t BootID) String() string { return hex.EncodeToString(t[:]) }
 
 // ChainHash is the current value of a hash chain over all steps of the workload so far.
 type ChainHash [sha256.Size]byte
@@ -30,7 +30,7 @@ type MemorySample [32]byte
 
 // InitialChainHash returns the value with which the hash chain starts after a boot. last is the
 // chain's value in the last record on disk, or zero if the disks are empty.
-func InitialChainHash(last ChainHash, token BootToken) ChainHash {
+func InitialChainHash(last ChainHash, token BootID) ChainHash {
 	h := sha256.New()
 	h.Write([]byte("start"))
 	h.Write(last[:])

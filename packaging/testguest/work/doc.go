@@ -11,7 +11,7 @@
 // Invariants:
 //   - The content of each Memory page is determined by the token, the page number and the total
 //     number of pages written.
-//   - In a RecordLog, the slot after the last record is zero.
+//   - In a SelfCheckingDiskLog, the slot after the last record is zero.
 //   - A record is self-validating: it has a checksum, a link to its predecessor and a memory
 //     sample.
 package work

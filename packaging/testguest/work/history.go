@@ -11,20 +11,20 @@ const LogSlots = 4096
 // LogSize is the size of a log in bytes.
 const LogSize = LogSlots * RecordSize
 
-// LogSummary summarizes the records in a log.
-type LogSummary struct {
-	Records int       // number of records currently in the log
-	First   LogRecord // oldest
-	Last    LogRecord // newest; zero in an empty log
+// DiskLogSummary summarizes the records in a log.
+type DiskLogSummary struct {
+	Records int           // number of records currently in the log
+	First   DiskLogRecord // oldest
+	Last    DiskLogRecord // newest; zero in an empty log
 }
 
-// ValidateLog validates a complete log from the disk of a stopped guest. Every record must be valid
+// ValidateDiskLog validates a complete log from the disk of a stopped guest. Every record must be valid
 // and follow its predecessor, with no gaps and nothing after the last record. The only tolerated
 // damage is an append torn by a crash, because its two sectors may reach the disk in either order.
-func ValidateLog(log []byte) (LogSummary, error) {
+func ValidateDiskLog(log []byte) (DiskLogSummary, error) {
 	slots := uint64(len(log) / RecordSize)
-	records := make([]*LogRecord, slots)
-	var h LogSummary
+	records := make([]*DiskLogRecord, slots)
+	var h DiskLogSummary
 	for i := range slots {
 		sector := log[i*RecordSize:][:RecordSize]
 		if isZero(sector) {
@@ -54,7 +54,7 @@ func ValidateLog(log []byte) (LogSummary, error) {
 
 // walk follows the chain backwards from the newest record, and fails unless it reaches every record
 // in the log.
-func (h *LogSummary) walk(records []*LogRecord) error {
+func (h *DiskLogSummary) walk(records []*DiskLogRecord) error {
 	slots := uint64(len(records))
 	h.First = h.Last
 	visited := 1

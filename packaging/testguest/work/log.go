@@ -12,29 +12,29 @@ type DirectIOFile interface {
 	io.WriterAt
 }
 
-// RecordLog appends records to a DirectIOFile. Before each append it verifies that the file still
+// SelfCheckingDiskLog appends records to a DirectIOFile. Before each append it verifies that the file still
 // matches the state in the guest's memory.
-type RecordLog struct {
+type SelfCheckingDiskLog struct {
 	name     string
 	file     DirectIOFile
 	slots    uint64
-	last     LogRecord
-	previous LogRecord // the predecessor of last, if this process wrote last
-	buffer   []byte    // page-aligned buffer for direct I/O of up to three sectors
+	last     DiskLogRecord
+	previous DiskLogRecord // the predecessor of last, if this process wrote last
+	buffer   []byte        // page-aligned buffer for direct I/O of up to three sectors
 }
 
-// OpenRecordLog reads and validates the log in file. The caller supplies one page-aligned page,
+// OpenSelfCheckingDiskLog reads and validates the log in file. The caller supplies one page-aligned page,
 // which the log uses as the buffer for all later I/O.
-func OpenRecordLog(name string, file DirectIOFile, slots int, alignedPage []byte) (*RecordLog, LogSummary, error) {
+func OpenSelfCheckingDiskLog(name string, file DirectIOFile, slots int, alignedPage []byte) (*SelfCheckingDiskLog, DiskLogSummary, error) {
 	content := PageAlignedBuffer(slots * RecordSize)
 	if _, err := file.ReadAt(content, 0); err != nil {
-		return nil, LogSummary{}, fmt.Errorf("%s: read the log: %w", name, err)
+		return nil, DiskLogSummary{}, fmt.Errorf("%s: read the log: %w", name, err)
 	}
-	h, err := ValidateLog(content)
+	h, err := ValidateDiskLog(content)
 	if err != nil {
 		return nil, h, fmt.Errorf("%s: %w", name, err)
 	}
-	l := &RecordLog{name: name, file: file, slots: uint64(slots), last: h.Last, buffer: alignedPage}
+	l := &SelfCheckingDiskLog{name: name, file: file, slots: uint64(slots), last: h.Last, buffer: alignedPage}
 	// A crash may have lost the zero sector after the last record.
 	clear(alignedPage[:RecordSize])
 	if err := l.write(slot(h.Last.Sequence+1, l.slots), alignedPage[:RecordSize]); err != nil {
@@ -44,10 +44,10 @@ func OpenRecordLog(name string, file DirectIOFile, slots int, alignedPage []byte
 }
 
 // LastRecord returns the newest record.
-func (l *RecordLog) LastRecord() LogRecord { return l.last }
+func (l *SelfCheckingDiskLog) LastRecord() DiskLogRecord { return l.last }
 
 // Append verifies the file with VerifyTail and then writes r, followed by a zero sector.
-func (l *RecordLog) Append(r LogRecord) error {
+func (l *SelfCheckingDiskLog) Append(r DiskLogRecord) error {
 	if err := l.VerifyTail(); err != nil {
 		return err
 	}
@@ -65,13 +65,13 @@ func (l *RecordLog) Append(r LogRecord) error {
 // differ from what was written. Checking only the last record would miss a stale disk: a write that
 // was in flight when the disk was replaced lands on the replacement. Adjacent slots are read
 // together, because each read takes a millisecond under emulation.
-func (l *RecordLog) VerifyTail() error {
+func (l *SelfCheckingDiskLog) VerifyTail() error {
 	if l.last.Sequence == 0 {
 		return l.checkNext(slot(1, l.slots))
 	}
-	at, expected := slot(l.last.Sequence, l.slots), []LogRecord{l.last}
+	at, expected := slot(l.last.Sequence, l.slots), []DiskLogRecord{l.last}
 	if at > 0 && l.previous.Sequence > 0 {
-		at, expected = at-1, []LogRecord{l.previous, l.last}
+		at, expected = at-1, []DiskLogRecord{l.previous, l.last}
 	}
 	sectors := l.buffer[:min(uint64(len(expected))+1, l.slots-at)*RecordSize]
 	if err := l.read(at, sectors); err != nil {
@@ -91,7 +91,7 @@ func (l *RecordLog) VerifyTail() error {
 }
 
 // checkNext reads the slot after the last record and verifies that it is zero.
-func (l *RecordLog) checkNext(at uint64) error {
+func (l *SelfCheckingDiskLog) checkNext(at uint64) error {
 	sector := l.buffer[:RecordSize]
 	if err := l.read(at, sector); err != nil {
 		return err
@@ -100,7 +100,7 @@ func (l *RecordLog) checkNext(at uint64) error {
 }
 
 // checkZero returns an error unless sector, the slot after the last record, is zero.
-func (l *RecordLog) checkZero(sector []byte) error {
+func (l *SelfCheckingDiskLog) checkZero(sector []byte) error {
 	if !isZero(sector) {
 		return fmt.Errorf("%s and memory are of different instants: after record %d (counter %d) the disk holds %s",
 			l.name, l.last.Sequence, l.last.Counter, describeSector(sector))
@@ -108,7 +108,7 @@ func (l *RecordLog) checkZero(sector []byte) error {
 	return nil
 }
 
-func (l *RecordLog) read(at uint64, sectors []byte) error {
+func (l *SelfCheckingDiskLog) read(at uint64, sectors []byte) error {
 	if _, err := l.file.ReadAt(sectors, int64(at*RecordSize)); err != nil {
 		return fmt.Errorf("%s: read slot %d of the log: %w", l.name, at, err)
 	}
@@ -116,7 +116,7 @@ func (l *RecordLog) read(at uint64, sectors []byte) error {
 }
 
 // write writes sectors starting at slot at, wrapping around at the end of the log.
-func (l *RecordLog) write(at uint64, sectors []byte) error {
+func (l *SelfCheckingDiskLog) write(at uint64, sectors []byte) error {
 	for len(sectors) > 0 {
 		n := min(uint64(len(sectors)), (l.slots-at)*RecordSize)
 		if _, err := l.file.WriteAt(sectors[:n], int64(at*RecordSize)); err != nil {

@@ -12,7 +12,7 @@ const PageSize = 4096
 // is derived from the boot token, the page number and the total number of pages written, so a page
 // from another point in time is detected.
 type SelfCheckingMemory struct {
-	token   BootToken
+	token   BootID
 	bytes   []byte
 	pages   uint64
 	written uint64 // pages rewritten since the start
@@ -21,7 +21,7 @@ type SelfCheckingMemory struct {
 
 // NewSelfCheckingMemory fills the given buffer with its initial content. The buffer must consist of
 // one or more whole pages.
-func NewSelfCheckingMemory(token BootToken, buffer []byte) *SelfCheckingMemory {
+func NewSelfCheckingMemory(token BootID, buffer []byte) *SelfCheckingMemory {
 	m := &SelfCheckingMemory{token: token, bytes: buffer, pages: uint64(len(buffer) / PageSize)}
 	for page := range m.pages {
 		fillPage(m.page(page), token, page, 0)
@@ -53,9 +53,9 @@ func (m *SelfCheckingMemory) VerifyPages(n int) error {
 	return nil
 }
 
-// SampleForChain returns the excerpt of memory that the next step adds to the hash chain. previous,
+// SampleForHashChain returns the excerpt of memory that the next step adds to the hash chain. previous,
 // the chain's current value, selects the excerpt.
-func (m *SelfCheckingMemory) SampleForChain(previous ChainHash) MemorySample {
+func (m *SelfCheckingMemory) SampleForHashChain(previous ChainHash) MemorySample {
 	page, offset := samplePosition(previous, m.pages)
 	return MemorySample(m.page(page)[offset:])
 }
@@ -78,7 +78,7 @@ func (m *SelfCheckingMemory) check(page uint64) error {
 
 // expectedSample returns the excerpt that an intact memory of the given number of pages yields for
 // the hash chain. written is the total number of page writes so far.
-func expectedSample(token BootToken, previous ChainHash, pages, written uint64) MemorySample {
+func expectedSample(token BootID, previous ChainHash, pages, written uint64) MemorySample {
 	var s MemorySample
 	page, offset := samplePosition(previous, pages)
 	seed := seed(token, page, generation(page, pages, written))
@@ -102,14 +102,14 @@ func generation(page, pages, written uint64) uint64 {
 	return (written + pages - 1 - page) / pages
 }
 
-func fillPage(bytes []byte, token BootToken, page, generation uint64) {
+func fillPage(bytes []byte, token BootID, page, generation uint64) {
 	seed := seed(token, page, generation)
 	for i := 0; i < PageSize; i += 8 {
 		binary.LittleEndian.PutUint64(bytes[i:], word(seed, i))
 	}
 }
 
-func seed(token BootToken, page, generation uint64) uint64 {
+func seed(token BootID, page, generation uint64) uint64 {
 	s := mix(binary.LittleEndian.Uint64(token[:]) + page)
 	return mix(s^binary.LittleEndian.Uint64(token[8:])) ^ mix(generation)
 }

@@ -17,13 +17,13 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // ErrInvalidRecord means that a sector holds no record or a damaged one.
 var ErrInvalidRecord = errors.New("not a record")
 
-// LogRecord is one entry of the on-disk log.
-type LogRecord struct {
+// DiskLogRecord is one entry of the on-disk log.
+type DiskLogRecord struct {
 	Sequence uint64 // record number since the disk was empty, starting at 1
 	Boot     uint32 // boot number since the disk was empty, starting at 1
 	Every    uint32 // steps between two records
 	Counter  uint64 // steps since this boot
-	Token    BootToken
+	Token    BootID
 	Written  uint64       // total number of pages rewritten
 	Pages    uint32       // memory size in pages
 	Previous ChainHash    // chain before this step
@@ -32,7 +32,7 @@ type LogRecord struct {
 }
 
 // AppendEncoded appends the record's encoding, RecordSize bytes, to b.
-func (r LogRecord) AppendEncoded(b []byte) []byte {
+func (r DiskLogRecord) AppendEncoded(b []byte) []byte {
 	start := len(b)
 	le := binary.LittleEndian
 	b = append(b, magic[:]...)
@@ -52,8 +52,8 @@ func (r LogRecord) AppendEncoded(b []byte) []byte {
 
 // parseRecord decodes a sector and verifies its magic number and checksum. Use
 // Record.CheckConsistent to validate the content.
-func parseRecord(sector []byte) (LogRecord, error) {
-	var r LogRecord
+func parseRecord(sector []byte) (DiskLogRecord, error) {
+	var r DiskLogRecord
 	if len(sector) != RecordSize {
 		return r, fmt.Errorf("%w: %d bytes", ErrInvalidRecord, len(sector))
 	}
@@ -68,7 +68,7 @@ func parseRecord(sector []byte) (LogRecord, error) {
 	r.Boot = le.Uint32(sector[16:])
 	r.Every = le.Uint32(sector[20:])
 	r.Counter = le.Uint64(sector[24:])
-	r.Token = BootToken(sector[32:])
+	r.Token = BootID(sector[32:])
 	r.Written = le.Uint64(sector[48:])
 	r.Pages = le.Uint32(sector[56:])
 	r.Previous = ChainHash(sector[60:])
@@ -79,7 +79,7 @@ func parseRecord(sector []byte) (LogRecord, error) {
 
 // CheckConsistent returns an error unless the record is self-consistent: its memory sample must
 // match the expected memory content, and its hash chain value must follow from that sample.
-func (r LogRecord) CheckConsistent() error {
+func (r DiskLogRecord) CheckConsistent() error {
 	switch {
 	case r.Sequence == 0 || r.Boot == 0 || r.Every == 0 || r.Pages == 0 || r.Counter == 0 || r.Counter%uint64(r.Every) != 0:
 		return fmt.Errorf("record %d: impossible numbers (boot %d, counter %d, every %d, pages %d)", r.Sequence, r.Boot, r.Counter, r.Every, r.Pages)
@@ -92,7 +92,7 @@ func (r LogRecord) CheckConsistent() error {
 }
 
 // CheckFollows returns an error unless r is a valid successor of earlier.
-func (r LogRecord) CheckFollows(earlier LogRecord) error {
+func (r DiskLogRecord) CheckFollows(earlier DiskLogRecord) error {
 	if r.Sequence != earlier.Sequence+1 {
 		return fmt.Errorf("record %d follows record %d", r.Sequence, earlier.Sequence)
 	}

@@ -4,16 +4,16 @@ import "time"
 
 // GuestStatus is the JSON document that the guest serves over HTTP and on UDP port 7.
 type GuestStatus struct {
-	Token   string       `json:"token"`
-	Counter uint64       `json:"counter"`
-	Chain   string       `json:"chain"`
-	Boots   uint32       `json:"boots"`          // boots since the disk was empty, including this one
-	Uptime  float64      `json:"uptime_seconds"` // by the guest's clock
-	Broken  bool         `json:"broken"`
-	Reason  string       `json:"reason,omitempty"`
-	Memory  MemoryStatus `json:"memory"`
-	Disk    LogStatus    `json:"disk"`
-	Clock   time.Time    `json:"clock"`
+	Token   string        `json:"token"`
+	Counter uint64        `json:"counter"`
+	Chain   string        `json:"chain"`
+	Boots   uint32        `json:"boots"`          // boots since the disk was empty, including this one
+	Uptime  float64       `json:"uptime_seconds"` // by the guest's clock
+	Broken  bool          `json:"broken"`
+	Reason  string        `json:"reason,omitempty"`
+	Memory  MemoryStatus  `json:"memory"`
+	Disk    DiskLogStatus `json:"disk"`
+	Clock   time.Time     `json:"clock"`
 	// Sizes maps disk names to their sizes in bytes, as the guest's kernel sees them.
 	Sizes map[string]int64 `json:"sizes"`
 }
@@ -24,15 +24,15 @@ type MemoryStatus struct {
 	Written uint64 `json:"written"`
 }
 
-// LogStatus reports the progress of the on-disk logs.
-type LogStatus struct {
+// DiskLogStatus reports the progress of the on-disk logs.
+type DiskLogStatus struct {
 	Disks   int    `json:"disks"`
 	Records uint64 `json:"records"` // records written since the disk was empty
 	Counter uint64 `json:"counter"` // counter of the last record; 0 if it is from an earlier boot
 }
 
-// StepDatagram is the JSON message that the guest sends to the recorder at every step.
-type StepDatagram struct {
+// ProgressDatagram is the JSON message that the guest sends to the recorder at every step.
+type ProgressDatagram struct {
 	Token   string `json:"token"`
 	Counter uint64 `json:"counter"`
 	Chain   string `json:"chain"`

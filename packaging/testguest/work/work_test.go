@@ -26,21 +26,21 @@ const testSlots = 16
 func newDisk() *disk { return &disk{content: make([]byte, testSlots*RecordSize)} }
 
 // boot starts a worker with 32 pages of memory on the given disks.
-func boot(t *testing.T, every int, disks ...*disk) *Worker {
+func boot(t *testing.T, every int, disks ...*disk) *SelfCheckingWorkload {
 	t.Helper()
-	var logs []*RecordLog
+	var logs []*SelfCheckingDiskLog
 	for _, d := range disks {
-		l, _, err := OpenRecordLog("disk", d, testSlots, PageAlignedBuffer(PageSize))
+		l, _, err := OpenSelfCheckingDiskLog("disk", d, testSlots, PageAlignedBuffer(PageSize))
 		if err != nil {
 			t.Fatal(err)
 		}
 		logs = append(logs, l)
 	}
-	token := NewBootToken()
-	return NewWorker(token, NewSelfCheckingMemory(token, PageAlignedBuffer(32*PageSize)), every, logs)
+	token := NewBootID()
+	return NewSelfCheckingWorkload(token, NewSelfCheckingMemory(token, PageAlignedBuffer(32*PageSize)), every, logs)
 }
 
-func runSteps(t *testing.T, w *Worker, n int) {
+func runSteps(t *testing.T, w *SelfCheckingWorkload, n int) {
 	t.Helper()
 	for range n {
 		w.Step(3, 5)
@@ -50,9 +50,9 @@ func runSteps(t *testing.T, w *Worker, n int) {
 	}
 }
 
-func history(t *testing.T, d *disk) LogSummary {
+func history(t *testing.T, d *disk) DiskLogSummary {
 	t.Helper()
-	h, err := ValidateLog(d.content)
+	h, err := ValidateDiskLog(d.content)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,52 +99,52 @@ func TestRebootContinuesLog(t *testing.T) {
 // TestInconsistentStateIsDetected proves that a guest restored from memory and disks of different
 // points in time is detected, for each kind of mismatch.
 func TestInconsistentStateIsDetected(t *testing.T) {
-	tests := map[string]func(t *testing.T, w *Worker, a, b *disk){
-		"disk older by one record": func(t *testing.T, w *Worker, a, b *disk) {
+	tests := map[string]func(t *testing.T, w *SelfCheckingWorkload, a, b *disk){
+		"disk older by one record": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			saved := slices.Clone(a.content)
 			runSteps(t, w, 1)
 			a.content = saved
 		},
-		"disk newer by one record": func(t *testing.T, w *Worker, a, b *disk) {
+		"disk newer by one record": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			last, chain, counter := w.logs[0].last, w.chain, w.counter
 			memory := *w.memory
 			memory.bytes = slices.Clone(memory.bytes)
 			runSteps(t, w, 1)
 			*w.memory, w.chain, w.counter = memory, chain, counter
 			w.logs[0].last, w.logs[1].last = last, last
-			w.logs[0].previous, w.logs[1].previous = LogRecord{}, LogRecord{}
+			w.logs[0].previous, w.logs[1].previous = DiskLogRecord{}, DiskLogRecord{}
 		},
-		"second disk older": func(t *testing.T, w *Worker, a, b *disk) {
+		"second disk older": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			saved := slices.Clone(b.content)
 			runSteps(t, w, 2)
 			b.content = saved
 		},
-		"disk older but for the write under way": func(t *testing.T, w *Worker, a, b *disk) {
+		"disk older but for the write under way": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			saved := slices.Clone(a.content)
 			runSteps(t, w, 2)
 			at := int(slot(w.logs[0].last.Sequence, testSlots)) * RecordSize
 			copy(saved[at:at+2*RecordSize], a.content[at:])
 			a.content = saved
 		},
-		"disks swapped out for other ones": func(t *testing.T, w *Worker, a, b *disk) {
+		"disks swapped out for other ones": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			other := newDisk()
 			runSteps(t, boot(t, 1, other), 20)
 			a.content = other.content
 		},
-		"one bit of the last record": func(t *testing.T, w *Worker, a, b *disk) {
+		"one bit of the last record": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			a.content[int(slot(w.logs[0].last.Sequence, testSlots))*RecordSize+300] ^= 1
 		},
-		"something after the last record": func(t *testing.T, w *Worker, a, b *disk) {
+		"something after the last record": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			b.content[int(slot(w.logs[0].last.Sequence+1, testSlots))*RecordSize+511] = 1
 		},
-		"one page of memory older": func(t *testing.T, w *Worker, a, b *disk) {
+		"one page of memory older": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) {
 			page := w.memory.written % w.memory.pages // the next page to be rewritten
 			saved := slices.Clone(w.memory.page(page))
 			runSteps(t, w, 1)
 			copy(w.memory.page(page), saved)
 		},
-		"one bit of memory": func(t *testing.T, w *Worker, a, b *disk) { w.memory.bytes[17*PageSize+99] ^= 4 },
-		"chain older":       func(t *testing.T, w *Worker, a, b *disk) { w.chain[3] ^= 1 },
+		"one bit of memory": func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) { w.memory.bytes[17*PageSize+99] ^= 4 },
+		"chain older":       func(t *testing.T, w *SelfCheckingWorkload, a, b *disk) { w.chain[3] ^= 1 },
 	}
 	for name, mix := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -159,7 +159,7 @@ func TestInconsistentStateIsDetected(t *testing.T) {
 				t.Fatal("the inconsistency was not detected")
 			}
 			if name == "chain older" { // only the on-disk log reveals this
-				if _, err := ValidateLog(a.content); err == nil || !strings.Contains(err.Error(), "chain is broken") {
+				if _, err := ValidateDiskLog(a.content); err == nil || !strings.Contains(err.Error(), "chain is broken") {
 					t.Fatalf("the broken chain was not detected: %v", err)
 				}
 				return
@@ -209,10 +209,10 @@ func TestCorruptLogIsRejected(t *testing.T) {
 			d := newDisk()
 			runSteps(t, boot(t, 1, d), test.steps)
 			test.corrupt(d.content)
-			if _, err := ValidateLog(d.content); err == nil || !strings.Contains(err.Error(), test.wantErr) {
+			if _, err := ValidateDiskLog(d.content); err == nil || !strings.Contains(err.Error(), test.wantErr) {
 				t.Errorf("got %v, want an error with %q", err, test.wantErr)
 			}
-			if _, _, err := OpenRecordLog("disk", d, testSlots, PageAlignedBuffer(PageSize)); err == nil {
+			if _, _, err := OpenSelfCheckingDiskLog("disk", d, testSlots, PageAlignedBuffer(PageSize)); err == nil {
 				t.Error("OpenRecordLog accepted the corrupt log")
 			}
 		})
@@ -273,9 +273,9 @@ func TestGeneration(t *testing.T) {
 }
 
 func FuzzParseRecord(f *testing.F) {
-	token := NewBootToken()
+	token := NewBootID()
 	m := NewSelfCheckingMemory(token, PageAlignedBuffer(PageSize))
-	r := LogRecord{Sequence: 1, Boot: 1, Every: 1, Counter: 1, Token: token, Pages: 1, Sample: m.SampleForChain(ChainHash{})}
+	r := DiskLogRecord{Sequence: 1, Boot: 1, Every: 1, Counter: 1, Token: token, Pages: 1, Sample: m.SampleForHashChain(ChainHash{})}
 	r.Chain = NextChainHash(r.Previous, 1, r.Sample)
 	f.Add(r.AppendEncoded(nil))
 	f.Add(make([]byte, RecordSize))

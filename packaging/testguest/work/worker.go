@@ -2,11 +2,11 @@ package work
 
 import "fmt"
 
-// Worker executes the workload's steps. It is not safe for concurrent use.
-type Worker struct {
-	token   BootToken
+// SelfCheckingWorkload executes the workload's steps. It is not safe for concurrent use.
+type SelfCheckingWorkload struct {
+	token   BootID
 	memory  *SelfCheckingMemory
-	logs    []*RecordLog
+	logs    []*SelfCheckingDiskLog
 	every   uint64
 	boot    uint32
 	counter uint64
@@ -14,12 +14,12 @@ type Worker struct {
 	reason  error
 }
 
-// NewWorker returns the worker for a new boot of the guest. The worker continues the given on-disk
+// NewSelfCheckingWorkload returns the worker for a new boot of the guest. The worker continues the given on-disk
 // logs, of which there may be none. All logs must have the same history; otherwise the worker
 // starts out broken and only increments its step counter.
-func NewWorker(token BootToken, memory *SelfCheckingMemory, stepsPerRecord int, logs []*RecordLog) *Worker {
-	w := &Worker{token: token, memory: memory, every: uint64(stepsPerRecord), logs: logs, boot: 1}
-	var last LogRecord
+func NewSelfCheckingWorkload(token BootID, memory *SelfCheckingMemory, stepsPerRecord int, logs []*SelfCheckingDiskLog) *SelfCheckingWorkload {
+	w := &SelfCheckingWorkload{token: token, memory: memory, every: uint64(stepsPerRecord), logs: logs, boot: 1}
+	var last DiskLogRecord
 	if len(logs) > 0 {
 		last = logs[0].LastRecord()
 		w.boot = last.Boot + 1
@@ -35,7 +35,7 @@ func NewWorker(token BootToken, memory *SelfCheckingMemory, stepsPerRecord int, 
 
 // catchUp makes the log end with last, the final record of the first disk. A crash between the
 // writes to the two disks can leave the log at most one record behind.
-func (l *RecordLog) catchUp(last LogRecord) error {
+func (l *SelfCheckingDiskLog) catchUp(last DiskLogRecord) error {
 	if l.last == last {
 		return nil
 	}
@@ -52,14 +52,14 @@ func (l *RecordLog) catchUp(last LogRecord) error {
 // Step performs one unit of work: it rewrites and verifies the given numbers of memory pages, and
 // appends a record to the logs if one is due. After a failure Step only increments the step
 // counter, which preserves the disks for inspection.
-func (w *Worker) Step(pagesToDirty, pagesToVerify int) {
+func (w *SelfCheckingWorkload) Step(pagesToDirty, pagesToVerify int) {
 	w.counter++
 	if w.reason == nil {
 		w.MarkBroken(w.step(pagesToDirty, pagesToVerify))
 	}
 }
 
-func (w *Worker) step(dirty, sweep int) error {
+func (w *SelfCheckingWorkload) step(dirty, sweep int) error {
 	if err := w.memory.DirtyPages(dirty); err != nil {
 		return err
 	}
@@ -67,12 +67,12 @@ func (w *Worker) step(dirty, sweep int) error {
 		return err
 	}
 	previous := w.chain
-	sample := w.memory.SampleForChain(previous)
+	sample := w.memory.SampleForHashChain(previous)
 	w.chain = NextChainHash(previous, w.counter, sample)
 	if len(w.logs) == 0 || w.counter%w.every != 0 {
 		return nil
 	}
-	r := LogRecord{
+	r := DiskLogRecord{
 		Sequence: w.logs[0].LastRecord().Sequence + 1, Boot: w.boot, Every: uint32(w.every),
 		Counter: w.counter, Token: w.token, Written: w.memory.written, Pages: uint32(w.memory.pages),
 		Previous: previous, Chain: w.chain, Sample: sample,
@@ -89,21 +89,21 @@ func (w *Worker) step(dirty, sweep int) error {
 }
 
 // MarkBroken marks the worker as permanently broken unless err is nil. The first error is kept.
-func (w *Worker) MarkBroken(err error) {
+func (w *SelfCheckingWorkload) MarkBroken(err error) {
 	if w.reason == nil {
 		w.reason = err
 	}
 }
 
 // Err returns the reason why the worker is broken, or nil.
-func (w *Worker) Err() error { return w.reason }
+func (w *SelfCheckingWorkload) Err() error { return w.reason }
 
 // Status returns the state after the last step. Clock, Uptime and Sizes are left unset.
-func (w *Worker) Status() GuestStatus {
+func (w *SelfCheckingWorkload) Status() GuestStatus {
 	s := GuestStatus{
 		Token: w.token.String(), Counter: w.counter, Chain: w.chain.String(), Boots: w.boot,
 		Memory: MemoryStatus{Pages: w.memory.pages, Written: w.memory.written},
-		Disk:   LogStatus{Disks: len(w.logs)},
+		Disk:   DiskLogStatus{Disks: len(w.logs)},
 	}
 	if w.reason != nil {
 		s.Broken, s.Reason = true, w.reason.Error()

@@ -12,7 +12,7 @@ import (
 
 // disks holds the logs on the guest's disks and their underlying files.
 type disks struct {
-	logs  []*work.RecordLog
+	logs  []*work.SelfCheckingDiskLog
 	files []*os.File
 }
 
@@ -42,7 +42,7 @@ func (d *disks) add(name, path string, create bool) error {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	d.files = append(d.files, file)
-	log, history, err := work.OpenRecordLog(name, file, work.LogSlots, work.PageAlignedBuffer(work.PageSize))
+	log, history, err := work.OpenSelfCheckingDiskLog(name, file, work.LogSlots, work.PageAlignedBuffer(work.PageSize))
 	if err != nil {
 		return err
 	}

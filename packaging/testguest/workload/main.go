@@ -92,8 +92,8 @@ func run() error {
 	defer runtime.KeepAlive(idle)
 	d := &disks{}
 	openErr := d.open()
-	token := work.NewBootToken()
-	worker := work.NewWorker(token, work.NewSelfCheckingMemory(token, work.PageAlignedBuffer(s.memory)), s.every, d.logs)
+	token := work.NewBootID()
+	worker := work.NewSelfCheckingWorkload(token, work.NewSelfCheckingMemory(token, work.PageAlignedBuffer(s.memory)), s.every, d.logs)
 	if openErr != nil {
 		worker.MarkBroken(openErr)
 	}
@@ -123,7 +123,7 @@ func updateScreen() {
 
 // runSteps runs the workload until a shutdown is requested, and returns the reboot(2) command.
 // Missed steps are not made up, so after a pause the counter continues where it stopped.
-func runSteps(s settings, worker *work.Worker, state *state) int {
+func runSteps(s settings, worker *work.SelfCheckingWorkload, state *state) int {
 	sender := dial(s.record)
 	ticker := time.NewTicker(time.Second / time.Duration(s.rate))
 	reported := false

@@ -122,7 +122,7 @@ func (s sender) send(status work.GuestStatus) {
 	if s.conn == nil {
 		return
 	}
-	datagram := work.StepDatagram{Token: status.Token, Counter: status.Counter, Chain: status.Chain, Broken: status.Broken, Clock: time.Now().UnixNano()}
+	datagram := work.ProgressDatagram{Token: status.Token, Counter: status.Counter, Chain: status.Chain, Broken: status.Broken, Clock: time.Now().UnixNano()}
 	data, err := json.Marshal(datagram)
 	if err != nil {
 		return

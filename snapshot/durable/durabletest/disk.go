@@ -91,8 +91,8 @@ func New(t testing.TB, root string, crashAt int, torn bool) *CrashSimulator {
 	return p
 }
 
-// Files returns a durable.Files that reports its changes to the disk.
-func (p *CrashSimulator) Files() durable.Files { return durable.Files{Watch: p.watch} }
+// FileSystem returns a durable.FileSystem that reports its changes to the disk.
+func (p *CrashSimulator) FileSystem() durable.FileSystem { return durable.FileSystem{Watch: p.watch} }
 
 // ChangeDescriptions returns a description of each change so far.
 func (p *CrashSimulator) ChangeDescriptions() []string {

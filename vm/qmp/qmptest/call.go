@@ -36,8 +36,8 @@ func (c *Call) DecodeArgs(v any) error {
 	return json.Unmarshal(c.Args, v)
 }
 
-// TakeFile returns the most recently passed file, or nil. The handler must close the file.
-func (c *Call) TakeFile() *os.File {
+// TakePassedFD returns the most recently passed file, or nil. The handler must close the file.
+func (c *Call) TakePassedFD() *os.File {
 	c.client.mu.Lock()
 	defer c.client.mu.Unlock()
 	f := c.client.file

@@ -20,7 +20,7 @@ func (m *FakeMachine) addFD(call *Call) (any, error) {
 	if err := call.DecodeArgs(&args); err != nil {
 		return nil, err
 	}
-	f := call.TakeFile()
+	f := call.TakePassedFD()
 	if f == nil {
 		return nil, genericError("No file descriptor supplied via SCM_RIGHTS")
 	}
@@ -74,7 +74,7 @@ func (m *FakeMachine) getFD(call *Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := call.TakeFile()
+	f := call.TakePassedFD()
 	if f == nil {
 		return nil, genericError("No file descriptor supplied via SCM_RIGHTS")
 	}

@@ -24,7 +24,7 @@ const waitTimeout = 5 * time.Minute
 
 // BuildVmctlAndGuest builds vmctl and the load-generating guest from the sources at root. Files
 // specific to this run are written to dir.
-func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files lab.GuestFiles, err error) {
+func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files lab.GuestBootFiles, err error) {
 	if binary, err = lab.BuildVmctl(ctx, repoRoot, filepath.Join(repoRoot, "dist")); err != nil {
 		return "", files, err
 	}
@@ -32,11 +32,11 @@ func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary st
 		return "", files, err
 	}
 	image, err := testguest.BuildLoadGenerator(ctx, filepath.Join(repoRoot, ".cache", "guest"), outDir)
-	return binary, lab.GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, Disk: image.DiskBase}, err
+	return binary, lab.GuestBootFiles{Kernel: image.Kernel, Initrd: image.Initrd, Disk: image.DiskBase}, err
 }
 
-// Guest is the benchmark guest on host a, together with its lab.
-type Guest struct {
+// BenchmarkGuest is the benchmark guest on host a, together with its lab.
+type BenchmarkGuest struct {
 	*lab.Lab
 	Monitor *qmp.Client
 	http    *http.Client
@@ -45,17 +45,17 @@ type Guest struct {
 
 // StartGuest creates a lab, forms a cluster and boots the guest. The flags are passed to `vmctl vm
 // create`.
-func StartGuest(ctx context.Context, binary string, files lab.GuestFiles, createFlags ...string) (*Guest, error) {
+func StartGuest(ctx context.Context, binary string, files lab.GuestBootFiles, createFlags ...string) (*BenchmarkGuest, error) {
 	return StartGuestWithSetup(ctx, binary, files, func(*lab.Lab) error { return nil }, createFlags...)
 }
 
 // StartGuestWithSetup is like StartGuest, but calls prepare before the hosts start.
-func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestFiles, prepare func(*lab.Lab) error, createFlags ...string) (_ *Guest, err error) {
+func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestBootFiles, prepare func(*lab.Lab) error, createFlags ...string) (_ *BenchmarkGuest, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err
 	}
-	g := &Guest{Lab: l}
+	g := &BenchmarkGuest{Lab: l}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, g.Close())
@@ -82,12 +82,12 @@ func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestFile
 		return nil, err
 	}
 	g.uuid = created.UUID
-	return g, g.Connect(ctx, monitor)
+	return g, g.WaitForHTTPAndDialQMP(ctx, monitor)
 }
 
-// Connect waits until the guest responds over HTTP and then dials the QMP socket that is reserved
+// WaitForHTTPAndDialQMP waits until the guest responds over HTTP and then dials the QMP socket that is reserved
 // for the benchmark. The guest need not have been started by vmctl.
-func (g *Guest) Connect(ctx context.Context, qmpSocket string) (err error) {
+func (g *BenchmarkGuest) WaitForHTTPAndDialQMP(ctx context.Context, qmpSocket string) (err error) {
 	g.http = &http.Client{Transport: &http.Transport{DialContext: g.dial, DisableKeepAlives: true}}
 	err = lab.Eventually(ctx, waitTimeout, func() error {
 		_, err := g.RunLoad(ctx, "/", nil)
@@ -101,7 +101,7 @@ func (g *Guest) Connect(ctx context.Context, qmpSocket string) (err error) {
 }
 
 // Close closes the monitor connection and tears down the lab, including the guest.
-func (g *Guest) Close() error {
+func (g *BenchmarkGuest) Close() error {
 	if g.Monitor != nil {
 		_ = g.Monitor.Close()
 	}
@@ -109,8 +109,8 @@ func (g *Guest) Close() error {
 }
 
 // dial connects to the guest from the switch's network namespace, like an external client.
-func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-	nsErr := lab.RunInNetNamespace(g.SwitchNamespace(), func() error {
+func (g *BenchmarkGuest) dial(ctx context.Context, network, addr string) (conn net.Conn, err error) {
+	nsErr := lab.RunInNetNamespace(g.SwitchNetNamespace(), func() error {
 		dialer := net.Dialer{Timeout: time.Second}
 		conn, err = dialer.DialContext(ctx, network, addr)
 		return nil
@@ -120,7 +120,7 @@ func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, 
 
 // RunLoad sends a load request to the guest and returns the duration of each operation, as measured
 // by the guest's clock.
-func (g *Guest) RunLoad(ctx context.Context, urlPath string, query url.Values) (latencies []time.Duration, err error) {
+func (g *BenchmarkGuest) RunLoad(ctx context.Context, urlPath string, query url.Values) (latencies []time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+lab.GuestAddr+urlPath+"?"+query.Encode(), nil)
@@ -148,7 +148,7 @@ func (g *Guest) RunLoad(ctx context.Context, urlPath string, query url.Values) (
 }
 
 // SetProtection sets the guest's protection level and waits until the level is in effect.
-func (g *Guest) SetProtection(ctx context.Context, level string, setFlags ...string) error {
+func (g *BenchmarkGuest) SetProtection(ctx context.Context, level string, setFlags ...string) error {
 	began := time.Now()
 	if _, err := g.A.RunVmctl(ctx, append([]string{"vm", "set", lab.GuestName, "--protection", level}, setFlags...)...); err != nil {
 		return err
@@ -167,8 +167,8 @@ func (g *Guest) SetProtection(ctx context.Context, level string, setFlags ...str
 
 // checkUnmirrored returns nil once the guest is unprotected and its QEMU has no NBD mirror target
 // left.
-func (g *Guest) checkUnmirrored(ctx context.Context) error {
-	v, err := g.A.ShowGuest(ctx)
+func (g *BenchmarkGuest) checkUnmirrored(ctx context.Context) error {
+	v, err := g.A.GetTestGuest(ctx)
 	if err != nil || v.Protection.Level != "none" {
 		return errors.Join(errors.New("the protection level has not changed yet"), err)
 	}

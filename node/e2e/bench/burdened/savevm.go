@@ -12,19 +12,19 @@ import (
 
 // MeasureSaveVM takes a QEMU internal snapshot with savevm and deletes it again. It returns the
 // guest's downtime in milliseconds and the size of the saved VM state in bytes.
-func (g *Guest) MeasureSaveVM(ctx context.Context) (downtimeMillis float64, stateBytes int64, err error) {
-	downtimeMillis, stateBytes, err = g.MeasureSaveVMAndKeep(ctx)
+func (g *BenchmarkGuest) MeasureSaveVM(ctx context.Context) (downtimeMillis float64, stateBytes int64, err error) {
+	downtimeMillis, stateBytes, err = g.MeasureSaveVMKeepingSnapshot(ctx)
 	return downtimeMillis, stateBytes, errors.Join(err, g.RunHMP(ctx, "delvm bench"))
 }
 
-// MeasureSaveVMAndKeep is like MeasureSaveVM, but keeps the snapshot under the name "bench".
-func (g *Guest) MeasureSaveVMAndKeep(ctx context.Context) (downtimeMillis float64, stateBytes int64, err error) {
+// MeasureSaveVMKeepingSnapshot is like MeasureSaveVM, but keeps the snapshot under the name "bench".
+func (g *BenchmarkGuest) MeasureSaveVMKeepingSnapshot(ctx context.Context) (downtimeMillis float64, stateBytes int64, err error) {
 	return g.MeasureInternalSnapshot(ctx, func() error { return g.RunHMP(ctx, "savevm bench") })
 }
 
-// MeasureInternalSnapshot is like MeasureSaveVMAndKeep, but calls save to trigger the snapshot, for
+// MeasureInternalSnapshot is like MeasureSaveVMKeepingSnapshot, but calls save to trigger the snapshot, for
 // example through libvirt.
-func (g *Guest) MeasureInternalSnapshot(ctx context.Context, save func() error) (downtimeMillis float64, stateBytes int64, err error) {
+func (g *BenchmarkGuest) MeasureInternalSnapshot(ctx context.Context, save func() error) (downtimeMillis float64, stateBytes int64, err error) {
 	events, cancel := g.Monitor.Events()
 	defer cancel()
 	if err := save(); err != nil {
@@ -58,7 +58,7 @@ func (g *Guest) MeasureInternalSnapshot(ctx context.Context, save func() error) 
 
 // RunHMP runs a human monitor (HMP) command that prints nothing on success. Any output is returned
 // as an error.
-func (g *Guest) RunHMP(ctx context.Context, command string) error {
+func (g *BenchmarkGuest) RunHMP(ctx context.Context, command string) error {
 	var output json.RawMessage
 	err := g.Monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": command}, &output)
 	if text := strings.Trim(string(output), "\""); err == nil && text != "" {

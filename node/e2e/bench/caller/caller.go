@@ -27,8 +27,8 @@ type ProbeReply struct {
 	Proof lab.GuestStatus
 }
 
-// Prober probes one guest.
-type Prober struct {
+// GuestProber probes one guest.
+type GuestProber struct {
 	conn  net.Conn
 	tasks sync.WaitGroup
 	stop  context.CancelFunc
@@ -43,9 +43,9 @@ type waiter struct {
 	found chan ProbeReply // capacity 1
 }
 
-// StartProber begins probing the guest's IP address over UDP from the given network namespace.
-func StartProber(ctx context.Context, netns, guestIP string) (*Prober, error) {
-	c := &Prober{}
+// StartGuestProber begins probing the guest's IP address over UDP from the given network namespace.
+func StartGuestProber(ctx context.Context, netns, guestIP string) (*GuestProber, error) {
+	c := &GuestProber{}
 	err := lab.RunInNetNamespace(netns, func() (err error) {
 		c.conn, err = net.Dial("udp", net.JoinHostPort(guestIP, echoPort))
 		return err
@@ -60,13 +60,13 @@ func StartProber(ctx context.Context, netns, guestIP string) (*Prober, error) {
 }
 
 // Stop stops probing and waits for the Prober's goroutines to exit.
-func (c *Prober) Stop() {
+func (c *GuestProber) Stop() {
 	c.stop()
 	_ = c.conn.Close()
 	c.tasks.Wait()
 }
 
-func (c *Prober) sendProbes(ctx context.Context) {
+func (c *GuestProber) sendProbes(ctx context.Context) {
 	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
 	for {
@@ -79,7 +79,7 @@ func (c *Prober) sendProbes(ctx context.Context) {
 	}
 }
 
-func (c *Prober) receiveReplies() {
+func (c *GuestProber) receiveReplies() {
 	packet := make([]byte, 4096)
 	for {
 		n, err := c.conn.Read(packet)
@@ -93,7 +93,7 @@ func (c *Prober) receiveReplies() {
 	}
 }
 
-func (c *Prober) record(answer ProbeReply) {
+func (c *GuestProber) record(answer ProbeReply) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = answer
@@ -104,14 +104,14 @@ func (c *Prober) record(answer ProbeReply) {
 }
 
 // LastReply returns the most recent reply.
-func (c *Prober) LastReply() ProbeReply {
+func (c *GuestProber) LastReply() ProbeReply {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
 // NextReply waits up to timeout for the first reply that arrives after the call.
-func (c *Prober) NextReply(ctx context.Context, timeout time.Duration) (ProbeReply, error) {
+func (c *GuestProber) NextReply(ctx context.Context, timeout time.Duration) (ProbeReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	w := &waiter{after: time.Now(), found: make(chan ProbeReply, 1)}

@@ -15,7 +15,7 @@ import (
 )
 
 // collectCheckpoints returns the checkpoints of g that are committed during the next span.
-func collectCheckpoints(ctx context.Context, g *burdened.Guest, span time.Duration) ([]api.Checkpoint, error) {
+func collectCheckpoints(ctx context.Context, g *burdened.BenchmarkGuest, span time.Duration) ([]api.Checkpoint, error) {
 	seen, err := collectHostCheckpoints(ctx, g.A, span)
 	return seen[lab.GuestName], err
 }
@@ -107,7 +107,7 @@ func (b *bench) measureMany(ctx context.Context) (err error) {
 
 // bootAll boots the guests and waits until all of them are protected. It boots them sequentially
 // because the machine is small.
-func bootAll(ctx context.Context, h *lab.Host, files lab.GuestFiles) error {
+func bootAll(ctx context.Context, h *lab.Host, files lab.GuestBootFiles) error {
 	for i := range numGuests {
 		create := h.CreateIdleGuest
 		if *busyGuests {

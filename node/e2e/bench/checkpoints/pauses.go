@@ -41,7 +41,7 @@ func (b *bench) measurePauses(ctx context.Context) error {
 	return nil
 }
 
-func (b *bench) measurePausesForSize(ctx context.Context, binary string, files lab.GuestFiles, memory int) (err error) {
+func (b *bench) measurePausesForSize(ctx context.Context, binary string, files lab.GuestBootFiles, memory int) (err error) {
 	done, err := samples.ReadFile[checkpointSample](b.samplesPath)
 	if err != nil {
 		return err
@@ -71,7 +71,7 @@ func (b *bench) measurePausesForSize(ctx context.Context, binary string, files l
 // savevmsPerRound is the number of savevm snapshots taken at each rate in a round.
 const savevmsPerRound = 2
 
-func (b *bench) measurePausesAtRate(ctx context.Context, g *burdened.Guest, s checkpointSample) error {
+func (b *bench) measurePausesAtRate(ctx context.Context, g *burdened.BenchmarkGuest, s checkpointSample) error {
 	query := url.Values{"rate": {strconv.Itoa(s.Rate * 1e6)}, "memory": {strconv.Itoa(s.Memory << 19)}}
 	if _, err := g.RunLoad(ctx, "/dirty", query); err != nil {
 		return err

@@ -62,10 +62,10 @@ func (b *bench) measureSizes(ctx context.Context) error {
 	return nil
 }
 
-func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestFiles, s checkpointSample) (err error) {
+func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestBootFiles, s checkpointSample) (err error) {
 	// Give the released vmctl and the current version each the kind of RAM tmpfs that it uses by
 	// default.
-	tmpfs := (*lab.Host).MountRAMTmpfs
+	tmpfs := (*lab.Host).MountGuestRAMTmpfs
 	if s.Of == ofPresent {
 		tmpfs = (*lab.Host).MountHugePageTmpfs
 	}
@@ -105,7 +105,7 @@ func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestF
 
 // sampleSize records one sample. The agent's CPU time is measured first, so that it excludes the
 // cost of polling the agent.
-func (b *bench) sampleSize(ctx context.Context, g *burdened.Guest, s checkpointSample) error {
+func (b *bench) sampleSize(ctx context.Context, g *burdened.BenchmarkGuest, s checkpointSample) error {
 	agent := g.A.AgentProcess().Pid
 	s.Processors = lab.MeasureCPUUsage(agent, *roundDuration)
 	began := time.Now()

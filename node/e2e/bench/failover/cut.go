@@ -14,10 +14,10 @@ import (
 type outage struct {
 	cut       time.Time
 	before    caller.ProbeReply
-	answer    caller.ProbeReply // first UDP reply after the cut
-	firstHTTP time.Time         // time of the first HTTP response
-	last      lab.GuestStatus   // the guest's last datagram before the cut
-	runPeriod lab.RunPeriod     // the guest's run on the new host
+	answer    caller.ProbeReply  // first UDP reply after the cut
+	firstHTTP time.Time          // time of the first HTTP response
+	last      lab.GuestStatus    // the guest's last datagram before the cut
+	runPeriod lab.GuestRunPeriod // the guest's run on the new host
 
 	ran, waited time.Duration // vCPU run time and run-queue wait on the new host
 }
@@ -25,8 +25,8 @@ type outage struct {
 // cutPower waits for delay, calls cut to power off the guest's host, and waits until the guest
 // responds from the surviving host, to. It fails if the guest ran on both hosts at once or reports
 // corruption.
-func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Prober, to *lab.Host, cut func(context.Context) error, delay time.Duration) (s outage, err error) {
-	recorder, err := l.StartGuestRecorder(ctx, uuid)
+func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.GuestProber, to *lab.Host, cut func(context.Context) error, delay time.Duration) (s outage, err error) {
+	recorder, err := l.StartSplitBrainDetector(ctx, uuid)
 	if err != nil {
 		return s, err
 	}
@@ -41,7 +41,7 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Probe
 	if err := cut(ctx); err != nil {
 		return s, err
 	}
-	s.last, _, _ = recorder.LastStatus()
+	s.last, _, _ = recorder.LastGuestStatus()
 	if s.answer, err = prober.NextReply(ctx, waitTimeout); err != nil {
 		return s, err
 	}
@@ -50,7 +50,7 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Probe
 		return s, err
 	}
 	s.firstHTTP = time.Now()
-	s.runPeriod, err = recorder.WaitForRunPeriod(ctx, to.Name, s.cut, waitTimeout)
+	s.runPeriod, err = recorder.WaitForGuestRunningOn(ctx, to.Name, s.cut, waitTimeout)
 	return s, err
 }
 

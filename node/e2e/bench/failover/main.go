@@ -51,7 +51,7 @@ func run(ctx context.Context) error {
 
 // measure runs rounds until there are enough samples or the time budget is spent. vmctl and
 // Pacemaker alternate, so that background load on the machine affects both.
-func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, samplesPath string) (err error) {
+func measure(ctx context.Context, binary, tree string, files lab.GuestBootFiles, samplesPath string) (err error) {
 	began := time.Now()
 	done, err := samples.ReadFile[failoverSample](samplesPath)
 	if err != nil {

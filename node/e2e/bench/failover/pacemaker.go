@@ -15,14 +15,14 @@ import (
 // pacemakerCluster is a two-node Pacemaker cluster that runs the test guest.
 type pacemakerCluster struct {
 	pair   *pacemaker.Cluster
-	prober *caller.Prober
+	prober *caller.GuestProber
 	tuned  bool // the next round uses the tuned timing
 }
 
 // timings maps pacemakerCluster.tuned to the corosync timing.
 var timings = map[bool]pacemaker.CorosyncTiming{false: pacemaker.DefaultTiming, true: pacemaker.TunedTiming}
 
-func newPacemakerCluster(ctx context.Context, tree string, files lab.GuestFiles, tuned bool) (_ *pacemakerCluster, err error) {
+func newPacemakerCluster(ctx context.Context, tree string, files lab.GuestBootFiles, tuned bool) (_ *pacemakerCluster, err error) {
 	pair, err := pacemaker.StartCluster(ctx, tree, files, timings[tuned])
 	if err != nil {
 		return nil, err
@@ -36,10 +36,10 @@ func newPacemakerCluster(ctx context.Context, tree string, files lab.GuestFiles,
 	if _, err := pair.WaitForGuestResponse(ctx, time.Minute); err != nil {
 		return nil, fmt.Errorf("pacemaker's guest does not answer: %w: %s", err, pair.JournalTail(ctx, pair.A, 40))
 	}
-	if err := caller.PinARPEntry(ctx, pair.SwitchNamespace(), "sw0", lab.GuestAddr); err != nil {
+	if err := caller.PinARPEntry(ctx, pair.SwitchNetNamespace(), "sw0", lab.GuestAddr); err != nil {
 		return nil, err
 	}
-	t.prober, err = caller.StartProber(ctx, pair.SwitchNamespace(), lab.GuestAddr)
+	t.prober, err = caller.StartGuestProber(ctx, pair.SwitchNetNamespace(), lab.GuestAddr)
 	return t, err
 }
 

@@ -21,13 +21,13 @@ const waitTimeout = 2 * time.Minute
 type vmctlCluster struct {
 	lab        *lab.Lab
 	vm         api.VM
-	prober     *caller.Prober
+	prober     *caller.GuestProber
 	owner      *lab.Host
 	peer       *lab.Host
 	shortLease bool // the next round uses the short lease
 }
 
-func newVmctlCluster(ctx context.Context, binary string, files lab.GuestFiles) (_ *vmctlCluster, err error) {
+func newVmctlCluster(ctx context.Context, binary string, files lab.GuestBootFiles) (_ *vmctlCluster, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err
@@ -47,10 +47,10 @@ func newVmctlCluster(ctx context.Context, binary string, files lab.GuestFiles) (
 	if _, err := l.WaitForGuestResponse(ctx, waitTimeout); err != nil {
 		return nil, err
 	}
-	if err := caller.PinARPEntry(ctx, l.SwitchNamespace(), "sw0", lab.GuestAddr); err != nil {
+	if err := caller.PinARPEntry(ctx, l.SwitchNetNamespace(), "sw0", lab.GuestAddr); err != nil {
 		return nil, err
 	}
-	if o.prober, err = caller.StartProber(ctx, l.SwitchNamespace(), lab.GuestAddr); err != nil {
+	if o.prober, err = caller.StartGuestProber(ctx, l.SwitchNetNamespace(), lab.GuestAddr); err != nil {
 		return nil, err
 	}
 	return o, o.waitSynced(ctx)
@@ -72,7 +72,7 @@ func (o *vmctlCluster) close() error {
 // round cuts the owner's power at a random point between two checkpoints and measures the failover.
 // It then powers the host on and switches to the other lease duration.
 func (o *vmctlCluster) round(ctx context.Context) (s failoverSample, err error) {
-	v, err := o.owner.ShowGuest(ctx)
+	v, err := o.owner.GetTestGuest(ctx)
 	if err != nil {
 		return s, err
 	}

@@ -73,7 +73,7 @@ func run(ctx context.Context) error {
 				return fmt.Errorf("%v: %w", k, err)
 			}
 		}
-		for name, part := range map[string]func(context.Context, string, lab.GuestFiles, string) error{fourGuestsPart: measureNeighbours, allQuiet: measureFourLarge} {
+		for name, part := range map[string]func(context.Context, string, lab.GuestBootFiles, string) error{fourGuestsPart: measureNeighbours, allQuiet: measureFourLarge} {
 			if !filter.MatchString(name) || *rounds == 0 {
 				continue
 			}
@@ -85,7 +85,7 @@ func run(ctx context.Context) error {
 	}, report)
 }
 
-func measure(ctx context.Context, binary string, files lab.GuestFiles, k guestConfig, samplesPath string) (err error) {
+func measure(ctx context.Context, binary string, files lab.GuestBootFiles, k guestConfig, samplesPath string) (err error) {
 	if *rounds == 0 {
 		return nil
 	}

@@ -28,7 +28,7 @@ var names, addresses = []string{"one", "two", "three", "wild"}, []string{"10.77.
 
 // measureNeighbours measures the latency of three guests with output buffering while a fourth guest
 // is paused, and while the fourth dirties memory quickly with and without protection.
-func measureNeighbours(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) (err error) {
+func measureNeighbours(ctx context.Context, binary string, files lab.GuestBootFiles, samplesPath string) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return err
@@ -61,7 +61,7 @@ func measureNeighbours(ctx context.Context, binary string, files lab.GuestFiles,
 
 // measureFourLarge measures the latency of four idle 4 GiB guests. Each guest uses only 1.5 GiB,
 // because the replicas share this machine's RAM.
-func measureFourLarge(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) (err error) {
+func measureFourLarge(ctx context.Context, binary string, files lab.GuestBootFiles, samplesPath string) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return err

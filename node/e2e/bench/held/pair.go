@@ -36,7 +36,7 @@ type pair struct {
 	uuid string
 }
 
-func newPair(ctx context.Context, binary string, files lab.GuestFiles, k guestConfig) (_ *pair, err error) {
+func newPair(ctx context.Context, binary string, files lab.GuestBootFiles, k guestConfig) (_ *pair, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func (p *pair) measureWith(ctx context.Context, w protection) (s bufferingSample
 
 // dial opens an HTTP connection to a guest from the switch's network namespace.
 func dial(l *lab.Lab, address string) (conn net.Conn, reader *bufio.Reader, err error) {
-	err = lab.RunInNetNamespace(l.SwitchNamespace(), func() (err error) {
+	err = lab.RunInNetNamespace(l.SwitchNetNamespace(), func() (err error) {
 		conn, err = net.DialTimeout("tcp", address+":80", waitTimeout)
 		return err
 	})
@@ -169,7 +169,7 @@ func fetch(conn net.Conn, reader *bufio.Reader, path string, body []byte) (int64
 // bytesSent returns the number of bytes that the guest's host has transmitted so far, or 0 on
 // error.
 func (p *pair) bytesSent(ctx context.Context) int64 {
-	out, err := exec.CommandContext(ctx, "ip", "netns", "exec", p.lab.SwitchNamespace(), "cat", "/sys/class/net/p"+p.lab.A.Name+"/statistics/rx_bytes").Output()
+	out, err := exec.CommandContext(ctx, "ip", "netns", "exec", p.lab.SwitchNetNamespace(), "cat", "/sys/class/net/p"+p.lab.A.Name+"/statistics/rx_bytes").Output()
 	if err != nil {
 		return 0
 	}

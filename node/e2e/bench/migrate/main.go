@@ -71,7 +71,7 @@ func selector(all ...string) func(string) bool {
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent.
-func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) error {
+func measure(ctx context.Context, binary string, files lab.GuestBootFiles, samplesPath string) error {
 	began := time.Now()
 	done, err := samples.ReadFile[migrationSample](samplesPath)
 	if err != nil {
@@ -127,7 +127,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPa
 
 // withTestbed boots two guests with the same workload, one under vmctl and one in a plain QEMU, and
 // calls f.
-func withTestbed(ctx context.Context, binary string, files lab.GuestFiles, load load, f func(*testbed) error) (err error) {
+func withTestbed(ctx context.Context, binary string, files lab.GuestBootFiles, load load, f func(*testbed) error) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return err

@@ -25,7 +25,7 @@ const (
 // as with shared storage, so migration copies no disk data.
 type plainGuest struct {
 	lab        *lab.Lab
-	files      lab.GuestFiles
+	files      lab.GuestBootFiles
 	memory     string
 	kernelArgs string
 	disk       string
@@ -42,12 +42,12 @@ func (p *plainGuest) boot(ctx context.Context, at *lab.Host) (err error) {
 	if p.qemu, p.monitor, err = p.start(ctx, at); err != nil {
 		return err
 	}
-	recorder, err := p.lab.StartGuestRecorder(ctx, plainUUID)
+	recorder, err := p.lab.StartSplitBrainDetector(ctx, plainUUID)
 	if err != nil {
 		return err
 	}
 	defer recorder.Stop()
-	if _, err := recorder.WaitForRunPeriod(ctx, at.Name, time.Now(), waitTimeout); err != nil { // wait for the guest to boot
+	if _, err := recorder.WaitForGuestRunningOn(ctx, at.Name, time.Now(), waitTimeout); err != nil { // wait for the guest to boot
 		return err
 	}
 	return p.pause(ctx)

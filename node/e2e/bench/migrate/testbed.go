@@ -47,7 +47,7 @@ type testbed struct {
 	peerHasDisks           bool // the peer may still have the vmctl guest's disks
 }
 
-func (s *testbed) start(ctx context.Context, files lab.GuestFiles, load load) (err error) {
+func (s *testbed) start(ctx context.Context, files lab.GuestBootFiles, load load) (err error) {
 	if err := errors.Join(s.lab.MountHugePageTmpfsOnNodes(4<<30), s.lab.FormCluster(ctx)); err != nil {
 		return err
 	}
@@ -109,13 +109,13 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample migrationS
 	if err != nil {
 		return sample, err
 	}
-	recorder, err := s.lab.StartGuestRecorder(ctx, uuid)
+	recorder, err := s.lab.StartSplitBrainDetector(ctx, uuid)
 	if err != nil {
 		return sample, err
 	}
 	defer recorder.Stop()
 	time.Sleep(time.Second)
-	if _, err := recorder.WaitForRunPeriod(ctx, hosts.at.Name, time.Time{}, firstDatagramTimeout); err != nil && method == byQEMU && ctx.Err() == nil {
+	if _, err := recorder.WaitForGuestRunningOn(ctx, hosts.at.Name, time.Time{}, firstDatagramTimeout); err != nil && method == byQEMU && ctx.Err() == nil {
 		return s.rebootLostGuest(ctx) // the guest has hung since its previous migration
 	} else if err != nil {
 		return sample, err
@@ -133,14 +133,14 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample migrationS
 		return sample, err
 	}
 	sample.Total = milliseconds(time.Since(began))
-	runPeriod, err := recorder.WaitForRunPeriod(ctx, hosts.to.Name, began, firstDatagramTimeout)
+	runPeriod, err := recorder.WaitForGuestRunningOn(ctx, hosts.to.Name, began, firstDatagramTimeout)
 	if err != nil && method == byQEMU && ctx.Err() == nil {
 		return s.rebootLostGuest(ctx)
 	}
 	if err != nil {
 		return sample, err
 	}
-	runPeriods := recorder.RunPeriods()
+	runPeriods := recorder.GuestRunPeriods()
 	before := runPeriods[len(runPeriods)-2]
 	sample.Gap = milliseconds(runPeriod.First.Sub(before.Last))
 	if sample.Lost = runPeriod.Token != before.Token; sample.Lost && method != byQEMU {

@@ -79,7 +79,7 @@ func (p *Cluster) writeConfig(timing CorosyncTiming) error {
 
 // writeGuest copies the guest's kernel, initrd and disk to the shared directory and writes its
 // libvirt domain XML.
-func (p *Cluster) writeGuest(guest lab.GuestFiles) error {
+func (p *Cluster) writeGuest(guest lab.GuestBootFiles) error {
 	for from, to := range map[string]string{guest.Kernel: "kernel", guest.Initrd: "initrd", guest.Disk: "disk.raw"} {
 		data, err := os.ReadFile(from)
 		if err != nil {

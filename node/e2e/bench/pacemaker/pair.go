@@ -32,7 +32,7 @@ type Cluster struct {
 
 // StartCluster creates the lab network, boots both hosts from the given root file system and starts
 // the guest.
-func StartCluster(ctx context.Context, rootFS string, guest lab.GuestFiles, timing CorosyncTiming) (_ *Cluster, err error) {
+func StartCluster(ctx context.Context, rootFS string, guest lab.GuestBootFiles, timing CorosyncTiming) (_ *Cluster, err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
 		return nil, err

@@ -33,7 +33,7 @@ type powerSwitch struct {
 
 func (p *Cluster) startSwitch() error {
 	s := &powerSwitch{hosts: map[string]*lab.Host{"a": p.A, "b": p.B}, on: map[string]bool{}}
-	err := lab.RunInNetNamespace(p.SwitchNamespace(), func() (err error) {
+	err := lab.RunInNetNamespace(p.SwitchNetNamespace(), func() (err error) {
 		s.listener, err = net.Listen("tcp", net.JoinHostPort(lab.SwitchAddr, "0"))
 		return err
 	})

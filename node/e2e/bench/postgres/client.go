@@ -22,7 +22,7 @@ const connInfo = "host=" + lab.GuestAddr + " user=postgres dbname=postgres conne
 const keepalives = " keepalives_idle=2 keepalives_interval=1 keepalives_count=3"
 
 func psql(ctx context.Context, l *lab.Lab, conn string, args ...string) *exec.Cmd {
-	args = append([]string{"netns", "exec", l.SwitchNamespace(), "psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", conn}, args...)
+	args = append([]string{"netns", "exec", l.SwitchNetNamespace(), "psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", conn}, args...)
 	return exec.CommandContext(ctx, "ip", args...)
 }
 

@@ -36,7 +36,7 @@ var workload []byte
 
 // serverFiles returns a variant of the test guest that runs a PostgreSQL server from its disk. The
 // disk image is built once and cached.
-func serverFiles(ctx context.Context, root, dir string, files lab.GuestFiles) (lab.GuestFiles, error) {
+func serverFiles(ctx context.Context, root, dir string, files lab.GuestBootFiles) (lab.GuestBootFiles, error) {
 	script := filepath.Join(dir, "workload")
 	if err := os.WriteFile(script, workload, 0o755); err != nil {
 		return files, err

@@ -27,7 +27,7 @@ type pgbench struct {
 }
 
 func pgbenchCommand(ctx context.Context, l *lab.Lab, args ...string) *exec.Cmd {
-	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNamespace(), "pgbench"}, args...), connInfo)...)
+	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNetNamespace(), "pgbench"}, args...), connInfo)...)
 }
 
 // warmCache reads pgbench's accounts table into the guest's page cache.

@@ -29,7 +29,7 @@ type pair struct {
 	clients     []*client
 }
 
-func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair, err error) {
+func newPair(ctx context.Context, binary string, files lab.GuestBootFiles) (_ *pair, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err

@@ -32,7 +32,7 @@ const remotePort = "10809"
 // guestRig is the test setup that measures writes inside a guest that vmctl runs in a lab. The
 // guest has two disks; all loads except sqliteLoad write to the second.
 type guestRig struct {
-	*burdened.Guest
+	*burdened.BenchmarkGuest
 	remote *exec.Cmd
 }
 
@@ -56,7 +56,7 @@ func newGuestRig(ctx context.Context, work string) (_ rig, err error) {
 		return nil, err
 	}
 	g := &guestRig{}
-	if g.Guest, err = burdened.StartGuest(ctx, binary, files, "--disk", "image="+second); err != nil {
+	if g.BenchmarkGuest, err = burdened.StartGuest(ctx, binary, files, "--disk", "image="+second); err != nil {
 		return nil, err
 	}
 	args := []string{"netns", "exec", g.B.NetNamespace(), "qemu-storage-daemon",
@@ -128,5 +128,5 @@ func (g *guestRig) close() error {
 		err = g.remote.Process.Kill()
 		_ = g.remote.Wait() // reports the kill
 	}
-	return errors.Join(err, g.Guest.Close())
+	return errors.Join(err, g.BenchmarkGuest.Close())
 }

@@ -79,7 +79,7 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	if err := qemuMirror.Start(ctx); err != nil {
 		return err
 	}
-	identity, err := transport.ParseIdentity(config.Identity)
+	identity, err := transport.ParseTLSIdentity(config.Identity)
 	if err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func sendMarkers(ctx context.Context, r *mirror.Replicator) error {
 	ticker := time.NewTicker(markerInterval)
 	defer ticker.Stop()
 	for {
-		if err := r.QueueMarker(ctx, uint64(time.Now().UnixNano())); err != nil {
+		if err := r.QueueRollbackMarker(ctx, uint64(time.Now().UnixNano())); err != nil {
 			return err
 		}
 		select {

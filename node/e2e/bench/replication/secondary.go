@@ -47,7 +47,7 @@ func runSecondary(ctx context.Context) (err error) {
 	quiet := slog.New(slog.DiscardHandler)
 	receiver := mirror.NewReceiver(mirror.ReceiverOptions{Guest: guestName, Disks: map[string]*undo.Disk{diskName: disk}}, quiet)
 	defer receiver.Stop()
-	identity, err := transport.ParseIdentity(config.Identity)
+	identity, err := transport.ParseTLSIdentity(config.Identity)
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func runSecondary(ctx context.Context) (err error) {
 		return err
 	}
 	server := &transport.Server{
-		Self: identity.Node, Gate: transport.NodeAuthorizer{Identity: func() *transport.Identity { return identity }, CheckMember: func(string) error { return nil }},
+		Self: identity.Node, Gate: transport.NodeAuthorizer{Identity: func() *transport.TLSIdentity { return identity }, CheckMember: func(string) error { return nil }},
 		Handlers: map[string]transport.ConnHandler{connPurpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
 		Log:      quiet,
 	}
@@ -82,9 +82,9 @@ func commitMarkers(ctx context.Context, receiver *mirror.Receiver, disk *undo.Di
 		case err != nil:
 			return err
 		}
-		marks := disk.Markers()
+		marks := disk.RollbackMarkers()
 		newest = marks[len(marks)-1]
-		if err := errors.Join(receiver.Sync(), disk.DropMarkersBefore(newest)); err != nil {
+		if err := errors.Join(receiver.Sync(), disk.DropRollbackMarkersBefore(newest)); err != nil {
 			return err
 		}
 	}

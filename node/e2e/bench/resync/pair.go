@@ -144,7 +144,7 @@ func (p *pair) measure(ctx context.Context, e event, sample *resyncSample) error
 			return err
 		}
 	}
-	before, err := p.SampleBytesRead(ctx)
+	before, err := p.BytesReadPerProcess(ctx)
 	if err != nil {
 		return err
 	}
@@ -169,7 +169,7 @@ func (p *pair) measure(ctx context.Context, e event, sample *resyncSample) error
 	if err != nil {
 		return err
 	}
-	after, err := p.SampleBytesRead(ctx)
+	after, err := p.BytesReadPerProcess(ctx)
 	sample.Read = after.TotalSince(before)
 	return err
 }

@@ -45,12 +45,12 @@ func libvirtTree(ctx context.Context, cacheDir string) (string, error) {
 
 // measureLibvirt runs the same guest under libvirt and measures both snapshot and revert, and save
 // and restore.
-func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memory int, record func(snapshotSample) error) (err error) {
+func measureLibvirt(ctx context.Context, tree string, files lab.GuestBootFiles, memory int, record func(snapshotSample) error) (err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
 		return err
 	}
-	g := &burdened.Guest{Lab: l}
+	g := &burdened.BenchmarkGuest{Lab: l}
 	defer func() { err = errors.Join(err, g.Close()) }()
 	dir := filepath.Join(l.Dir, "bench") // the same file system as vmctl's snapshots
 	host := &container.Host{Host: l.A, RootFS: tree, Binds: []string{dir + ":/bench"}}
@@ -68,7 +68,7 @@ func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memo
 	); err != nil {
 		return err
 	}
-	if err := errors.Join(g.Connect(ctx, filepath.Join(dir, "qmp")), prepareGuest(ctx, g, memory)); err != nil {
+	if err := errors.Join(g.WaitForHTTPAndDialQMP(ctx, filepath.Join(dir, "qmp")), prepareGuest(ctx, g, memory)); err != nil {
 		return err
 	}
 	restore := func(s snapshotSample, script string) error {

@@ -73,7 +73,7 @@ func run(ctx context.Context) (err error) {
 					fmt.Printf("%d MiB, %s: %.0f ms, paused for %.0f ms, %.1f MB; first datagram after %.0f ms, HTTP response after %.0f\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Word, s.Restore)
 					return samples.AppendToFile(samplesPath, s)
 				}
-				err := withGuest(ctx, binary, files, memory, func(g *burdened.Guest) error { return measureVmctlAndQEMU(ctx, g, memory, record) })
+				err := withGuest(ctx, binary, files, memory, func(g *burdened.BenchmarkGuest) error { return measureVmctlAndQEMU(ctx, g, memory, record) })
 				if err == nil && !*skipLibvirt {
 					err = measureLibvirt(ctx, tree, files, memory, record)
 				}
@@ -86,7 +86,7 @@ func run(ctx context.Context) (err error) {
 	}, report)
 }
 
-func withGuest(ctx context.Context, binary string, files lab.GuestFiles, memory int, f func(*burdened.Guest) error) (err error) {
+func withGuest(ctx context.Context, binary string, files lab.GuestBootFiles, memory int, f func(*burdened.BenchmarkGuest) error) (err error) {
 	files.Disk += ",format=qcow2"
 	g, err := burdened.StartGuest(ctx, binary, files, "--memory", fmt.Sprintf("%dM", memory), "--protection", "none")
 	if err != nil {
@@ -101,7 +101,7 @@ func withGuest(ctx context.Context, binary string, files lab.GuestFiles, memory 
 const pagesPerRun = 64
 
 // prepareGuest makes the guest fill half of its memory and start sending datagrams.
-func prepareGuest(ctx context.Context, g *burdened.Guest, memory int) error {
+func prepareGuest(ctx context.Context, g *burdened.BenchmarkGuest, memory int) error {
 	if err := dirtyMemory(ctx, g, memory/2); err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func prepareGuest(ctx context.Context, g *burdened.Guest, memory int) error {
 }
 
 // dirtyMemory makes the guest write size MiB of memory.
-func dirtyMemory(ctx context.Context, g *burdened.Guest, size int) error {
+func dirtyMemory(ctx context.Context, g *burdened.BenchmarkGuest, size int) error {
 	query := url.Values{"rate": {strconv.Itoa(size << 20)}, "memory": {strconv.Itoa(size << 20)}, "together": {strconv.Itoa(pagesPerRun)}}
 	if _, err := g.RunLoad(ctx, "/dirty", query); err != nil {
 		return err
@@ -123,13 +123,13 @@ func dirtyMemory(ctx context.Context, g *burdened.Guest, size int) error {
 
 // measureVmctlAndQEMU measures snapshot and restore, first with savevm and loadvm and then with
 // vmctl.
-func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, record func(snapshotSample) error) error {
+func measureVmctlAndQEMU(ctx context.Context, g *burdened.BenchmarkGuest, memory int, record func(snapshotSample) error) error {
 	if err := prepareGuest(ctx, g, memory); err != nil {
 		return err
 	}
 	savevm := snapshotSample{Way: bySavevm, Time: time.Now()}
 	var err error
-	if savevm.Pause, savevm.Bytes, err = g.MeasureSaveVMAndKeep(ctx); err != nil {
+	if savevm.Pause, savevm.Bytes, err = g.MeasureSaveVMKeepingSnapshot(ctx); err != nil {
 		return err
 	}
 	savevm.Total = millisecondsSince(savevm.Time)
@@ -168,7 +168,7 @@ func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, rec
 
 // measureRestore runs command and records two times in s: until the guest's first datagram, and
 // until the guest responds to an HTTP request sent after that datagram.
-func measureRestore(ctx context.Context, g *burdened.Guest, s *snapshotSample, command func() error) error {
+func measureRestore(ctx context.Context, g *burdened.BenchmarkGuest, s *snapshotSample, command func() error) error {
 	began := time.Now()
 	firstDatagram, err := g.MeasureGuestResumeTime(ctx, g.A, waitTimeout, command)
 	if err == nil {
@@ -178,7 +178,7 @@ func measureRestore(ctx context.Context, g *burdened.Guest, s *snapshotSample, c
 	return err
 }
 
-func takeVmctlSnapshot(ctx context.Context, g *burdened.Guest, name string) (snapshotSample, error) {
+func takeVmctlSnapshot(ctx context.Context, g *burdened.BenchmarkGuest, name string) (snapshotSample, error) {
 	s := snapshotSample{Way: byVmctl, Time: time.Now()}
 	text, err := g.A.RunVmctl(ctx, "--output", "json", "snapshot", "create", lab.GuestName, name)
 	if err != nil {

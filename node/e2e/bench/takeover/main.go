@@ -38,7 +38,7 @@ func run(ctx context.Context) error {
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent.
-func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) (err error) {
+func measure(ctx context.Context, binary string, files lab.GuestBootFiles, samplesPath string) (err error) {
 	began := time.Now()
 	done, err := samples.ReadFile[takeoverSample](samplesPath)
 	if err != nil {

@@ -29,7 +29,7 @@ type pair struct {
 	owner, peer *lab.Host
 }
 
-func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair, err error) {
+func newPair(ctx context.Context, binary string, files lab.GuestBootFiles) (_ *pair, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err
@@ -57,7 +57,7 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s takeoverSam
 	if err := p.prepare(ctx, standby); err != nil {
 		return s, err
 	}
-	recorder, err := p.lab.StartGuestRecorder(ctx, p.vm.UUID)
+	recorder, err := p.lab.StartSplitBrainDetector(ctx, p.vm.UUID)
 	if err != nil {
 		return s, err
 	}
@@ -71,8 +71,8 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s takeoverSam
 	if err := p.owner.PowerCut(ctx); err != nil {
 		return s, err
 	}
-	last, _, _ := recorder.LastStatus()
-	runPeriod, err := recorder.WaitForRunPeriod(ctx, p.peer.Name, s.Time, waitTimeout)
+	last, _, _ := recorder.LastGuestStatus()
+	runPeriod, err := recorder.WaitForGuestRunningOn(ctx, p.peer.Name, s.Time, waitTimeout)
 	if err != nil {
 		return s, err
 	}

@@ -23,7 +23,7 @@ func (n *node) sendHeartbeats(ctx context.Context, to ha.NodeID, guests int, del
 			Run: true, Level: ha.LevelResume,
 		})
 	}
-	timing := ha.DefaultTiming()
+	timing := ha.DefaultLeaseTiming()
 	next := time.NewTimer(delay)
 	defer next.Stop()
 	for {

@@ -24,12 +24,12 @@ const (
 	settleTime = 15 * time.Second // wait after the last link is established
 )
 
-func readToken(dir string) (transport.Token, error) {
+func readToken(dir string) (transport.OneTimeToken, error) {
 	data, err := os.ReadFile(filepath.Join(dir, "token"))
 	if err != nil {
-		return transport.Token{}, err
+		return transport.OneTimeToken{}, err
 	}
-	return transport.ParseToken(strings.TrimSpace(string(data)), transport.WitnessToken)
+	return transport.ParseOneTimeToken(strings.TrimSpace(string(data)), transport.WitnessToken)
 }
 
 // startWitness starts the witness and waits until it is ready. stop terminates the process.
@@ -113,7 +113,7 @@ func measure(ctx context.Context, n int) (f result, err error) {
 }
 
 // enrolPairs creates n pairs of identities and enrols them with the witness.
-func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.Identity, err error) {
+func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.TLSIdentity, err error) {
 	for i := range n {
 		a, b, err := newIdentityPair(fmt.Sprintf("shop%d", i))
 		if err != nil {
@@ -122,12 +122,12 @@ func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.I
 		if err := enrol(ctx, a, listenAddr, dir); err != nil {
 			return nil, err
 		}
-		pairs = append(pairs, [2]*transport.Identity{a, b})
+		pairs = append(pairs, [2]*transport.TLSIdentity{a, b})
 	}
 	return pairs, nil
 }
 
-func addPair(ctx context.Context, ids [2]*transport.Identity, realCore bool, dir string, answers *heartbeatStats, nodes *sync.WaitGroup) error {
+func addPair(ctx context.Context, ids [2]*transport.TLSIdentity, realCore bool, dir string, answers *heartbeatStats, nodes *sync.WaitGroup) error {
 	token, err := readToken(dir)
 	if err != nil {
 		return err
@@ -144,7 +144,7 @@ func addPair(ctx context.Context, ids [2]*transport.Identity, realCore bool, dir
 	a.peer, b.peer = b, a
 	owns := map[*node]int{a: (*guests + 1) / 2, b: *guests / 2}
 	for n, guests := range owns {
-		delay := rand.N(ha.DefaultTiming().Lease / 3) // real hosts are not synchronized
+		delay := rand.N(ha.DefaultLeaseTiming().Lease / 3) // real hosts are not synchronized
 		nodes.Go(func() {
 			if realCore {
 				n.run(ctx, guests, delay)

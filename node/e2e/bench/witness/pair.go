@@ -32,7 +32,7 @@ type node struct {
 }
 
 // newIdentityPair creates the identities of a two-node cluster.
-func newIdentityPair(name string) (a, b *transport.Identity, err error) {
+func newIdentityPair(name string) (a, b *transport.TLSIdentity, err error) {
 	if a, err = transport.NewClusterIdentity(uuid.NewString(), name, name+"-host-a"); err != nil {
 		return nil, nil, err
 	}
@@ -53,12 +53,12 @@ func newIdentityPair(name string) (a, b *transport.Identity, err error) {
 		return nil, nil, err
 	}
 	reply.Sealed.Node, reply.Sealed.Key = name+"-host-b", key
-	b, err = transport.ParseIdentity(reply.Sealed)
+	b, err = transport.ParseTLSIdentity(reply.Sealed)
 	return a, b, err
 }
 
 // newNode creates a node whose only network connection is the one to the witness.
-func newNode(ctx context.Context, id, other *transport.Identity, to transport.DialTarget, stats *heartbeatStats) (*node, error) {
+func newNode(ctx context.Context, id, other *transport.TLSIdentity, to transport.DialTarget, stats *heartbeatStats) (*node, error) {
 	n := &node{
 		self: ha.NodeID(id.Node), events: make(chan ha.Event, 1024), sent: map[uint64]time.Time{}, stats: stats,
 	}
@@ -66,8 +66,8 @@ func newNode(ctx context.Context, id, other *transport.Identity, to transport.Di
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, ha.NodeID(other.Node)},
 		Mode: ha.ModeWitness, Witness: ha.NodeID(transport.WitnessID(to.Fingerprint)),
 	}
-	core, err := ha.NewLeaseCore(ha.CoreSetup{
-		Self: n.self, Boot: 1, Timing: ha.DefaultTiming(), Start: ha.Time(guard.BoottimeNS()), Cluster: cluster,
+	core, err := ha.NewLeaseCore(ha.LeaseCoreSetup{
+		Self: n.self, Boot: 1, Timing: ha.DefaultLeaseTiming(), Start: ha.Time(guard.BoottimeNS()), Cluster: cluster,
 	})
 	if err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func (n *node) run(ctx context.Context, guests int, delay time.Duration) {
 		n.step(ha.AddGuest{Record: ha.GuestRecord{Guest: ha.GuestID(uuid.NewString()), Run: true, Level: ha.LevelResume}})
 	}
 	n.step(ha.PeerLink{Up: true})
-	ticker := time.NewTicker(ha.DefaultTiming().Tick)
+	ticker := time.NewTicker(ha.DefaultLeaseTiming().Tick)
 	defer ticker.Stop()
 	for {
 		select {
@@ -165,7 +165,7 @@ func (n *node) send(a ha.Send) {
 
 // enrol enrols a cluster with the witness at addr, using the token in the witness's state directory
 // dir.
-func enrol(ctx context.Context, id *transport.Identity, addr, dir string) error {
+func enrol(ctx context.Context, id *transport.TLSIdentity, addr, dir string) error {
 	token, err := readToken(dir)
 	if err == nil {
 		_, err = id.EnrolWithWitness(ctx, addr, token)
