@@ -23,8 +23,13 @@ var commonFiles = map[string]string{
 	"/usr/share/doc/vmctl/CHANGELOG.md":             "-rw-r--r--",
 	"/usr/share/doc/vmctl/LICENSE":                  "-rw-r--r--",
 	"/usr/share/doc/vmctl/README.md":                "-rw-r--r--",
+	"/usr/share/doc/vmctl/SECURITY.md":              "-rw-r--r--",
 	"/usr/share/doc/vmctl/THIRD-PARTY":              "-rw-r--r--",
 	"/usr/share/doc/vmctl/docs/":                    "drwxr-xr-x",
+	"/usr/share/doc/vmctl/ha/":                      "drwxr-xr-x",
+	"/usr/share/doc/vmctl/ha/DESIGN.md":             "-rw-r--r--",
+	"/usr/share/doc/vmctl/snapshot/":                "drwxr-xr-x",
+	"/usr/share/doc/vmctl/snapshot/DESIGN.md":       "-rw-r--r--",
 	"/usr/share/man/man8/vmctl.8.gz":                "-rw-r--r--",
 	"/usr/share/vmctl/":                             "drwxr-xr-x",
 	"/usr/share/vmctl/grafana/":                     "drwxr-xr-x",
@@ -126,7 +131,7 @@ func TestDebControl(t *testing.T) {
 	b := sharedBuild(t)
 	for field, want := range map[string]string{
 		"Package": "vmctl", "Version": testPackageVersion, "Architecture": "amd64", "Section": "admin", "Priority": "optional",
-		"Depends": "qemu-system-x86, qemu-utils, seabios", "Recommends": "", "Pre-Depends": "",
+		"Depends": "qemu-system-x86, qemu-utils, seabios, ca-certificates", "Recommends": "", "Pre-Depends": "",
 	} {
 		if got := strings.TrimSpace(run(t, "dpkg-deb", "-f", b.Deb, field)); got != want {
 			t.Errorf("%s: %q, want %q", field, got, want)
@@ -169,7 +174,7 @@ func TestRPMHeader(t *testing.T) {
 		}
 	}
 	slices.Sort(requires)
-	if !slices.Equal(requires, []string{"(qemu-kvm or qemu-system-x86-core)", "qemu-img", "seabios-bin"}) {
+	if !slices.Equal(requires, []string{"(qemu-kvm or qemu-system-x86-core)", "ca-certificates", "qemu-img", "seabios-bin"}) {
 		t.Errorf("requires %q", requires)
 	}
 	run(t, "rpm", "--checksig", "--nosignature", b.RPM)

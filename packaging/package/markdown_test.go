@@ -33,7 +33,10 @@ func TestStageDocs(t *testing.T) {
 	err := os.CopyFS(root, fstest.MapFS{
 		"README.md":             {Data: []byte("![console](docs/images/a.png) [guides](docs/guides) [code](main.go)")},
 		"CHANGELOG.md":          {},
-		"docs/guides/a.md":      {Data: []byte("[home](../../README.md) [design](../../ha/DESIGN.md)")},
+		"SECURITY.md":           {},
+		"ha/DESIGN.md":          {Data: []byte("[guide](../docs/guides/a.md) [code](core.go)")},
+		"snapshot/DESIGN.md":    {},
+		"docs/guides/a.md":      {Data: []byte("[home](../../README.md) [design](../../ha/DESIGN.md) [code](../../ha/core.go)")},
 		"docs/guides/.a.md.swp": {},
 		"docs/images/a.png":     {Data: []byte(image)},
 	})
@@ -46,7 +49,8 @@ func TestStageDocs(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"README.md":         "![console](docs/images/a.png) [guides](docs/guides) code",
-		"docs/guides/a.md":  "[home](../../README.md) design",
+		"docs/guides/a.md":  "[home](../../README.md) [design](../../ha/DESIGN.md) code",
+		"ha/DESIGN.md":      "[guide](../docs/guides/a.md) code",
 		"docs/images/a.png": image,
 	} {
 		if got, err := os.ReadFile(filepath.Join(stage, name)); err != nil || string(got) != want {
@@ -70,6 +74,7 @@ func TestStageDocs(t *testing.T) {
 	const dir, file = "drwxr-xr-x", "-rw-r--r--"
 	compareFiles(t, "stage", modes, map[string]string{
 		"README.md": file, "CHANGELOG.md": file, "docs": dir, "docs/guides": dir, "docs/guides/a.md": file, "docs/images": dir, "docs/images/a.png": file,
+		"SECURITY.md": file, "ha": dir, "ha/DESIGN.md": file, "snapshot": dir, "snapshot/DESIGN.md": file,
 	})
 }
 

@@ -35,16 +35,23 @@ contents:
   - {src: LICENSE, dst: /usr/share/doc/vmctl/LICENSE, file_info: {mode: 0644}}
   - {src: README.md, dst: /usr/share/doc/vmctl/README.md, file_info: {mode: 0644}}
   - {src: CHANGELOG.md, dst: /usr/share/doc/vmctl/CHANGELOG.md, file_info: {mode: 0644}}
+  - {src: SECURITY.md, dst: /usr/share/doc/vmctl/SECURITY.md, file_info: {mode: 0644}}
+  - {dst: /usr/share/doc/vmctl/ha, type: dir, file_info: {mode: 0755}}
+  - {src: ha/DESIGN.md, dst: /usr/share/doc/vmctl/ha/DESIGN.md, file_info: {mode: 0644}}
+  - {dst: /usr/share/doc/vmctl/snapshot, type: dir, file_info: {mode: 0755}}
+  - {src: snapshot/DESIGN.md, dst: /usr/share/doc/vmctl/snapshot/DESIGN.md, file_info: {mode: 0644}}
   - {src: docs, dst: /usr/share/doc/vmctl/docs, type: tree}
   - {src: THIRD-PARTY, dst: /usr/share/doc/vmctl/THIRD-PARTY, file_info: {mode: 0644}}
   - {src: copyright, dst: /usr/share/doc/vmctl/copyright, packager: deb, file_info: {mode: 0644}}
 
+# ca-certificates is for HTTPS images and S3. It is a dependency, because the manual installs
+# without recommended packages.
 overrides:
   deb:
-    depends: [qemu-system-x86, qemu-utils, seabios]
+    depends: [qemu-system-x86, qemu-utils, seabios, ca-certificates]
     scripts: {postinstall: deb-postinst, preremove: deb-prerm, postremove: deb-postrm}
   rpm:
-    depends: [(qemu-kvm or qemu-system-x86-core), qemu-img, seabios-bin]
+    depends: [(qemu-kvm or qemu-system-x86-core), qemu-img, seabios-bin, ca-certificates]
     scripts: {postinstall: rpm-post, preremove: rpm-preun, postremove: rpm-postun}
 
 rpm:

@@ -14,9 +14,9 @@ import (
 )
 
 // BuildQEMUHostRootFS returns the root file system of a minimal virtualization host with systemd
-// and QEMU. It also has needrestart, which Ubuntu runs after every upgrade.
+// and the package's dependencies. It also has needrestart, which Ubuntu runs after every upgrade.
 func BuildQEMUHostRootFS(ctx context.Context, cacheDir, debianSuite string) (dir string, err error) {
-	return BuildRootFS(ctx, cacheDir, debianSuite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
+	return BuildRootFS(ctx, cacheDir, debianSuite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "ca-certificates", "needrestart")
 }
 
 // bootTimeout is long enough for a busy test machine.
