@@ -30,7 +30,7 @@ type usedDirs struct {
 const (
 	usedDirsName = "directories.json"
 	databaseName = "vmctl.db"
-	moveAdvice   = `To move the directory, see "Move the state directory" in docs/reference/configuration.md.`
+	moveAdvice   = `To move the directory, see "Move the state directory" in /usr/share/doc/vmctl/docs/reference/configuration.md.`
 )
 
 // persistentDirsFile returns the file that records the agent's directories across reboots. The file

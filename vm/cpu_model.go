@@ -80,7 +80,7 @@ func (s Spec) CPUModelWarning(h Host) string {
 		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: it is unreachable, lacks KVM or runs an earlier vmctl. "+
 			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, host.DescribeCPUModel(model))
 	case t.MixesVendors():
-		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on both. Do not load ptp_kvm in it; see docs/guides/cpu-models.md", s.Name)
+		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on both. Do not load ptp_kvm in it; see /usr/share/doc/vmctl/docs/guides/cpu-models.md", s.Name)
 	}
 	return ""
 }

@@ -75,7 +75,7 @@ const (
 func (s Spec) checkRecovery(f *problemList) {
 	r := s.Recovery
 	if len(r.ApartFrom) > maxAfter || slices.ContainsFunc(r.ApartFrom, func(name string) bool { return CheckGuestName(name) != nil || name == s.Name }) {
-		f.add("recovery apart_from: use up to %d names of other guests", maxAfter)
+		f.add("recovery apart_from (--anti-affinity): use up to %d names of other guests", maxAfter)
 	}
 	switch r.Action {
 	case RecoverResume, RecoverRestart, RecoverLeave:
@@ -92,7 +92,7 @@ func (s Spec) checkRecovery(f *problemList) {
 		f.add("recovery backoff_seconds %v: use more than 0, at most %d", r.BackoffSeconds, maxStartBackoff)
 	}
 	if !(r.SettleSeconds >= 0 && r.SettleSeconds <= maxSettle) {
-		f.add("recovery settle_seconds %v: use more than 0, at most %d", r.SettleSeconds, maxSettle)
+		f.add("recovery settle_seconds %v (--failback-delay): use more than 0, at most %d", r.SettleSeconds, maxSettle)
 	}
 	switch {
 	case r.Failback == FailbackNever:

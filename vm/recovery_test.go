@@ -30,7 +30,7 @@ func TestRecoveryRefuses(t *testing.T) {
 		{func(s *Spec) { s.Recovery.Failback = "always" }, `failback "always": use never or when-synced`},
 		{func(s *Spec) { s.Recovery.Failback = "when-synced" }, "needs protection resume"},
 		{func(s *Spec) { s.Recovery.Failback, s.Protection.Level = "when-synced", "resume" }, ""},
-		{func(s *Spec) { s.Recovery.SettleSeconds = 86401 }, "settle_seconds 86401: use more than 0, at most 86400"},
+		{func(s *Spec) { s.Recovery.SettleSeconds = 86401 }, "settle_seconds 86401 (--failback-delay): use more than 0, at most 86400"},
 	} {
 		s := Spec{Name: "a", Protection: Protection{Level: ProtectNone}}.WithDefaults(testHost())
 		test.change(&s)

@@ -159,7 +159,7 @@ func (s Spec) checkBoot(f *problemList) {
 func (s Spec) checkProtection(f *problemList) {
 	p := s.Protection
 	if p.HotSet != 0 && (p.HotSet < 64*MiB || p.HotSet > 256*GiB) {
-		f.add("protection hot_set %v: use 64M to 256G", p.HotSet)
+		f.add("protection hot_set %v (--activity-log): use 64M to 256G", p.HotSet)
 	}
 	if p.ResyncRate != 0 && p.ResyncRate < MiB {
 		f.add("protection resync_rate %v: use at least 1M, or 0 for no limit", p.ResyncRate)
@@ -214,13 +214,25 @@ func (s Spec) checkRestart(f *problemList) {
 		f.add("restart attempts %d: use 1 to 1000", r.Attempts)
 	}
 	if s := r.SilenceSeconds; s != 0 && (r.OnCrash == "" || s < minSilence) {
-		f.add("restart silence_seconds %v: use %v at least, with on_crash", s, minSilence)
+		f.add("restart silence_seconds %v (--hang-timeout): use %v at least, with on_crash (--on-crash)", s, minSilence)
 	}
 	for name, seconds := range map[string]float64{"silence_seconds": r.SilenceSeconds, "backoff_seconds": r.BackoffSeconds, "window_seconds": r.WindowSeconds} {
 		if !(seconds >= 0 && seconds <= 30*86400) {
-			f.add("restart %s %v: use more than 0, at most 30 days", name, seconds)
+			f.add("restart %s %v%s: use more than 0, at most 30 days", name, seconds, flagSuffix(name))
 		}
 	}
+}
+
+// flagSuffix names the flag of a duration whose spec key does not resemble it, for use in an error
+// message. It returns "" for any other key.
+func flagSuffix(key string) string {
+	switch key {
+	case "silence_seconds":
+		return " (--hang-timeout)"
+	case "settle_seconds":
+		return " (--failback-delay)"
+	}
+	return ""
 }
 
 func checkPath(f *problemList, field, path string) {

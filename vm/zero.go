@@ -36,7 +36,7 @@ func zeroValueProblems(data []byte) (problems []string) {
 		}
 		for name, defaultValue := range fields {
 			if value := yamlValue(mapping, name); isZeroScalar(value) {
-				problems = append(problems, fmt.Sprintf("line %d: %s%s: use more than 0; %s is the default", value.Line, prefix, name, defaultValue))
+				problems = append(problems, fmt.Sprintf("line %d: %s%s%s: use more than 0; %s is the default", value.Line, prefix, name, flagSuffix(name), defaultValue))
 			}
 		}
 	}

@@ -17,9 +17,10 @@ func TestExplicitZeroIsRejected(t *testing.T) {
 		{"restart: {attempts: 0}", "restart attempts: use more than 0; 3 is"},
 		{"restart: {window_seconds: 0}", "restart window_seconds: use more than 0; 3600 is"},
 		{"restart: {backoff_seconds: 0.0}", "restart backoff_seconds: use more than 0; 2 is"},
+		{"restart: {silence_seconds: 0}", "restart silence_seconds (--hang-timeout): use more than 0; 120 is"},
 		{"recovery: {attempts: 0}", "recovery attempts: use more than 0; 3 is"},
 		{"recovery:\n  backoff_seconds: 0", "line 2: recovery backoff_seconds: use more than 0; 5 is"},
-		{"{\"recovery\": {\"settle_seconds\": -0}}", "recovery settle_seconds: use more than 0; 60 is"},
+		{"{\"recovery\": {\"settle_seconds\": -0}}", "recovery settle_seconds (--failback-delay): use more than 0; 60 is"},
 		{"disks: [{size: 1G}, {image: /x, size: 0}]", "a disk's size: use more than 0"},
 		{"{cpus: 0, recovery: {attempts: 0}}", "bad spec"}, // both problems are reported
 		{"protection: {resync_rate: 0}", ""},               // 0 is meaningful for these fields

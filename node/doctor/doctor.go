@@ -61,7 +61,7 @@ func checkGuestHardware(ctx context.Context) Finding {
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
-	advice := "reinstall your distribution's QEMU; docs/reference/distributions.md lists the versions known to work"
+	advice := "reinstall your distribution's QEMU; /usr/share/doc/vmctl/docs/reference/distributions.md lists the versions known to work"
 	if _, err := host.Capabilities.ProbeIfChanged(); err != nil {
 		return Finding{Bad, subject, oneLine(err), advice}
 	}
@@ -94,7 +94,7 @@ func checkSnapshots(ctx context.Context) Finding {
 	}
 	if len(missing) > 0 {
 		return Finding{Weak, subject, "QEMU cannot take a point-in-time capture of a disk in use: it lacks " + strings.Join(missing, ", "),
-			"shut guests down to snapshot or export them; docs/reference/distributions.md describes the alternatives"}
+			"shut guests down to snapshot or export them; /usr/share/doc/vmctl/docs/reference/distributions.md describes the alternatives"}
 	}
 	return Finding{Good, subject, "snapshots of running guests are supported", ""}
 }
