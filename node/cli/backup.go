@@ -138,7 +138,7 @@ func backupList(c *cli.Context) error {
 			fmt.Fprintln(w, "there are no backups")
 			return
 		}
-		fmt.Fprintln(w, "VM\tBACKUP\tTIME\tHAS\tSIZE\tNEW\tPLACE\tORIGIN\tDESCRIPTION")
+		fmt.Fprintln(w, "VM\tBACKUP\tTIME\tCONTENTS\tSIZE\tNEW\tTARGET\tORIGIN\tDESCRIPTION")
 		for _, b := range list.Backups {
 			has := snapshotContentsText(api.Snapshot{Memory: b.Memory, Quiesced: b.Quiesced})
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, shortID(b.ID), b.Time.Local().Format(time.DateTime), has, formatBytes(b.Bytes), formatBytes(b.StoredBytes), b.Place, tableCell(originText(b)), tableCell(b.Description))

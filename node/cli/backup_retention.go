@@ -109,7 +109,7 @@ func printScheduleTable(w *tabwriter.Writer, targets []api.BackupPlace) {
 	for _, p := range targets {
 		for _, plan := range p.Plans {
 			if !headerPrinted {
-				fmt.Fprintln(w, "\nPLACE\tVM\tSCHEDULE\tKEEPS")
+				fmt.Fprintln(w, "\nTARGET\tVM\tSCHEDULE\tRETENTION")
 				headerPrinted = true
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", p.Name, ifElse(plan.VM == "", "all others", plan.VM), plan.Schedule, retentionText(plan.Keep))

@@ -144,10 +144,10 @@ func targetList(c *cli.Context) error {
 			fmt.Fprintln(w, "there are no backup targets yet; see `vmctl backup target add --help`")
 			return
 		}
-		fmt.Fprintln(w, "PLACE\tURL\tBACKUPS\tLEFT\tSTATE")
+		fmt.Fprintln(w, "TARGET\tURL\tBACKUPS\tFREE\tSTATE")
 		for _, p := range list {
 			if p.Reason != "" {
-				fmt.Fprintf(w, "%s\t%s\t-\t-\tAWAY: %s\n", p.Name, p.URL, strings.TrimPrefix(p.Reason, "the place is away: "))
+				fmt.Fprintf(w, "%s\t%s\t-\t-\tUNREACHABLE: %s\n", p.Name, p.URL, strings.TrimPrefix(p.Reason, "the place is away: "))
 				continue
 			}
 			state := "ready" + ifElse(p.Sealed, "", ", not encrypted")

@@ -102,7 +102,7 @@ func TestReadOnlyTarget(t *testing.T) {
 func TestUnreachableTarget(t *testing.T) {
 	for _, prefix := range []string{repository.ErrUnreachable.Error(), "the place is away"} {
 		startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Reason: prefix + ": not mounted"}})
-		if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "AWAY: not mounted\n") {
+		if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "UNREACHABLE: not mounted\n") {
 			t.Errorf("%s: %s%s", prefix, out, stderr)
 		}
 	}

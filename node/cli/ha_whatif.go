@@ -22,7 +22,7 @@ func haWhatIfCommand() *cli.Command {
 				return err
 			}
 			return printResult(c, all, func(w *tabwriter.Writer) {
-				fmt.Fprintln(w, "GUEST\tFATE\tSAYS\tWHY")
+				fmt.Fprintln(w, "GUEST\tOUTCOME\tREPORTED BY\tREASON")
 				for _, o := range all {
 					fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", o.VM, o.Fate, o.Node, o.Reason)
 				}

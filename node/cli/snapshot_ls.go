@@ -33,7 +33,7 @@ func snapshotList(c *cli.Context) error {
 			fmt.Fprintln(w, "there are no snapshots")
 			return
 		}
-		fmt.Fprintln(w, "VM\tSNAPSHOT\tTIME\tHAS\tSIZE\tNEW\tNODES\tEXPIRES\tDESCRIPTION")
+		fmt.Fprintln(w, "VM\tSNAPSHOT\tTIME\tCONTENTS\tSIZE\tNEW\tNODES\tEXPIRES\tDESCRIPTION")
 		for i := 0; i < len(list); {
 			end := i + 1
 			for ; end < len(list) && list[end].UUID == list[i].UUID; end++ {

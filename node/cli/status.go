@@ -71,7 +71,7 @@ func printStatus(w *tabwriter.Writer, s api.Status) {
 	}
 	for _, v := range s.VMs {
 		for _, k := range v.Kept {
-			fmt.Fprintf(w, "kept\t%s\t%s\n", v.Name, divergedDisksText(k))
+			fmt.Fprintf(w, "diverged\t%s\t%s\n", v.Name, divergedDisksText(k))
 		}
 	}
 	if len(s.VMs) > 0 {

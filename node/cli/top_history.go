@@ -44,7 +44,7 @@ const noSample = -1
 
 func printLoadHistory(w *tabwriter.Writer, mean loadView, points []api.LoadPoint, since, now time.Time) {
 	graph := fmt.Sprintf("%s - %s", since.Local().Format("Mon 15:04"), now.Local().Format("Mon 15:04"))
-	fmt.Fprintf(w, "HOST\tCPU\tMOST\tMEMORY\tDISK\tCPU, %s\n", graph)
+	fmt.Fprintf(w, "HOST\tCPU\tPEAK\tMEMORY\tDISK\tCPU, %s\n", graph)
 	for _, h := range mean.Hosts {
 		cpu := bucketByColumn(points, since, now, func(p api.LoadPoint) float64 {
 			if i := slices.IndexFunc(p.Hosts, func(o api.HostLoad) bool { return o.Name == h.Name }); i >= 0 {
@@ -54,7 +54,7 @@ func printLoadHistory(w *tabwriter.Writer, mean loadView, points []api.LoadPoint
 		})
 		fmt.Fprintf(w, "%s\t%.0f %%\t%.0f %%\t%.0f %%\t%.0f %%\t%s\n", h.Name, 100*h.CPU, 100*slices.Max(cpu), 100*h.Memory, 100*h.Disk, sparkline(cpu, 1))
 	}
-	fmt.Fprintf(w, "\nGUEST\tHOST\tCPUS\tMOST\tMEMORY\tREAD/S\tWRITTEN/S\tIN/S\tOUT/S\tCPUS, %s\n", graph)
+	fmt.Fprintf(w, "\nGUEST\tHOST\tCPUS\tPEAK\tMEMORY\tREAD/S\tWRITTEN/S\tIN/S\tOUT/S\tCPUS, %s\n", graph)
 	for _, g := range mean.Guests {
 		cpu := bucketByColumn(points, since, now, func(p api.LoadPoint) float64 {
 			if i := slices.IndexFunc(p.Guests, func(o api.GuestLoad) bool { return o.VM == g.VM && o.Node == g.Node }); i >= 0 {

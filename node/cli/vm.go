@@ -155,7 +155,7 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "filling\t%.0f %% of its disks are local, the rest is streaming from backup %s in %s\n", 100*f.Progress, shortID(f.Backup), f.Place)
 	}
 	for _, k := range v.Kept {
-		fmt.Fprintf(w, "kept\t%s\n", divergedDisksText(k))
+		fmt.Fprintf(w, "diverged\t%s\n", divergedDisksText(k))
 	}
 	if len(v.Addresses) > 0 {
 		fmt.Fprintf(w, "addresses\t%s\n", strings.Join(v.Addresses, ", "))

@@ -61,7 +61,7 @@ func vmDiverged(c *cli.Context) error {
 			fmt.Fprintf(w, "%s has no diverged disks\n", args[0])
 			return
 		}
-		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tKEPT AS")
+		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tSTORED AS")
 		for _, k := range diverged {
 			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, ifElse(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path,
 				ifElse(k.Blocks, ifElse(k.Inexact, "blocks, inexact", "blocks"), "images"))

@@ -122,7 +122,7 @@ func accountList(c *cli.Context, gate api.Gate) error {
 		return err
 	}
 	return printResult(c, all, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, "NAME\tKIND\tROLE\tENDS")
+		fmt.Fprintln(w, "NAME\tKIND\tROLE\tEXPIRES")
 		for _, a := range all {
 			expires := "never"
 			if a.Expires != nil {

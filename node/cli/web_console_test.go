@@ -94,7 +94,7 @@ func TestWebConsoleAccounts(t *testing.T) {
 func TestWebConsoleOutput(t *testing.T) {
 	k, run := startConsoleAgent(t)
 	for args, want := range map[string]string{
-		"ls":      "NAME KIND ROLE ENDS anna user operator never robot token viewer 2030-01-02 03:04:05",
+		"ls":      "NAME KIND ROLE EXPIRES anna user operator never robot token viewer 2030-01-02 03:04:05",
 		"rm anna": "anna removed", "disable": "the console of this node is off",
 	} {
 		if got := run(args, ""); got.err != nil || strings.Join(strings.Fields(got.out), " ") != want {
