@@ -2,9 +2,9 @@ package ha
 
 import "fmt"
 
-// LeaseCoreSetup is the initial state of a LeaseCore. Boot is the incarnation number, which counts the
-// starts of the agent: it must be higher than at every earlier start, and stored before it is used.
-// Start is the local time at startup. Cluster and Records are the persisted state.
+// LeaseCoreSetup is the initial state of a LeaseCore. Boot is the incarnation number, which counts
+// the starts of the agent: it must be higher than at every earlier start, and stored before it is
+// used. Start is the local time at startup. Cluster and Records are the persisted state.
 type LeaseCoreSetup struct {
 	Self    NodeID
 	Boot    uint64

@@ -4,7 +4,7 @@ package ha
 // request with ID 0 gets no reply.
 type Event interface{ event() }
 
-// Tick reports the passing of time. The caller must send one at least every Timing.Tick.
+// Tick reports the passing of time. The caller must send one at least every LeaseTiming.Tick.
 type Tick struct{}
 
 // Received delivers a message. The caller must have verified the sender's identity.

@@ -140,7 +140,7 @@ func mayHaveFailedOver(c *LeaseCore, g *guest) bool {
 }
 
 // inStartupGrace reports whether this node has just started and will run the guest without a lease
-// as soon as the peer answers or Timing.Grace has passed.
+// as soon as the peer answers or LeaseTiming.Grace has passed.
 func inStartupGrace(c *LeaseCore, g *guest) bool {
 	return c.needsNoLease(g) && !mayHaveFailedOver(c, g) && c.now-c.start <= Time(c.timing.Grace)
 }

@@ -25,7 +25,7 @@ type Ack struct {
 	Beat     uint64 // if the heartbeat lists a removed guest: Seq of the last message that this voter sent before it knew of the removal
 	Grants   []Grant
 	// Lengths reports that the sender supports configurable lease lengths (GuestRecord.Lease). If
-	// it is false, the sender's grants last at most Timing.Lease.
+	// it is false, the sender's grants last at most LeaseTiming.Lease.
 	Lengths bool          `msgpack:",omitempty"`
 	Records []GuestRecord // guests that the heartbeat omitted, although the sender's records say that the receiver owns them
 }

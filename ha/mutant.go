@@ -1,7 +1,8 @@
 package ha
 
 // mutant is a set of protocol rules to disable. Mutation tests set it to prove that the simulator
-// detects the resulting violations. Production code never sets it.
+// detects the resulting violations. The switches have no build tag, so that the mutation tests run
+// in the ordinary test build against the very code that ships; only export_test.go can set them.
 type mutant uint64
 
 const (

@@ -39,7 +39,7 @@ type GuestRecord struct {
 	Outdated bool // the standby's replica lacks writes; set until the owner clears it
 	Gone     bool // the guest was removed; the record remains as a tombstone until every voter has stored it
 	// Lease is the longest time for which an acknowledgement of this record lets the owner run the
-	// guest. Zero means Timing.Lease. See lease.go.
+	// guest. Zero means LeaseTiming.Lease. See lease.go.
 	Lease time.Duration `msgpack:",omitempty"`
 
 	// The remaining fields are local to the voter that stores the record, and are never sent.
@@ -102,7 +102,7 @@ type ClusterConfig struct {
 	// that a network partition does not end with both nodes powered off. It should be longer than a
 	// fence operation takes.
 	FenceDelay time.Duration
-	// Lease is the lease length. Zero means Timing.Lease.
+	// Lease is the lease length. Zero means LeaseTiming.Lease.
 	Lease time.Duration `msgpack:",omitempty"`
 }
 

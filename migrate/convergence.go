@@ -48,10 +48,10 @@ const (
 	slowdownStep = 0.25
 )
 
-// PreCopyController decides when pre-copy ends. After each round it estimates the downtime from the dirty
-// rate and the link's throughput, and continues while that estimate shrinks. When progress stalls,
-// it first throttles the guest and then allows more downtime, each in steps up to its limit, and
-// finally gives up. It therefore terminates for every guest and link.
+// PreCopyController decides when pre-copy ends. After each round it estimates the downtime from the
+// dirty rate and the link's throughput, and continues while that estimate shrinks. When progress
+// stalls, it first throttles the guest and then allows more downtime, each in steps up to its
+// limit, and finally gives up. It therefore terminates for every guest and link.
 //
 // Every round has a fixed overhead: the round trip and the work on both hosts. Only the remaining
 // time indicates the link's throughput, and only that part shrinks with throttling. If the overhead
@@ -80,7 +80,7 @@ type transfer struct {
 // throughput. Below that, the difference in duration is noise.
 const minSizeDifference = 1 << 20
 
-// NewPreCopyController returns a Convergence that initially allows the goal's target downtime.
+// NewPreCopyController returns a PreCopyController that initially allows the goal's target downtime.
 func NewPreCopyController(goal PreCopyLimits) *PreCopyController {
 	goal.MaxDowntime = max(goal.MaxDowntime, goal.Downtime)
 	return &PreCopyController{goal: goal, allowed: goal.Downtime}

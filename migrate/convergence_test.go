@@ -17,7 +17,7 @@ type simulatedGuest struct {
 // guestMemory is the size of the initial round.
 const guestMemory = 512 << 20
 
-// migrate simulates rounds until Convergence decides.
+// migrate simulates rounds until PreCopyController decides.
 func (g simulatedGuest) migrate(goal PreCopyLimits) (verdict RoundVerdict, rounds int, c *PreCopyController) {
 	c = NewPreCopyController(goal)
 	send := func(bytes float64) time.Duration {

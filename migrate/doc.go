@@ -19,7 +19,7 @@
 // unconfirmed outcome if no answer comes. When a switchover fails, the source's ownership decides
 // which case applies, not the error.
 //
-// The package only decides: it holds the order of the steps, the timeouts and the [Convergence]
+// The package only decides: it holds the order of the steps, the timeouts and the [PreCopyController]
 // rule. It reaches QEMU, leases, stored records and the destination through the interfaces in
 // [Migration], which package node/service implements.
 package migrate

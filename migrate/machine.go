@@ -67,7 +67,7 @@ type machine struct {
 	resumeAfter bool      // the destination unpauses the guest
 
 	// The following fields are used only by a pre-copy migration.
-	replication  ReplicationStream // last non-nil GuestState.Replication, which becomes nil at the switchover
+	replication  ReplicationStream // last non-nil SourceGuestState.Replication, which becomes nil at the switchover
 	bytesBefore  uint64            // bytes of memory replicated before the migration began
 	standbyError string            // why the destination's standby QEMU last failed to start, or ""
 }

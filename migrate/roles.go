@@ -33,8 +33,8 @@ type SourceGuestState struct {
 	Compat        QEMUCompatCheckResult
 }
 
-// QEMUCompatCheckResult is the result of the check whether the destination's QEMU can load the guest's
-// state.
+// QEMUCompatCheckResult is the result of the check whether the destination's QEMU can load the
+// guest's state.
 type QEMUCompatCheckResult struct {
 	Passed  bool
 	Refused bool
@@ -87,7 +87,7 @@ type CapacityReserver interface {
 
 // Throttler controls how fast the guest is replicated.
 type Throttler interface {
-	// SetThrottle sets the pace of a migration. nil restores the guest's normal pace.
+	// SetThrottle sets the throttling of a migration. nil restores the guest's normal replication.
 	SetThrottle(*ThrottleSettings)
 	UpdateThrottle(change func(*ThrottleSettings))
 }

@@ -14,10 +14,10 @@ import (
 	"vmctl/vm"
 )
 
-// PointInTimeDiskReader holds the NBD connections that read a guest's disk as it was when the snapshot was
-// taken. View serves the data. Live (the running disk) and Old (the scratch file with the blocks
-// overwritten since) are only queried for allocation. If Live and Old are nil, View reports its own
-// holes and accepts reads of any size and alignment; see vm.PointInTimeNBDExports.
+// PointInTimeDiskReader holds the NBD connections that read a guest's disk as it was when the
+// snapshot was taken. View serves the data. Live (the running disk) and Old (the scratch file with
+// the blocks overwritten since) are only queried for allocation. If Live and Old are nil, View
+// reports its own holes and accepts reads of any size and alignment; see vm.PointInTimeNBDExports.
 type PointInTimeDiskReader struct{ View, Live, Old *nbd.Client }
 
 // Close closes the connections.
@@ -53,8 +53,8 @@ func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
 // maxReopens limits how often a disk is reopened without a successful request in between.
 const maxReopens = 5
 
-// viewSource adapts a PointInTimeDiskReader to repository.SparseSource. Disk replication may stop QEMU's NBD
-// server at any time, so viewSource reconnects after a failed request.
+// viewSource adapts a PointInTimeDiskReader to repository.SparseSource. Disk replication may stop
+// QEMU's NBD server at any time, so viewSource reconnects after a failed request.
 type viewSource struct {
 	ctx  context.Context
 	open func(context.Context) (PointInTimeDiskReader, error)

@@ -11,7 +11,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// HasSnapshotWithMemory reports whether the guest has a snapshot with this ID that includes its memory.
+// HasSnapshotWithMemory reports whether the guest has a snapshot with this ID that includes its
+// memory.
 func (s *Store) HasSnapshotWithMemory(ctx context.Context, guestUUID, snapshotID string) bool {
 	stored := s.find(ctx, guestUUID, snapshotID)
 	if stored == nil {

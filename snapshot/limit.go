@@ -2,9 +2,9 @@ package snapshot
 
 import "fmt"
 
-// LimitRestoreTargetSize wraps a restore destination so that it rejects writes beyond size bytes. A snapshot
-// may come from an untrusted source and understate its size, and a few deduplicated blocks can
-// expand to fill any disk.
+// LimitRestoreTargetSize wraps a restore destination so that it rejects writes beyond size bytes. A
+// snapshot may come from an untrusted source and understate its size, and a few deduplicated blocks
+// can expand to fill any disk.
 func LimitRestoreTargetSize(to RestoreTarget, size int64) RestoreTarget {
 	return limitedTarget{to, size}
 }

@@ -58,8 +58,8 @@ type Snapshot struct {
 // maxAncestors limits the length of Record.Before.
 const maxAncestors = 64
 
-// SelfAndAncestorIDs returns the IDs of s and its ancestors, nearest first. A guest that continues from s
-// records this list as the ancestors of its next snapshot.
+// SelfAndAncestorIDs returns the IDs of s and its ancestors, nearest first. A guest that continues
+// from s records this list as the ancestors of its next snapshot.
 func (s Snapshot) SelfAndAncestorIDs() []string {
 	before := append([]string{s.ID}, s.Before...)
 	return before[:min(len(before), maxAncestors)]

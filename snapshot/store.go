@@ -274,8 +274,8 @@ func UnreadableSnapshotKeys(listErr error) (keys []string) {
 // RestoreTarget is a new, all-zero file that restored content is written to.
 type RestoreTarget interface{ io.WriterAt }
 
-// zeroedTarget adapts a RestoreTarget to repository.SparseRestoreTarget. PunchHole does nothing, because
-// the file starts out as zeroes.
+// zeroedTarget adapts a RestoreTarget to repository.SparseRestoreTarget. PunchHole does nothing,
+// because the file starts out as zeroes.
 type zeroedTarget struct {
 	io.WriterAt
 	wrote func(int)
@@ -323,8 +323,8 @@ type memoryTarget struct{ GuestRAMFile }
 
 func (r memoryTarget) PunchHole(off, length int64) error { return r.Zero(off, length) }
 
-// IncrementalMemoryRestoreBase describes what a GuestRAMFile contains before a restore: the file equals the memory of
-// the snapshot with this ID, except in the Changed extents.
+// IncrementalMemoryRestoreBase describes what a GuestRAMFile contains before a restore: the file
+// equals the memory of the snapshot with this ID, except in the Changed extents.
 type IncrementalMemoryRestoreBase struct {
 	ID      string
 	Changed repository.Extents

@@ -11,9 +11,9 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// DiskWriteTracker controls the two ways in which QEMU records writes to a guest's disks. Dirty bitmaps
-// last as long as the QEMU process. The activity log filter reports writes to the agent, whose
-// activity log survives a crash.
+// DiskWriteTracker controls the two ways in which QEMU records writes to a guest's disks. Dirty
+// bitmaps last as long as the QEMU process. The activity log filter reports writes to the agent,
+// whose activity log survives a crash.
 type DiskWriteTracker struct {
 	Monitor           qmp.Executor
 	Disks             []BlockDevice

@@ -27,9 +27,10 @@ import (
 // before 8.0 returns the live data. For the same reason a view must not be queried for holes.
 const ViewReadSize = 64 << 10
 
-// PointInTimeNBDExports holds the NBD export names for one disk: View is its point-in-time view, Live the
-// live disk, and Old the scratch file with the overwritten data. To find the view's allocated
-// clusters, query Live first and then Old; each such cluster is allocated in at least one of them.
+// PointInTimeNBDExports holds the NBD export names for one disk: View is its point-in-time view,
+// Live the live disk, and Old the scratch file with the overwritten data. To find the view's
+// allocated clusters, query Live first and then Old; each such cluster is allocated in at least one
+// of them.
 type PointInTimeNBDExports struct {
 	View, Live, Old string
 	// Changed is the export that has the dirty bitmap ChangesBitmap, which marks what the guest may
@@ -37,7 +38,7 @@ type PointInTimeNBDExports struct {
 	Changed string
 }
 
-// ChangesBitmap is the name of the dirty bitmap in the export ViewExports.Changed.
+// ChangesBitmap is the name of the dirty bitmap in the export PointInTimeNBDExports.Changed.
 const ChangesBitmap = "changes"
 
 // sincePrefix starts the name of each bitmap that records the guest's writes since a point-in-time
@@ -95,8 +96,8 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch
 // PointInTimeViews manages the point-in-time views of all disks of a running guest.
 type PointInTimeViews []BlockDevice
 
-// CreateScratchNodes creates the scratch files and block nodes of the point-in-time views. scratchDir is an
-// existing empty directory. The caller must call End, even after an error.
+// CreateScratchNodes creates the scratch files and block nodes of the point-in-time views.
+// scratchDir is an existing empty directory. The caller must call RemoveAll, even after an error.
 func (v PointInTimeViews) CreateScratchNodes(ctx context.Context, tool disk.QEMUImg, scratchDir string) error {
 	for _, d := range v {
 		if err := d.prepareView(ctx, tool, filepath.Join(scratchDir, d.Name)); err != nil {
@@ -106,8 +107,8 @@ func (v PointInTimeViews) CreateScratchNodes(ctx context.Context, tool disk.QEMU
 	return nil
 }
 
-// ActivateAtomically activates the prepared views atomically, so that all show the same point in time. It also
-// starts to record the guest's writes in dirty bitmaps named after viewName.
+// ActivateAtomically activates the prepared views atomically, so that all show the same point in
+// time. It also starts to record the guest's writes in dirty bitmaps named after viewName.
 func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName string) error {
 	if len(v) == 0 {
 		return nil
@@ -189,9 +190,9 @@ func (d BlockDevice) rawNode(name, child string) qmpObject {
 	return d.withCommonOptions(qmpObject{"driver": "raw", "node-name": name, "file": child})
 }
 
-// ExportOverNBD exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If baseView
-// names an earlier view, a bitmap of the writes since that view is exported too. DiskMirror.Start
-// restarts the NBD server, after which Export must be called again.
+// ExportOverNBD exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If
+// baseView names an earlier view, a bitmap of the writes since that view is exported too.
+// DiskMirror.Start restarts the NBD server, after which ExportOverNBD must be called again.
 func (v PointInTimeViews) ExportOverNBD(ctx context.Context, diskIndex int, nbdSocket, baseView string) (PointInTimeNBDExports, error) {
 	names := v[diskIndex].viewExports()
 	if baseView == "" {

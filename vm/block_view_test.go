@@ -52,7 +52,7 @@ func (b *diskFixture) nodeNames() (names []string) {
 }
 
 // TestView checks that a view keeps showing its point in time while the guest overwrites, discards
-// and zeroes data, with and without a mirror. The mirror must receive all writes, and End must
+// and zeroes data, with and without a mirror. The mirror must receive all writes, and RemoveAll must
 // leave no nodes behind.
 func TestView(t *testing.T) {
 	b := newDiskFixture(t)

@@ -9,7 +9,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// FirmwareTPMAndCDROMs gives access to the firmware, the TPM and the CD-ROM drives of a running machine.
+// FirmwareTPMAndCDROMs gives access to the firmware, the TPM and the CD-ROM drives of a running
+// machine.
 type FirmwareTPMAndCDROMs struct{ *Machine }
 
 // prepareTPM sets up swtpm's state directory for a start: from the TPM disk for a boot, or empty

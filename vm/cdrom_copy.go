@@ -136,8 +136,8 @@ func (d Drive) CopyISOTo(ctx context.Context, dir string) error {
 	return os.Rename(target.Name(), filepath.Join(dir, d.Copy))
 }
 
-// CheckFreeSpaceForISOCopy creates dir, and fails if a copy of size bytes would use up the free space that
-// guest disks on the same file system need.
+// CheckFreeSpaceForISOCopy creates dir, and fails if a copy of size bytes would use up the free
+// space that guest disks on the same file system need.
 func CheckFreeSpaceForISOCopy(dir string, size int64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err

@@ -30,8 +30,8 @@ type CrossHostCompatState struct {
 	PhysBits int                     `msgpack:"phys_bits,omitempty"`
 }
 
-// QEMUCompatCheckEnv is the environment of compatibility checks. Runtime is a directory with a path short
-// enough for sockets, and RAMDir is a directory on tmpfs.
+// QEMUCompatCheckEnv is the environment of compatibility checks. Runtime is a directory with a path
+// short enough for sockets, and RAMDir is a directory on tmpfs.
 type QEMUCompatCheckEnv struct {
 	Host            Host
 	Runtime, RAMDir string
@@ -93,9 +93,9 @@ func SaveCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 	return state, nil
 }
 
-// LoadCrossHostCompatState loads a state that SaveCrossHostCompatState produced on another host. The error wraps
-// ErrIncompatible if QEMU or its CPU is the cause; any other error means that the check was
-// inconclusive.
+// LoadCrossHostCompatState loads a state that SaveCrossHostCompatState produced on another host.
+// The error wraps ErrIncompatible if QEMU or its CPU is the cause; any other error means that the
+// check was inconclusive.
 func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware Spec, state CrossHostCompatState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {
 		// A peer running vmctl 0.1.0 saves its state with user networking on every NIC.

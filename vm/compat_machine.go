@@ -17,8 +17,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// CompatCheckTimeout limits each of the two steps of a compatibility check: SaveCrossHostCompatState and
-// LoadCrossHostCompatState.
+// CompatCheckTimeout limits each of the two steps of a compatibility check:
+// SaveCrossHostCompatState and LoadCrossHostCompatState.
 const CompatCheckTimeout = 20 * time.Second
 
 // compatDiskSize is the size of the dummy disks in bytes. The device state does not depend on it.
@@ -71,7 +71,8 @@ func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o 
 	return use(ctx, m)
 }
 
-// RemoveStaleCompatCheckFiles removes the files of compatibility checks that a killed agent left behind.
+// RemoveStaleCompatCheckFiles removes the files of compatibility checks that a killed agent left
+// behind.
 func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
 	dirs, err := filepath.Glob(filepath.Join(env.Runtime, "t-*"))
 	files, globErr := filepath.Glob(filepath.Join(env.RAMDir, "trial-*"))

@@ -70,8 +70,8 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 	return nil
 }
 
-// changeRunState runs a QMP command while it holds the run state lock; see Exclusive. verb names
-// the operation in errors.
+// changeRunState runs a QMP command while it holds the run state lock; see WithRunStateLock. verb
+// names the operation in errors.
 func (m *Machine) changeRunState(ctx context.Context, verb, command string) error {
 	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		if err := m.execute(ctx, command, nil); err != nil {
@@ -237,8 +237,8 @@ func (m *Machine) Kill(ctx context.Context) error {
 	return nil
 }
 
-// KillWithExitReason kills the QEMU of a failed guest and waits for it to exit. The exit is reported with
-// reason, unless the user has also requested a stop.
+// KillWithExitReason kills the QEMU of a failed guest and waits for it to exit. The exit is
+// reported with reason, unless the user has also requested a stop.
 func (m *Machine) KillWithExitReason(ctx context.Context, reason ExitReason) error {
 	m.failureReason.Store(reason)
 	return m.guard.Kill(ctx)

@@ -107,8 +107,8 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 	return nil
 }
 
-// CloseStaleDeviceStateFDs makes QEMU close the descriptors that an earlier agent passed to it for saving
-// the device state. The guest must be running.
+// CloseStaleDeviceStateFDs makes QEMU close the descriptors that an earlier agent passed to it for
+// saving the device state. The guest must be running.
 func (m *Machine) CloseStaleDeviceStateFDs(ctx context.Context) error {
 	_, err := qmp.RemoveStaleFDSets(ctx, m.monitor)
 	return err

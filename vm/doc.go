@@ -72,7 +72,8 @@
 //
 // An equal machine type does not prove that one QEMU can load the state of another.
 // [SaveCrossHostCompatState] therefore saves a paused machine with the guest's devices, and
-// [LoadCrossHostCompatState] loads that state on the other host into a QEMU that executes no guest code.
+// [LoadCrossHostCompatState] loads that state on the other host into a QEMU that executes no guest
+// code.
 //
 //   - A check never touches a guest. It has its own memory, disks, sockets and UUID, and is not
 //     reachable over the network.

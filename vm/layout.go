@@ -81,8 +81,8 @@ func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock")
 // TPMStateDir returns swtpm's state directory.
 func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm")) }
 
-// InstantRestoreNBDSocket returns the path of the NBD socket that serves the disks' backing images during an
-// instant restore.
+// InstantRestoreNBDSocket returns the path of the NBD socket that serves the disks' backing images
+// during an instant restore.
 func (l Layout) InstantRestoreNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
 // OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing

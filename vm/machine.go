@@ -32,7 +32,7 @@ type Machine struct {
 	spec     atomic.Pointer[Spec]
 	layout   Layout
 	log      *slog.Logger
-	monitor  Monitor // nil until Adopt or Start has attached
+	monitor  Monitor // nil until ReconnectToRunningQEMU or Start has attached
 	guard    Guard
 	devices  deviceStateSaver
 	screen   screenCopier
@@ -52,8 +52,8 @@ type Machine struct {
 }
 
 // NewMachine returns a handle to a QEMU that is already running under its guard, such as one
-// started by an earlier agent. It does not contact QEMU until Adopt, because a QEMU that is
-// flushing its disks does not answer until its mirror targets are served.
+// started by an earlier agent. It does not contact QEMU until ReconnectToRunningQEMU, because a
+// QEMU that is flushing its disks does not answer until its mirror targets are served.
 func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 	m := &Machine{
 		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: guardConn,

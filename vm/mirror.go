@@ -28,8 +28,8 @@ func (m *Machine) writeTrackerOn(monitor qmp.Executor, activityLogSocket, nbdSoc
 	return t
 }
 
-// lazyMonitor looks up the machine's monitor on each call, because the monitor is nil until Adopt;
-// see NewMachine.
+// lazyMonitor looks up the machine's monitor on each call, because the monitor is nil until
+// ReconnectToRunningQEMU; see NewMachine.
 type lazyMonitor struct{ machine *Machine }
 
 func (l lazyMonitor) Execute(ctx context.Context, command string, args, reply any) error {

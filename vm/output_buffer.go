@@ -64,8 +64,8 @@ func (g *OutputBuffer) fail(err error) {
 // closed.
 func (g *OutputBuffer) Disconnected() <-chan struct{} { return g.broken }
 
-// AssignFramesToCheckpoint assigns all frames sent since the previous Mark to the given checkpoint. The guest must be
-// paused for that checkpoint.
+// AssignFramesToCheckpoint assigns all frames sent since the previous call to the given checkpoint.
+// The guest must be paused for that checkpoint.
 func (g *OutputBuffer) AssignFramesToCheckpoint(checkpoint uint64) {
 	for _, c := range g.nics {
 		c.mark(checkpoint)
@@ -76,8 +76,8 @@ func (g *OutputBuffer) AssignFramesToCheckpoint(checkpoint uint64) {
 	}
 }
 
-// FirstFrameBuffered returns a channel that delivers the arrival time of the first frame buffered since the
-// last Mark.
+// FirstFrameBuffered returns a channel that delivers the arrival time of the first frame buffered
+// since the last AssignFramesToCheckpoint.
 func (g *OutputBuffer) FirstFrameBuffered() <-chan time.Time { return g.pending }
 
 // ReleaseFramesUpTo sends the frames of the given checkpoint and of all earlier checkpoints.

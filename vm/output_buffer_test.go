@@ -184,7 +184,8 @@ func TestAnnouncement(t *testing.T) {
 	}
 }
 
-// TestPending checks that Pending signals a buffered frame until Mark assigns it to a checkpoint.
+// TestPending checks that FirstFrameBuffered signals a buffered frame until
+// AssignFramesToCheckpoint assigns it to a checkpoint.
 func TestPending(t *testing.T) {
 	h := newFakeRedirector(t)
 	sent := time.Now()

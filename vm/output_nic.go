@@ -31,7 +31,7 @@ const (
 // frameBatch holds frames that were sent at about the same time and belong to the same checkpoint.
 type frameBatch struct {
 	frames     []byte
-	checkpoint uint64 // 0 until OutputBuffer.Mark assigns a checkpoint
+	checkpoint uint64 // 0 until OutputBuffer.AssignFramesToCheckpoint assigns a checkpoint
 	since      time.Time
 }
 
@@ -40,7 +40,7 @@ type nicBuffer struct {
 	out, in *net.UnixConn
 	raw     syscall.RawConn // the descriptor of out
 	delays  *delayWindow
-	pending chan<- time.Time // see OutputBuffer.Pending
+	pending chan<- time.Time // see OutputBuffer.FirstFrameBuffered
 
 	mu          sync.Mutex
 	wake        *sync.Cond   // signalled when released grows or the buffer closes

@@ -8,7 +8,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// The methods in this file serve point-in-time captures. The caller runs inside Exclusive, and
+// The methods in this file serve point-in-time captures. The caller runs inside WithRunStateLock, and
 // notifies the guard before it pauses the guest and after it resumes the guest.
 
 // QueryStatus returns QEMU's run state. Unlike RunState, it fails if QEMU has exited.
@@ -17,11 +17,11 @@ func (m *Machine) QueryStatus(ctx context.Context) (string, error) {
 	return status.Status, err
 }
 
-// StopCPUs pauses the guest and flushes its disks. Unlike Pause, it does not take the Exclusive
+// StopCPUs pauses the guest and flushes its disks. Unlike Pause, it does not take the run state
 // lock.
 func (m *Machine) StopCPUs(ctx context.Context) error { return qmp.Stop(ctx, m.monitor) }
 
-// Continue resumes a paused guest. Unlike Unpause, it does not take the Exclusive lock.
+// Continue resumes a paused guest. Unlike Unpause, it does not take the run state lock.
 func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
 
 // BeginPause notifies the guard that the guest is about to be paused. The guard resumes the guest
@@ -36,8 +36,8 @@ func (m *Machine) EndPause(ctx context.Context, pauseID uint64) (expired bool, e
 	return m.guard.EndPause(ctx, pauseID)
 }
 
-// ResumeIfLeftPausedByAgent resumes the guest if the guard still records a pause that an earlier agent
-// began.
+// ResumeIfLeftPausedByAgent resumes the guest if the guard still records a pause that an earlier
+// agent began.
 func (m *Machine) ResumeIfLeftPausedByAgent(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
 	if err != nil || status.Pause == 0 {
@@ -88,7 +88,8 @@ func (m *Machine) PausedFor() time.Duration {
 // exitAfterCloseTimeout is how long QEMU may take to exit after closing its monitor.
 const exitAfterCloseTimeout = time.Second
 
-// IsCausedByQEMUExit reports whether err was caused by QEMU exiting. It may wait briefly for the exit.
+// IsCausedByQEMUExit reports whether err was caused by QEMU exiting. It may wait briefly for the
+// exit.
 func (m *Machine) IsCausedByQEMUExit(ctx context.Context, err error) bool {
 	if !errors.Is(err, qmp.ErrClosed) {
 		return false

@@ -254,9 +254,9 @@ const (
 	tcgCacheSize = 256 * MiB
 )
 
-// ResourceRequirements returns the maximum host resources that the guest uses. RAM counts in full although
-// its file is sparse, because the guest may write all of it. Video memory counts twice: once in
-// QEMU and once in the memory file.
+// ResourceRequirements returns the maximum host resources that the guest uses. RAM counts in full
+// although its file is sparse, because the guest may write all of it. Video memory counts twice:
+// once in QEMU and once in the memory file.
 func (s Spec) ResourceRequirements() ResourceRequirements {
 	memory := s.MemoryFileSize().Add(s.VideoMemory()).Add(qemuOverhead).Add(s.RAMSize() / 256)
 	if s.Accel != AccelKVM {

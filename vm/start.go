@@ -152,9 +152,9 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	return m, nil
 }
 
-// ReconnectToRunningQEMU connects a Machine from NewMachine to its QEMU after an agent restart. The caller must keep
-// renewing the lease, because a frozen QEMU does not answer. If QEMU has exited, the error wraps
-// ErrStopped and describes the exit.
+// ReconnectToRunningQEMU connects a Machine from NewMachine to its QEMU after an agent restart. The
+// caller must keep renewing the lease, because a frozen QEMU does not answer. If QEMU has exited,
+// the error wraps ErrStopped and describes the exit.
 func (m *Machine) ReconnectToRunningQEMU(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {

@@ -9,6 +9,6 @@
 // fill up. Operators switch guests over, and remove and add the witness. Only the guard stops a
 // running guest, and it always takes its full stop time.
 //
-// An UnsafeProtocolVariant breaks one rule from outside the state machines, to prove that the search can
-// fail. The package must not know how the state machines decide.
+// An UnsafeProtocolVariant breaks one rule from outside the state machines, to prove that the
+// search can fail. The package must not know how the state machines decide.
 package model

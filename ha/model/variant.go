@@ -2,8 +2,8 @@ package model
 
 import "vmctl/ha"
 
-// UnsafeProtocolVariant is a version of the protocol with one safety rule broken. The model breaks the
-// rule; the production state machines are unchanged.
+// UnsafeProtocolVariant is a version of the protocol with one safety rule broken. The model breaks
+// the rule; the production state machines are unchanged.
 type UnsafeProtocolVariant string
 
 // Variants that are known to be unsafe.

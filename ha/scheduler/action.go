@@ -10,14 +10,14 @@ import (
 type Action interface{ action() }
 
 // AttemptGuestStart tells the caller to make one attempt to start the guest, as soon as its lease
-// allows. The caller answers with GuestStateReport (with Running set), StartFailed or GuestExited, even
-// if the user no longer wants the guest running. If the epoch has changed, the caller drops the
-// action.
+// allows. The caller answers with GuestStateReport (with Running set), StartFailed or GuestExited,
+// even if the user no longer wants the guest running. If the epoch has changed, the caller drops
+// the action.
 type AttemptGuestStart struct {
 	ID    ha.GuestID
 	Epoch uint64
 	How   FailoverStartMethod // Resume or Restart
-	// Counts is set if a guest that fails within Timing.StableAfter must be reported with
+	// Counts is set if a guest that fails within RecoveryTiming.StableAfter must be reported with
 	// StartFailed. Otherwise the guest's restart policy handles the failure.
 	Counts bool
 	Reason string
@@ -29,8 +29,9 @@ func (s AttemptGuestStart) IsFailedStart(uptime time.Duration, timing RecoveryTi
 	return s.Counts && uptime < timing.StableAfter
 }
 
-// PersistStartAbandonedReason tells the caller to store durably why the planner stopped trying to start a
-// guest, so that the reason survives an agent restart. An empty GaveUp clears the stored reason.
+// PersistStartAbandonedReason tells the caller to store durably why the planner stopped trying to
+// start a guest, so that the reason survives an agent restart. An empty GaveUp clears the stored
+// reason.
 type PersistStartAbandonedReason struct {
 	ID     ha.GuestID
 	GaveUp string
@@ -51,8 +52,8 @@ type Alarm struct {
 	Text string
 }
 
-// RecoveryExplanation explains to the user why a start or failback is happening, or is not happening yet.
-// It is emitted whenever the explanation changes.
+// RecoveryExplanation explains to the user why a start or failback is happening, or is not
+// happening yet. It is emitted whenever the explanation changes.
 type RecoveryExplanation struct {
 	ID   ha.GuestID
 	Word AlarmOrExplanationKind

@@ -18,8 +18,8 @@ const (
 // CPUAndMemory is an amount of CPU, in processors, and of memory, in bytes.
 type CPUAndMemory struct{ CPU, Memory float64 }
 
-// LoadBalancingThresholds are the fractions of a host's capacity above which guests should be migrated
-// away.
+// LoadBalancingThresholds are the fractions of a host's capacity above which guests should be
+// migrated away.
 type LoadBalancingThresholds struct {
 	CPU, Memory float64
 	Window      time.Duration // the period over which load is averaged

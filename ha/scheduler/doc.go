@@ -2,7 +2,7 @@
 // home node, and which guest to migrate to balance load. Package ha decides which guests a node
 // owns; this package only orders their starts.
 //
-// A Planner (one per node) receives events with the local time and returns actions:
+// A RecoveryPlanner (one per node) receives events with the local time and returns actions:
 //
 //	actions := planner.Step(now, event)
 //
@@ -26,7 +26,8 @@
 //
 // # Load balancing
 //
-// BalanceInput.ChooseMigration picks a guest to migrate to the other host. It does no I/O either.
+// LoadBalancingInput.ChooseMigration picks a guest to migrate to the other host. It does no I/O
+// either.
 //
 //   - No guest migrates while both hosts are below their thresholds, or soon after another
 //     migration.

@@ -6,15 +6,15 @@ import (
 	"vmctl/ha"
 )
 
-// Event is an input to Planner.Step.
+// Event is an input to RecoveryPlanner.Step.
 type Event interface{ event() }
 
-// Tick reports the passing of time, so that the planner can apply its timeouts. Planner.NextTickAt
-// returns when the next Tick is due.
+// Tick reports the passing of time, so that the planner can apply its timeouts.
+// RecoveryPlanner.NextTickAt returns when the next Tick is due.
 type Tick struct{}
 
-// GuestStateReport reports the full current state of one guest and replaces any earlier report. The caller
-// must report the peer's guests too, because local guests may depend on them.
+// GuestStateReport reports the full current state of one guest and replaces any earlier report. The
+// caller must report the peer's guests too, because local guests may depend on them.
 type GuestStateReport struct {
 	ID     ha.GuestID
 	Name   string
@@ -36,8 +36,8 @@ type GuestStateReport struct {
 	// running on this node, or while no lease has arrived. The planner decides nothing about the
 	// guest while Looking is set.
 	Looking bool
-	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistStartAbandonedReason,
-	// or "".
+	// GaveUp is why a planner stopped trying to start the guest, as stored by
+	// PersistStartAbandonedReason, or "".
 	GaveUp string
 	Synced bool   // while Running: the peer's replica is in sync, including memory
 	Alarm  string // the guest's alarm, or ""

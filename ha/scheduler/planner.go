@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 )
 
-// RecoveryPlanner schedules the starts and failbacks of one node's guests. It is not safe for concurrent
-// use.
+// RecoveryPlanner schedules the starts and failbacks of one node's guests. It is not safe for
+// concurrent use.
 type RecoveryPlanner struct {
 	self   string
 	timing RecoveryTiming

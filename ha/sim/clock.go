@@ -42,7 +42,8 @@ func (w *world) drawRate() int64 {
 }
 
 // drawTiming returns random protocol durations. It varies the clock drift most, so that every term
-// of ha.LeaseTiming.LeaseExpiryWait is needed in some run. Half of the runs use the production values.
+// of ha.LeaseTiming.LeaseExpiryWait is needed in some run. Half of the runs use the production
+// values.
 func (w *world) drawTiming() ha.LeaseTiming {
 	t := ha.DefaultLeaseTiming()
 	switch w.rng.IntN(8) {

@@ -25,7 +25,7 @@ type pendingBoot struct {
 }
 
 // executes reports whether the guest's vCPUs may be running on this host now. It assumes that the
-// guard takes the full Timing.Stop to freeze the guest. If the guard itself is stopped, only the
+// guard takes the full LeaseTiming.Stop to freeze the guest. If the guard itself is stopped, only the
 // agent enforces the deadline.
 func (h *host) executes(g int) bool {
 	m := &h.machine[g]

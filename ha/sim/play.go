@@ -184,8 +184,8 @@ func (w *world) rejoin(h *host) {
 
 // Limits of the recovery after the faults end. Delayed messages arrive within minRecovery, and the
 // cluster must be healthy within maxRecovery. The slowest case is a fence operation that has just
-// failed. The retry waits for Timing.Grace (10 s) and the fence delay (6.5 s), the device takes 3
-// s, and the fenced host stays off for 8 s.
+// failed. The retry waits for LeaseTiming.Grace (10 s) and the fence delay (6.5 s), the device
+// takes 3 s, and the fenced host stays off for 8 s.
 const (
 	minRecovery = 5 * time.Second
 	maxRecovery = 30 * time.Second

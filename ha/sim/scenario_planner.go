@@ -10,8 +10,8 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// plannerDriver connects a scheduler.RecoveryPlanner to the simulated node, for the lifetime of one agent
-// process.
+// plannerDriver connects a scheduler.RecoveryPlanner to the simulated node, for the lifetime of one
+// agent process.
 type plannerDriver struct {
 	st       *stage
 	h        *host

@@ -43,8 +43,8 @@ func OptionsForSeed(seed uint64) Options {
 	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7}
 }
 
-// InjectedProtocolViolations selects assumptions of the lease protocol or the replication engine that a run
-// violates, to prove that the simulator's checks can fail.
+// InjectedProtocolViolations selects assumptions of the lease protocol or the replication engine
+// that a run violates, to prove that the simulator's checks can fail.
 type InjectedProtocolViolations struct {
 	NoGuard         bool // the agent enforces deadlines, so a paused agent enforces none
 	ForgetfulVoter  bool // a restarted witness has lost its records

@@ -35,7 +35,7 @@ type MemoryPullConfig struct {
 	Log              *slog.Logger
 }
 
-// Errors that end a Pull before all memory has arrived. The missing memory is lost.
+// Errors that end a MemoryPull before all memory has arrived. The missing memory is lost.
 var (
 	ErrGone        = errors.New("the other node does not have the guest's memory any more")
 	errUnreachable = errors.New("the other node, which has the rest of the guest's memory, cannot be reached")
@@ -51,8 +51,8 @@ const (
 	redialInterval = 200 * time.Millisecond
 )
 
-// MemoryPull fetches a guest's memory from the source. It runs until all memory has arrived, the memory
-// is lost, or Close is called.
+// MemoryPull fetches a guest's memory from the source. It runs until all memory has arrived, the
+// memory is lost, or Close is called.
 type MemoryPull struct {
 	config  MemoryPullConfig
 	cancel  context.CancelCauseFunc

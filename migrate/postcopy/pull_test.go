@@ -206,7 +206,7 @@ func TestAllMemoryArrives(t *testing.T) {
 	}
 }
 
-// TestSourceLost checks that a Pull fails if the memory is gone or stays unreachable.
+// TestSourceLost checks that a MemoryPull fails if the memory is gone or stays unreachable.
 func TestSourceLost(t *testing.T) {
 	for name, test := range map[string]struct{ dial, want error }{
 		"gone":        {ErrGone, ErrGone},
@@ -228,7 +228,7 @@ func TestSourceLost(t *testing.T) {
 	}
 }
 
-// TestClose checks that an aborted Pull closes its connections and reports the cancellation.
+// TestClose checks that an aborted MemoryPull closes its connections and reports the cancellation.
 func TestClose(t *testing.T) {
 	file, _ := memoryFile(t, 1<<20)
 	guest, link := newFakeGuest(t, 1<<20), &flakyLink{t: t, memory: file, cut: func() int { return 0 }}

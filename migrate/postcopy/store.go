@@ -13,9 +13,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// SourceRAMFileStore holds, on the source node, the RAM files of guests in a post-copy migration. Each
-// file is identified by the guest's ID and a random token of the migration. Dir must be on the file
-// system of guest memory, because the files are hard links. They outlive both QEMU and the agent.
+// SourceRAMFileStore holds, on the source node, the RAM files of guests in a post-copy migration.
+// Each file is identified by the guest's ID and a random token of the migration. Dir must be on the
+// file system of guest memory, because the files are hard links. They outlive both QEMU and the
+// agent.
 type SourceRAMFileStore struct{ Dir string }
 
 const (

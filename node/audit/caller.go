@@ -80,7 +80,7 @@ func sanitizedCaller(r *http.Request) api.Caller {
 
 type credentialsKey struct{}
 
-// WithSocketCredentials is the http.Server.WithSocketCredentials hook for the agent's socket. It
+// WithSocketCredentials is the http.Server.ConnContext hook for the agent's socket. It
 // stores the client's SO_PEERCRED credentials in the context.
 func WithSocketCredentials(ctx context.Context, conn net.Conn) context.Context {
 	socket, ok := conn.(syscall.Conn)

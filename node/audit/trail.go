@@ -36,8 +36,8 @@ const (
 type EventRecorder interface {
 	// Record appends an event. detail holds alternating keys and values.
 	Record(severity, kind, guest, message string, detail ...string)
-	// RecordLowPriorityEvent is like Record, for an event that a client can trigger at will. Such events
-	// have their own quota in the log, so a flood of them cannot push out other events.
+	// RecordLowPriorityEvent is like Record, for an event that a client can trigger at will. Such
+	// events have their own quota in the log, so a flood of them cannot push out other events.
 	RecordLowPriorityEvent(severity, kind, guest, message string, detail ...string)
 }
 

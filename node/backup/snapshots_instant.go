@@ -16,7 +16,7 @@ import (
 // The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.Backing.
 // The caller must export each disk there under its name. The guest is unprotected until all blocks
 // have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
-// in Recreate.
+// in RecreateDeletedGuest.
 func (s *SnapshotManager) CreateForInstantRestore(ctx context.Context, snap snapshot.Snapshot, store *snapshot.Store, guestName string, sameIdentity, skipAdmission bool) (v api.VM, err error) {
 	if err := snap.CheckDisksMatchSpec(); err != nil {
 		return v, err

@@ -123,8 +123,8 @@ type SnapshotWithStore struct {
 	Local bool
 }
 
-// ListOnBothNodes returns the snapshots of both nodes, oldest first. The peer's snapshots are omitted if
-// the peer is unreachable.
+// ListOnBothNodes returns the snapshots of both nodes, oldest first. The peer's snapshots are
+// omitted if the peer is unreachable.
 func (s *SnapshotManager) ListOnBothNodes(ctx context.Context) (all []SnapshotWithStore, err error) {
 	list, err := s.list(ctx)
 	for _, snap := range list {

@@ -14,10 +14,10 @@ import (
 	"vmctl/vm"
 )
 
-// RecreateDeletedGuest restores a deleted guest from a local snapshot, with its name, UUID and MAC addresses.
-// The guest resumes from the snapshot's memory, or stays stopped if there is none. The old UUID
-// cannot be reused until the peer and the witness have acknowledged the deletion. If they have not,
-// the guest gets a new UUID and boots instead of resuming.
+// RecreateDeletedGuest restores a deleted guest from a local snapshot, with its name, UUID and MAC
+// addresses. The guest resumes from the snapshot's memory, or stays stopped if there is none. The
+// old UUID cannot be reused until the peer and the witness have acknowledged the deletion. If they
+// have not, the guest gets a new UUID and boots instead of resuming.
 func (s *SnapshotManager) RecreateDeletedGuest(ctx context.Context, snapshotID string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	snap, err := s.findLocalByID(ctx, snapshotID)
 	if err != nil {

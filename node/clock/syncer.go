@@ -38,7 +38,8 @@ type GuestAgent interface {
 	Close() error
 }
 
-// Config holds the functions through which a Syncer reaches its guest and reports to its caller.
+// Config holds the functions through which a GuestClockSyncer reaches its guest and reports to its
+// caller.
 type Config struct {
 	// Dial connects to the guest agent.
 	Dial func(context.Context) (GuestAgent, error)
@@ -73,13 +74,14 @@ type GuestAgentStatus struct {
 	Reason      string // why the guest agent does not answer
 }
 
-// GuestClockSyncer corrects the clock of one guest. Its Run goroutine owns the connection to the guest agent.
+// GuestClockSyncer corrects the clock of one guest. Its Run goroutine owns the connection to the
+// guest agent.
 type GuestClockSyncer struct {
 	config Config
 	agent  GuestAgent // nil when disconnected; Run goroutine only
-	// behind is the largest lag that the Syncer has tried to correct since the last success. It is
-	// retained after a failed attempt, because the guest agent may have set the clock and then
-	// stopped answering. Only the Run goroutine uses it.
+	// behind is the largest lag that the GuestClockSyncer has tried to correct since the last
+	// success. It is retained after a failed attempt, because the guest agent may have set the
+	// clock and then stopped answering. Only the Run goroutine uses it.
 	behind time.Duration
 	// offset is how far the clock is behind this host's for reasons other than lost time. Either
 	// clock may be wrong, so the offset is never corrected. Only the Run goroutine uses it.
@@ -96,7 +98,7 @@ type GuestClockSyncer struct {
 	status        GuestAgentStatus
 }
 
-// NewGuestClockSyncer returns a Syncer, which does nothing until Run is called.
+// NewGuestClockSyncer returns a GuestClockSyncer, which does nothing until Run is called.
 func NewGuestClockSyncer(c Config) *GuestClockSyncer {
 	return &GuestClockSyncer{config: c, resumePending: c.Resumed, since: c.Now(), requests: make(chan accessRequest)}
 }
@@ -111,7 +113,8 @@ func (k *GuestClockSyncer) RecordGuestPause(pauseDuration time.Duration) {
 	k.lost += max(pauseDuration, 0)
 }
 
-// UncorrectedPauseTime returns how much of the guest's pause time has not yet been added to its clock.
+// UncorrectedPauseTime returns how much of the guest's pause time has not yet been added to its
+// clock.
 func (k *GuestClockSyncer) UncorrectedPauseTime() time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()

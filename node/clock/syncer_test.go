@@ -69,7 +69,7 @@ func (g *fakeGuest) change(f func()) {
 	f()
 }
 
-// startSyncer runs a Syncer for the guest until the test ends.
+// startSyncer runs a GuestClockSyncer for the guest until the test ends.
 func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *GuestClockSyncer {
 	k := NewGuestClockSyncer(Config{
 		Dial: func(ctx context.Context) (GuestAgent, error) {
@@ -266,8 +266,9 @@ func advance(d time.Duration) {
 	synctest.Wait()
 }
 
-// TestWithAgent checks that the Syncer stays disconnected during the callback and reconnects right
-// afterwards. A call to a Syncer that is not running ends with its context.
+// TestWithAgent checks that the GuestClockSyncer stays disconnected during the callback and
+// reconnects right afterwards. A call to a GuestClockSyncer that is not running ends with its
+// context.
 func TestWithAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{}

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// PeerLastSeenTracker tracks when messages from the peer last arrived and when they last stopped. Waiting
-// for a connection to break would reveal a dead peer only much later.
+// PeerLastSeenTracker tracks when messages from the peer last arrived and when they last stopped.
+// Waiting for a connection to break would reveal a dead peer only much later.
 type PeerLastSeenTracker struct {
 	mu                sync.Mutex
 	last, lastSilence time.Time

@@ -54,9 +54,9 @@
 //
 // # Private networks
 //
-// PrivateNetworkTunnels joins the two nodes' halves of each guest-only network. The vmctl agents forward
-// its frames to each other, encrypted like all their traffic. Frames are dropped in the situations
-// where a switch would drop them.
+// PrivateNetworkTunnels joins the two nodes' halves of each guest-only network. The vmctl agents
+// forward its frames to each other, encrypted like all their traffic. Frames are dropped in the
+// situations where a switch would drop them.
 //
 // # Watchdog
 //

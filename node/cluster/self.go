@@ -40,7 +40,8 @@ func ReadNodeName(dbPath string) (name string) {
 }
 
 // RecordAgentStart durably increments this node's count of agent starts, by which the lease
-// protocol tells the messages of successive agent processes apart. It also clears NodeRecord.Down.
+// protocol tells the messages of successive agent processes apart. It also clears
+// LocalNodeRecord.Down.
 func RecordAgentStart(db *store.DB, nodeName string) (*LocalNode, error) {
 	s := &LocalNode{db: db}
 	err := db.Update(func(tx *store.Tx) error {

@@ -124,9 +124,9 @@ func (a *Alarms) clearResolved(status ha.LeaseCoreStatus, name func(ha.GuestID) 
 	}
 }
 
-// RaiseOrClear raises or clears an alarm. guest is a guest name, or empty for a node alarm. Raising an
-// active alarm updates its text. advice appears only in the event that raises the alarm, because it
-// would be misleading in the event that clears it.
+// RaiseOrClear raises or clears an alarm. guest is a guest name, or empty for a node alarm. Raising
+// an active alarm updates its text. advice appears only in the event that raises the alarm, because
+// it would be misleading in the event that clears it.
 func (a *Alarms) RaiseOrClear(kind, guest string, raise bool, text string, advice ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -15,8 +15,8 @@ const maxExpendableEvents = 2000
 // RecordLowPriorityEvent.
 var expendableLog = store.NewLog[uint64]("expendable-events")
 
-// RecordLowPriorityEvent is like Record, for an event that a client or guest can trigger at will. Such
-// events have their own quota in the log, so a flood of them cannot push out other events.
+// RecordLowPriorityEvent is like Record, for an event that a client or guest can trigger at will.
+// Such events have their own quota in the log, so a flood of them cannot push out other events.
 func (j *Journal) RecordLowPriorityEvent(severity, kind, guest, message string, detail ...string) {
 	j.add(entry{Event: newRecord(severity, kind, guest, message, detail), expendable: true})
 }
@@ -49,8 +49,8 @@ func markExpendable(tx *store.Tx, seq uint64) error {
 	return err
 }
 
-// trimLog removes the oldest events beyond maxEvents. Events from RecordLowPriorityEvent have their own
-// quota and are not counted.
+// trimLog removes the oldest events beyond maxEvents. Events from RecordLowPriorityEvent have their
+// own quota and are not counted.
 func trimLog(tx *store.Tx) error {
 	newest, _ := expendableLog.Last(tx) // Seq is 0 if there is none
 	_, err := eventLog.Trim(tx, maxEvents+int(min(newest.Seq, maxExpendableEvents)))

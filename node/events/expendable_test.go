@@ -10,8 +10,8 @@ import (
 	"vmctl/store"
 )
 
-// TestFloodDisplacesNoEvent checks that a flood of events from RecordLowPriorityEvent pushes no regular
-// event out of a full log.
+// TestFloodDisplacesNoEvent checks that a flood of events from RecordLowPriorityEvent pushes no
+// regular event out of a full log.
 func TestFloodDisplacesNoEvent(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{})
 	if err != nil {

@@ -52,8 +52,8 @@ type Event struct {
 	Position uint64
 }
 
-// NotificationPayload is the JSON payload that a notification target receives: an event, with counts of
-// the events that were suppressed or dropped before it.
+// NotificationPayload is the JSON payload that a notification target receives: an event, with
+// counts of the events that were suppressed or dropped before it.
 type NotificationPayload struct {
 	Version  int        `json:"version"` // always 1; fields may be added, never renamed
 	ID       string     `json:"id"`

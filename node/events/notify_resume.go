@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// NotificationCursor records how far a notification target has received the event log, so that the next
-// agent can continue from there.
+// NotificationCursor records how far a notification target has received the event log, so that the
+// next agent can continue from there.
 type NotificationCursor struct {
 	// Key, Kind and Name identify the target. None of them contains a secret.
 	Key  string `msgpack:"key"`

@@ -70,8 +70,8 @@ func (f *diskFullHandler) retryWrite(ctx context.Context) {
 	}
 }
 
-// OutOfSpaceDirsText returns the directories of the guest's disks, joined for display, if the guest is
-// blocked by a lack of free space. Otherwise it returns "".
+// OutOfSpaceDirsText returns the directories of the guest's disks, joined for display, if the guest
+// is blocked by a lack of free space. Otherwise it returns "".
 func OutOfSpaceDirsText(ctx context.Context, g *Guest, m *state.Machine) string {
 	dirs := diskDirs(g)
 	if noSpace, err := vm.IsPausedByENOSPC(ctx, m.Machine); err != nil || !noSpace || haveFreeSpace(dirs) {

@@ -68,7 +68,7 @@ type Guest struct {
 	leaseRecordStale chan struct{}                // capacity 1; see MarkLeaseRecordStale
 	markProbed       func()                       // closes probed; reconcile goroutine only
 	attempt          *scheduler.AttemptGuestStart // the current or last start attempt; reconcile goroutine only
-	lastLabel        labelInputs                  // inputs of the last label written; guarded by WithRecordWritesBlocked
+	lastLabel        labelInputs                  // inputs of the last metadata file written; guarded by WithRecordWritesBlocked
 	retainedAt       time.Time                    // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
 	retainedTaps     vm.Spec                      // spec of the tap devices kept for that restore; reconcile goroutine only
 }

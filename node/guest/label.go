@@ -10,11 +10,11 @@ import (
 	"vmctl/node/state"
 )
 
-// ClusterMembership names this node's cluster and peer, for the label files (records.GuestMetadataFile) in
-// guest directories.
+// ClusterMembership names this node's cluster and peer, for the metadata files
+// (records.GuestMetadataFile) in guest directories.
 type ClusterMembership struct{ Cluster, Peer string }
 
-// labelInputs holds the values on which a label depends, to detect when it must be rewritten.
+// labelInputs holds the values on which a metadata file depends, to detect when it must be rewritten.
 type labelInputs struct {
 	membership     ClusterMembership
 	epoch, version uint64 // epoch and version of the guest record
@@ -23,8 +23,8 @@ type labelInputs struct {
 	moved          string
 }
 
-// WriteGuestMetadataFiles updates the label file (records.GuestMetadataFile) in the directory of every guest on
-// this node.
+// WriteGuestMetadataFiles updates the metadata file (records.GuestMetadataFile) in the directory of
+// every guest on this node.
 func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 	for _, g := range a.List() {
 		if err := g.WriteMetadataFile(membership); err != nil {
@@ -33,8 +33,8 @@ func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 	}
 }
 
-// WriteMetadataFile writes the label file, which describes the guest whose files are in the directory,
-// if its content has changed. A guest without a directory has no label.
+// WriteMetadataFile writes the metadata file, which describes the guest whose files are in the
+// directory, if its content has changed. A guest without a directory has no metadata file.
 func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
 	return g.WithRecordWritesBlocked(func(s state.State) error {
 		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.LocalState().Epoch, s.LocalState().Replica, fmt.Sprint(s.LocalState().Moved, s.LocalState().UserFiles)}

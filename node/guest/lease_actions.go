@@ -47,8 +47,8 @@ func (a *Manager) ConfirmReplicaAttachment(id ha.GuestID, epoch uint64, attached
 	}
 }
 
-// CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of a guest's
-// lease record.
+// CountAckedLeaseChange records that the peer or the witness has acknowledged the latest change of
+// a guest's lease record.
 func (a *Manager) CountAckedLeaseChange(settled ha.Settled) {
 	if g := a.Get(string(settled.Guest)); g != nil {
 		g.CountAckedLeaseChange()

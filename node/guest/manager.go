@@ -254,7 +254,7 @@ func (a *Manager) addAfterCleanup(id string) {
 }
 
 // loadLocalState reads the local state of a guest that this node may have known before. If the
-// database was lost, it falls back to the label file in the guest's directory. The label records
+// database was lost, it falls back to the metadata file in the guest's directory. That file records
 // whether this node wrote to the disks, which keeps such disks from being overwritten by a replica.
 func (a *Manager) loadLocalState(id string) records.LocalState {
 	var row store.Row[records.LocalState]

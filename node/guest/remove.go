@@ -50,7 +50,7 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 		g.reportOrphanedFiles()
 		return
 	}
-	// Remove the label file first, so that leftover files do not look like a guest. The store lock
+	// Remove the metadata file first, so that leftover files do not look like a guest. The store lock
 	// keeps WriteMetadataFile from recreating the file meanwhile.
 	err := g.WithRecordWritesBlocked(func(state.State) error { return records.RemoveGuestMetadataFile(g.Layout.State) })
 	err = errors.Join(err, g.deleteFiles())
@@ -65,8 +65,8 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	}
 }
 
-// reportOrphanedFiles labels and logs the files of a guest that this node dropped when it left the
-// cluster.
+// reportOrphanedFiles writes the metadata file and logs the files of a guest that this node dropped
+// when it left the cluster.
 func (g *Guest) reportOrphanedFiles() {
 	err := g.WithRecordWritesBlocked(func(s state.State) error {
 		label := g.labelOf(s, g.lastLabel.membership)

@@ -157,8 +157,8 @@ func (d *Driver) WithCore(ctx context.Context, query func(*ha.LeaseCore)) error 
 	}
 }
 
-// SubmitAndWait sends a request to the lease state machine and waits for the reply. The callback builds
-// the request event, given the ID that the reply will carry.
+// SubmitAndWait sends a request to the lease state machine and waits for the reply. The callback
+// builds the request event, given the ID that the reply will carry.
 func (d *Driver) SubmitAndWait(ctx context.Context, newRequestEvent func(id uint64) ha.Event) error {
 	reply := d.newReplyChan()
 	err := d.WithCore(ctx, func(*ha.LeaseCore) {

@@ -80,8 +80,8 @@ func DamagedBackupsKey(target string) string { return "damage/" + target }
 // a flag survives an older peer, which would drop a field that it does not know.
 const BackupMarkPrefix = "mark/"
 
-// StandaloneBackupOriginKey returns the key of a flag in the backup catalog. The flag says that a node of
-// this cluster wrote backups under originID while the node was standalone.
+// StandaloneBackupOriginKey returns the key of a flag in the backup catalog. The flag says that a
+// node of this cluster wrote backups under originID while the node was standalone.
 func StandaloneBackupOriginKey(originID string) string {
 	return BackupMarkPrefix + "origin/" + originID
 }

@@ -30,25 +30,25 @@ type GuestMetadataFile struct {
 	Filling *InstantRestore `json:"filling,omitempty"` // the instant restore that is streaming the disks, if any
 }
 
-// GuestMetadataFileName is the name of the label file in a guest's directory.
+// GuestMetadataFileName is the name of the metadata file in a guest's directory.
 const GuestMetadataFileName = "guest.json"
 
 // IsPeerReplica reports whether the files are a replica of another node's guest and have never been
 // run here.
 func (l GuestMetadataFile) IsPeerReplica() bool { return l.Replica && l.Epoch == 0 }
 
-// LocalState returns the local state that the label records.
+// LocalState returns the local state that the metadata file records.
 func (l GuestMetadataFile) LocalState() LocalState {
 	return LocalState{Replica: l.Replica, Epoch: l.Epoch, Moved: l.Moved, UserFiles: l.UserFiles}
 }
 
-// Write durably stores the label in dir. It returns fs.ErrNotExist if dir does not exist.
+// Write durably stores the metadata file in dir. It returns fs.ErrNotExist if dir does not exist.
 func (l GuestMetadataFile) Write(dir string) error {
 	data, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return fmt.Errorf("label %s: %w", dir, err)
 	}
-	// An agent labels all its guests at startup, and most labels are already correct.
+	// An agent writes the metadata files of all its guests at startup, and most are already correct.
 	if old, err := os.ReadFile(filepath.Join(dir, GuestMetadataFileName)); err == nil && string(old) == string(data)+"\n" {
 		return nil
 	}
@@ -62,7 +62,7 @@ func (l GuestMetadataFile) Write(dir string) error {
 	return errors.Join(file.Close(), durable.FileSystem{}.SyncDir(dir))
 }
 
-// ReadGuestMetadataFile reads the label in dir. It returns fs.ErrNotExist if there is none.
+// ReadGuestMetadataFile reads the metadata file in dir. It returns fs.ErrNotExist if there is none.
 func ReadGuestMetadataFile(dir string) (l GuestMetadataFile, err error) {
 	data, err := os.ReadFile(filepath.Join(dir, GuestMetadataFileName))
 	if err == nil {
@@ -74,8 +74,8 @@ func ReadGuestMetadataFile(dir string) (l GuestMetadataFile, err error) {
 	return l, nil
 }
 
-// RemoveGuestMetadataFile deletes the label in dir, so that the remains of a guest being removed are not
-// mistaken for a guest.
+// RemoveGuestMetadataFile deletes the metadata file in dir, so that the remains of a guest being
+// removed are not mistaken for a guest.
 func RemoveGuestMetadataFile(dir string) error {
 	if err := os.Remove(filepath.Join(dir, GuestMetadataFileName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove a guest's label: %w", err)

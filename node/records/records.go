@@ -170,8 +170,8 @@ var (
 	Verifications = store.NewTable[ReplicaVerification]("verified")
 )
 
-// FailoverWriteLossRecord records whether the failover that ended an epoch of a guest lost any acknowledged
-// writes, as far as this node knows.
+// FailoverWriteLossRecord records whether the failover that ended an epoch of a guest lost any
+// acknowledged writes, as far as this node knows.
 type FailoverWriteLossRecord struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// Whole is set if the replica that took over had every acknowledged write.

@@ -20,9 +20,9 @@ func (s StandbyStatus) String() string {
 	return s.Reason
 }
 
-// ReplicaRecoveryPoint is the earlier state from which a guest would start if an operator promoted its
-// out-of-sync replica. Such a replica is never promoted automatically. The secondary determines the
-// state and reports it to the primary.
+// ReplicaRecoveryPoint is the earlier state from which a guest would start if an operator promoted
+// its out-of-sync replica. Such a replica is never promoted automatically. The secondary determines
+// the state and reports it to the primary.
 type ReplicaRecoveryPoint struct {
 	To    string    `msgpack:"to"` // such as model.FallbackCheckpoint; empty if the replica is in sync
 	Time  time.Time `msgpack:"time"`

@@ -29,8 +29,8 @@ type StagedDisk struct {
 	To   string `msgpack:"to"`
 }
 
-// SwitchToRestoredDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A restore
-// without memory is then complete and is cleared.
+// SwitchToRestoredDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A
+// restore without memory is then complete and is cleared.
 func (r PendingRestore) SwitchToRestoredDisks(local *LocalState) {
 	local.Moved, local.Sizes = r.Disks, nil
 	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserSuppliedDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// UserSuppliedDiskFile is a disk file on this node that the user supplied with path=. It is recorded per
-// node, because the same path on the other node may be an unrelated file.
+// UserSuppliedDiskFile is a disk file on this node that the user supplied with path=. It is
+// recorded per node, because the same path on the other node may be an unrelated file.
 //
 // vmctl never deletes this file. Whenever possible, the file holds the disk or the disk's replica.
 type UserSuppliedDiskFile struct {
@@ -38,8 +38,8 @@ func (f UserSuppliedDiskFile) IsSafeToOverwrite() bool {
 	return f.Fingerprint != "" && f.Fingerprint == disk.SizeAndMtimeStamp(f.Path)
 }
 
-// UserSuppliedDiskFile returns the file on this node that the user supplied for a disk with path=, and
-// reports whether there is one.
+// UserSuppliedDiskFile returns the file on this node that the user supplied for a disk with path=,
+// and reports whether there is one.
 func (p LocalState) UserSuppliedDiskFile(diskName string) (UserSuppliedDiskFile, bool) {
 	i := slices.IndexFunc(p.UserFiles, func(f UserSuppliedDiskFile) bool { return f.Name == diskName })
 	if i < 0 {

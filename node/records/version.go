@@ -2,8 +2,8 @@ package records
 
 import "cmp"
 
-// GuestRecordVersion holds the parts of a guest record that decide which of two records is newer. Its field
-// Words is the number of settings in the record that an older vmctl would drop.
+// GuestRecordVersion holds the parts of a guest record that decide which of two records is newer.
+// Its field Words is the number of settings in the record that an older vmctl would drop.
 type GuestRecordVersion struct {
 	Epoch   uint64 `msgpack:"e"`
 	Number  uint64 `msgpack:"n"`

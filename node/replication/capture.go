@@ -116,8 +116,8 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	return capture, err
 }
 
-// DropSnapshotPageHashes discards the page hashes of the last snapshot, so that the next capture copies
-// all of the guest's memory.
+// DropSnapshotPageHashes discards the page hashes of the last snapshot, so that the next capture
+// copies all of the guest's memory.
 func (i *SnapshotCapture) DropSnapshotPageHashes() { i.capturer.baseline.Swap(nil).Close() }
 
 // CaptureOffline captures a stopped guest. It does not prevent the guest from being started;
@@ -215,8 +215,8 @@ func (i *SnapshotCapture) ChangedExtents(ctx context.Context, diskIndex int, bas
 	return snapshot.DirtyExtents(client)
 }
 
-// MarkStoredAsSnapshot records that a snapshot of this capture has been stored. From now on changes are tracked
-// relative to that snapshot only.
+// MarkStoredAsSnapshot records that a snapshot of this capture has been stored. From now on changes
+// are tracked relative to that snapshot only.
 func (i *SnapshotCapture) MarkStoredAsSnapshot(ctx context.Context) error {
 	i.committed = true
 	if i.Baseline != nil {

@@ -70,8 +70,8 @@ func (t *QEMUCompatChecker) store(key compatKey, verdict records.QEMUCompatCheck
 	return !ok || before.QEMUCompatCheckResult != verdict
 }
 
-// WatchPeerQEMUCompat periodically checks whether the peer could resume the running guest, until ctx is
-// canceled.
+// WatchPeerQEMUCompat periodically checks whether the peer could resume the running guest, until
+// ctx is canceled.
 func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 	name := s.guest.Name()
 	defer s.clearAlarms(alarmIncompatible)

@@ -13,7 +13,8 @@ import (
 )
 
 // thawTimeout is how long a capture tries to thaw the guest's file systems. Afterwards the guest's
-// clock.GuestClockSyncer keeps trying, as it does when an agent dies while the file systems are frozen.
+// clock.GuestClockSyncer keeps trying, as it does when an agent dies while the file systems are
+// frozen.
 const thawTimeout = 10 * time.Second
 
 // errNoGuestAgent is returned when there is no guest agent to freeze the file systems.

@@ -403,7 +403,8 @@ func (p MigrationThrottler) current() checkpoint.MigrationThrottle {
 	return checkpoint.MigrationThrottle{}
 }
 
-// UpdateThrottle modifies the pace of the guest's migration. It does nothing if no migration is running.
+// UpdateThrottle modifies the throttling of the guest's migration. It does nothing if no migration
+// is running.
 func (p MigrationThrottler) UpdateThrottle(change func(*checkpoint.MigrationThrottle)) {
 	p.guest.UpdateMigrationThrottle(change)
 }
@@ -418,8 +419,9 @@ func (p MigrationThrottler) diskRate() int64 {
 	return min(resyncRate, migrationRate)
 }
 
-// ServeAdoptedQEMUDiskMirrors starts serving the disk mirrors that a previous agent set up in an adopted
-// QEMU. Call it before the first QMP command, because QEMU may hang until its mirrors are served.
+// ServeAdoptedQEMUDiskMirrors starts serving the disk mirrors that a previous agent set up in an
+// adopted QEMU. Call it before the first QMP command, because QEMU may hang until its mirrors are
+// served.
 func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
 	if err := s.guest.Ledger().AdoptRunningQEMU(); err != nil {
 		return err

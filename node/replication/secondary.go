@@ -82,7 +82,7 @@ const replicaPollInterval = 200 * time.Millisecond
 
 // Run performs the secondary role until ctx is canceled. It opens the replica after an agent start,
 // maintains the standby, and reports to the lease core whether failover is possible. The
-// replication streams themselves are served by SecondaryHost.Handlers.
+// replication streams themselves are served by SecondaryService.Handlers.
 func (s *Secondary) Run(ctx context.Context) {
 	_, err := s.open(ctx)
 	if err != nil && !errors.Is(err, errNoReplica) {

@@ -47,7 +47,7 @@ func (s *Secondary) reusableDisks(place records.LocalState, request records.Open
 
 // distrustUserFiles forces a full resync if a reused disk is a path= file. The user may have
 // changed the file from another system while this host was down, and the ledger has no recorded
-// inode and ctime (seal) that would reveal the change.
+// inode and ctime (fingerprint) that would reveal the change.
 func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records.DiskSize) error {
 	for _, d := range reused {
 		if _, isUserFile := place.UserSuppliedDiskFile(d.Name); isUserFile {

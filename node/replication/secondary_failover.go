@@ -150,9 +150,9 @@ func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
 	return nil
 }
 
-// CloseReplicaAfterResume closes the replica after the guest has resumed from it, and records that the
-// failover is complete. If the agent dies before the record is stored, the next agent has to check
-// IsFailoverIncomplete.
+// CloseReplicaAfterResume closes the replica after the guest has resumed from it, and records that
+// the failover is complete. If the agent dies before the record is stored, the next agent has to
+// check IsFailoverIncomplete.
 func (s *Secondary) CloseReplicaAfterResume() {
 	s.Close()
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {

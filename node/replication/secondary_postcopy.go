@@ -431,9 +431,9 @@ func (s PostCopyEndpoint) IsServingMemory() bool {
 // post-copy migrations.
 func (s PostCopyEndpoint) ServedBytes() int64 { return s.servedBytes.Load() }
 
-// FinishIncomingMigration tells the source to free the guest's memory, all of which has arrived, and records
-// that the migration is complete. It retries an unreachable source for a while. That delays
-// nothing, because replication to that node could not start either.
+// FinishIncomingMigration tells the source to free the guest's memory, all of which has arrived,
+// and records that the migration is complete. It retries an unreachable source for a while. That
+// delays nothing, because replication to that node could not start either.
 func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 	memory := s.guest.State().LocalState().Arriving
 	if memory == nil {

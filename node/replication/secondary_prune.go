@@ -9,8 +9,8 @@ import (
 	"vmctl/node/records"
 )
 
-// DivergedDiskRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as an
-// event first.
+// DivergedDiskRetentionPolicy decides which diverged disks may be pruned. Each removal is logged as
+// an event first.
 type DivergedDiskRetentionPolicy struct {
 	// KeepNewest is how many of a guest's newest sets of diverged disks, one per epoch, are always
 	// retained, counted across both nodes. A negative value retains all.

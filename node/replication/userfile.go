@@ -20,8 +20,8 @@ type backgroundJob struct {
 	done   chan struct{}
 }
 
-// TryReserveDisksPreemptibly reserves the guest's disks for a background relocation, and reports whether
-// they were free. cancel is called when a user's command needs the disks.
+// TryReserveDisksPreemptibly reserves the guest's disks for a background relocation, and reports
+// whether they were free. cancel is called when a user's command needs the disks.
 func (s *DiskRelocator) TryReserveDisksPreemptibly(cancel context.CancelFunc) (reserved bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -32,7 +32,8 @@ func (s *DiskRelocator) TryReserveDisksPreemptibly(cancel context.CancelFunc) (r
 	return true
 }
 
-// CancelBackgroundRelocation cancels the background relocation, if there is one, and waits for it to end.
+// CancelBackgroundRelocation cancels the background relocation, if there is one, and waits for it
+// to end.
 func (s *DiskRelocator) CancelBackgroundRelocation() {
 	s.mu.Lock()
 	move := s.background

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// CheckDiskBackingFilesAllowed verifies that a disk image refers to no file that the guest's sandbox hides.
-// A tool that opens the image as root would otherwise follow such a reference.
+// CheckDiskBackingFilesAllowed verifies that a disk image refers to no file that the guest's
+// sandbox hides. A tool that opens the image as root would otherwise follow such a reference.
 func (r *Runner) CheckDiskBackingFilesAllowed(g *state.Guest, d vm.Disk) (err error) {
 	switch file := g.DiskFile(d); {
 	case !r.Platform.Jail:
@@ -21,8 +21,8 @@ func (r *Runner) CheckDiskBackingFilesAllowed(g *state.Guest, d vm.Disk) (err er
 	return err
 }
 
-// InspectDisk returns the image information of a disk, after CheckDiskBackingFilesAllowed has found the
-// image safe to open.
+// InspectDisk returns the image information of a disk, after CheckDiskBackingFilesAllowed has found
+// the image safe to open.
 func (r *Runner) InspectDisk(ctx context.Context, g *state.Guest, d vm.Disk) (disk.Info, error) {
 	if err := r.CheckDiskBackingFilesAllowed(g, d); err != nil {
 		return disk.Info{}, err

@@ -32,9 +32,9 @@ const (
 // overloaded host the guard is scheduled late, and killing the guest would lose its memory.
 const frozenGuardTimeout = 10 * time.Second
 
-// ForwardLeaseToGuard sends every new lease deadline to the machine's guard. It must be called as soon as
-// the guard exists, because QEMU may take longer to start than a lease lasts. The returned function
-// stops the forwarding and waits for it to end.
+// ForwardLeaseToGuard sends every new lease deadline to the machine's guard. It must be called as
+// soon as the guard exists, because QEMU may take longer to start than a lease lasts. The returned
+// function stops the forwarding and waits for it to end.
 func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch uint64) (stop func()) {
 	return task.Start(context.Background(), func(ctx context.Context) {
 		defer r.WatchGuard(guardClient.LaunchConfig())()

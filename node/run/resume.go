@@ -131,8 +131,8 @@ func mustBlockOutput(g *state.Guest) bool {
 
 // BlockNetworkOutputIfRequired blocks the guest's NICs if the guest may send nothing while it is
 // unprotected, as at level ft with degraded=hold. Such a guest must not run if
-// BlockNetworkOutputIfRequired fails. The error wraps vm.ErrMissingPrerequisite, so the failure is blamed
-// on the host and the guest's saved state is retained.
+// BlockNetworkOutputIfRequired fails. The error wraps vm.ErrMissingPrerequisite, so the failure is
+// blamed on the host and the guest's saved state is retained.
 func BlockNetworkOutputIfRequired(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !mustBlockOutput(g) {
 		return nil

@@ -97,8 +97,8 @@ func DiskMirrorSocket(layout vm.Layout) string { return filepath.Join(layout.Run
 // records the disk areas that QEMU is about to write.
 func ActivityLogSocket(layout vm.Layout) string { return filepath.Join(layout.Runtime, "intent.sock") }
 
-// DiskDirtyBitmapPath returns the path of the file that lists the disk chunks that may differ from the
-// replica. The file is valid only for the current QEMU process and host boot.
+// DiskDirtyBitmapPath returns the path of the file that lists the disk chunks that may differ from
+// the replica. The file is valid only for the current QEMU process and host boot.
 func DiskDirtyBitmapPath(layout vm.Layout) string { return filepath.Join(layout.Runtime, "dirty.map") }
 
 // CleanUpAfterExit removes what an exited guest left outside its own directory: QEMU's resources,

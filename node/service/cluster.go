@@ -102,7 +102,7 @@ func (c *Cluster) newIncarnation(ctx context.Context) error {
 }
 
 // reloadCore replaces the lease core with one loaded from the store. It must be called inside
-// Core.Inspect.
+// Core.WithCore.
 func (c *Cluster) reloadCore() error {
 	if err := c.LoadCore(); err != nil {
 		return err
@@ -179,8 +179,10 @@ func (c *Cluster) configureMembers(ctx context.Context) error {
 	return c.configure(ctx, func(c *ha.ClusterConfig) { c.Nodes = nodes })
 }
 
-// invalidateStoppedReplicas stops trusting the replicas of stopped guests, because the peer may now
-// be a different host. Replicas of running guests are checked by their identity instead.
+// invalidateStoppedReplicas marks the replicas of this node's stopped guests outdated. After a
+// change of membership, the peer may be a different host that lacks their data. A running guest
+// needs no such step: its replication checks the ID of the peer's replica whenever it connects, and
+// resyncs a replica that it does not know.
 func (c *Cluster) invalidateStoppedReplicas() {
 	for _, g := range c.Guests.List() {
 		if now := g.State(); now.IsOwner() && !now.IsRunning() {

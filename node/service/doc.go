@@ -7,9 +7,9 @@
 // core and the planner allow it. Package backup builds on the same operations.
 //
 // Migrator runs live and offline migrations, DiskMover relocates disks within a host, and
-// GuestHardwareEditor adds and removes disks and NICs. Creating disks can take hours and other commands
-// run meanwhile, so ProvisioningGuests tracks the guests being provisioned and DiskSpaceTracker
-// reserves space for them.
+// GuestHardwareEditor adds and removes disks and NICs. Creating disks can take hours and other
+// commands run meanwhile, so ProvisioningGuests tracks the guests being provisioned and
+// DiskSpaceTracker reserves space for them.
 //
 // # Cluster
 //
@@ -26,7 +26,7 @@
 //
 // # Monitoring
 //
-// Monitor reports the status and resource usage of this host and its guests from local data.
+// NodeMonitor reports the status and resource usage of this host and its guests from local data.
 // AlarmCollector collects the alarms of both nodes, because the cluster is healthy only if neither
 // has any. FailoverPredictor predicts the effect of losing a node or the witness by querying the
 // lease cores that would survive.

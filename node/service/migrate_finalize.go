@@ -14,10 +14,10 @@ import (
 	"vmctl/vm"
 )
 
-// RunPostMigrationCleanup restores each guest's own protection level and run state after a migration, until
-// ctx is done. It handles the guests that this node owns, whichever node started the migration.
-// Guests are handled concurrently, so none waits for another's disks to be flushed. It also copies
-// disks back to the files that the user supplied (path=).
+// RunPostMigrationCleanup restores each guest's own protection level and run state after a
+// migration, until ctx is done. It handles the guests that this node owns, whichever node started
+// the migration. Guests are handled concurrently, so none waits for another's disks to be flushed.
+// It also copies disks back to the files that the user supplied (path=).
 func (m *Migrator) RunPostMigrationCleanup(ctx context.Context) {
 	var finalizing sync.Map // UUIDs being finalized
 	var workers sync.WaitGroup

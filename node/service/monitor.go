@@ -20,14 +20,15 @@ import (
 // usageQueryTimeout limits the query of one guest's resource usage.
 const usageQueryTimeout = time.Second
 
-// NodeMonitor reports the status and resource usage of this node. It implements api.Measurer and feeds
-// the Prometheus exporter.
+// NodeMonitor reports the status and resource usage of this node. It implements api.Measurer and
+// feeds the Prometheus exporter.
 type NodeMonitor struct {
 	Commands *GuestCommands
 	useCache bool // recent QEMU statistics may be reused
 }
 
-// WithCachedStats returns a Monitor for frequent polling. Its disk counters may be a few seconds old.
+// WithCachedStats returns a NodeMonitor for frequent polling. Its disk counters may be a few
+// seconds old.
 func (m *NodeMonitor) WithCachedStats() *NodeMonitor {
 	return &NodeMonitor{Commands: m.Commands, useCache: true}
 }

@@ -20,8 +20,9 @@ import (
 	"vmctl/vm"
 )
 
-// OrphanedGuestRegistrar registers guests whose files are on this node but that are missing from its database,
-// because the database was lost or the files were copied here. It never deletes files.
+// OrphanedGuestRegistrar registers guests whose files are on this node but that are missing from
+// its database, because the database was lost or the files were copied here. It never deletes
+// files.
 type OrphanedGuestRegistrar struct {
 	Commands *GuestCommands
 	Alarms   *events.Alarms
@@ -39,8 +40,8 @@ const (
 	orphanScanInterval = 5 * time.Second
 )
 
-// Run keeps the labels in the guest directories up to date, and raises an alarm while a directory
-// belongs to no known guest. It returns when ctx is done.
+// Run keeps the metadata files in the guest directories up to date, and raises an alarm while a
+// directory belongs to no known guest. It returns when ctx is done.
 func (r *OrphanedGuestRegistrar) Run(ctx context.Context) {
 	before := map[string]bool{} // the previous scan's orphans; a directory must appear in two scans in a row
 	task.Every(ctx, orphanScanInterval, func() {
@@ -61,7 +62,7 @@ func (r *OrphanedGuestRegistrar) Run(ctx context.Context) {
 	})
 }
 
-// membership returns this node's cluster and peer, for guest labels.
+// membership returns this node's cluster and peer, for the guests' metadata files.
 func (r *OrphanedGuestRegistrar) membership() (w guest.ClusterMembership) {
 	record, id := r.Commands.Members.MembershipAndTLSIdentity()
 	if id == nil {

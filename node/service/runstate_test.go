@@ -11,7 +11,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// checkpointingQEMU is a guest that is always paused for a checkpoint, except inside Exclusive.
+// checkpointingQEMU is a guest that is always paused for a checkpoint, except inside
+// WithRunStateLock.
 type checkpointingQEMU struct {
 	runState  vm.RunState // between checkpoints
 	exclusive bool

@@ -88,8 +88,8 @@ func dueToReturn(now state.State) int {
 	})
 }
 
-// RunCopyBackToUserFiles copies path= disks back to the user's files after their guests have returned to
-// this node, until ctx is done.
+// RunCopyBackToUserFiles copies path= disks back to the user's files after their guests have
+// returned to this node, until ctx is done.
 func (d *DiskMover) RunCopyBackToUserFiles(ctx context.Context) {
 	var active sync.Map // UUIDs of the guests whose disks are being copied back
 	var jobs sync.WaitGroup

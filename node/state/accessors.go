@@ -25,9 +25,9 @@ func (s State) Epoch() uint64 { return s.epoch }
 // LeaseDeadline returns the lease expiry in CLOCK_BOOTTIME, or 0 if there is no lease yet.
 func (s State) LeaseDeadline() int64 { return s.deadline }
 
-// PendingGuardArmRequestID returns the ID of the lease core's pending request to make the guard enforce a
-// lease, or 0 if there is none. The core makes this request when a guest that ran without a lease
-// gets one.
+// PendingGuardArmRequestID returns the ID of the lease core's pending request to make the guard
+// enforce a lease, or 0 if there is none. The core makes this request when a guest that ran without
+// a lease gets one.
 func (s State) PendingGuardArmRequestID() uint64 { return s.arm }
 
 // PendingFailover returns the pending failover to this node, or nil.
@@ -47,7 +47,8 @@ func (s State) AckedLeaseChangeCount() uint64 { return s.settled }
 // LeaseVerdict returns the lease core's explanation of its latest decision.
 func (s State) LeaseVerdict() ha.Note { return s.verdict }
 
-// PermittedStartAttempt returns the start that the planner has permitted and that has not begun yet, or nil.
+// PermittedStartAttempt returns the start that the planner has permitted and that has not begun
+// yet, or nil.
 func (s State) PermittedStartAttempt() *scheduler.AttemptGuestStart { return s.plan }
 
 // Machine returns the guest's QEMU process on this node, or nil.

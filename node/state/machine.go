@@ -63,8 +63,8 @@ func (g *Guest) Hotplugger(m *Machine) vm.Hotplugger {
 	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().local.Replica}
 }
 
-// GuestClockLostTime returns the time that the guest's clock has lost and not regained, including a pause in
-// progress.
+// GuestClockLostTime returns the time that the guest's clock has lost and not regained, including a
+// pause in progress.
 func (m *Machine) GuestClockLostTime() time.Duration {
 	if m.Clock == nil {
 		return 0

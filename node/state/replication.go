@@ -42,8 +42,8 @@ func (g *Guest) SetResyncFailure(reason string) {
 // replication ends.
 func (g *Guest) SetProtector(p *checkpoint.Protector) { g.update(func(s *State) { s.protector = p }) }
 
-// SetActiveReplicaVerification stores the progress of a verification, or nil when it ends. It wakes no
-// waiters.
+// SetActiveReplicaVerification stores the progress of a verification, or nil when it ends. It wakes
+// no waiters.
 func (g *Guest) SetActiveReplicaVerification(v *model.Verification) {
 	g.updateQuietly(func(s *State) { s.verifying = v })
 }
@@ -73,14 +73,14 @@ func (g *Guest) BeginFTBenchmark() (begun bool) {
 // EndFTBenchmark turns temporary output buffering off.
 func (g *Guest) EndFTBenchmark() { g.update(func(s *State) { s.measuringFT = false }) }
 
-// SetMigrationThrottle stores the checkpoint interval and CPU throttling that a migration requests, or
-// nil when the migration ends.
+// SetMigrationThrottle stores the checkpoint interval and CPU throttling that a migration requests,
+// or nil when the migration ends.
 func (g *Guest) SetMigrationThrottle(pace *checkpoint.MigrationThrottle) {
 	g.update(func(s *State) { s.pace = pace })
 }
 
-// UpdateMigrationThrottle replaces the pace of the migration, if there is one, with a changed copy. It
-// calls change under the lock.
+// UpdateMigrationThrottle replaces the throttle settings of the migration, if there is one, with a
+// changed copy. It calls change under the lock.
 func (g *Guest) UpdateMigrationThrottle(change func(*checkpoint.MigrationThrottle)) {
 	g.update(func(s *State) {
 		if s.pace != nil {
@@ -110,8 +110,8 @@ func (g *Guest) SetStandbyStatus(status records.StandbyStatus) {
 	g.update(func(s *State) { s.standby = status })
 }
 
-// SetReplicaRecoveryPoint stores the earlier state from which the guest would start if its out-of-sync
-// replica were promoted.
+// SetReplicaRecoveryPoint stores the earlier state from which the guest would start if its
+// out-of-sync replica were promoted.
 func (g *Guest) SetReplicaRecoveryPoint(f records.ReplicaRecoveryPoint) {
 	g.update(func(s *State) { s.fallback = f })
 }

@@ -16,9 +16,9 @@ import (
 // written.
 const OutdatedSuffix = ".outdated"
 
-// RecordUserSuppliedDiskFiles records the disk files that the user supplied (path=) for a guest that was
-// created on this node. The owner calls it before the guest can migrate or fail over, so that the
-// disks can later be copied back to those files.
+// RecordUserSuppliedDiskFiles records the disk files that the user supplied (path=) for a guest
+// that was created on this node. The owner calls it before the guest can migrate or fail over, so
+// that the disks can later be copied back to those files.
 func (g *Guest) RecordUserSuppliedDiskFiles() error {
 	missing := func(p records.LocalState, d vm.Disk) bool {
 		_, placed := p.DiskFiles()[d.Name]
@@ -64,8 +64,8 @@ func (g *Guest) UndoUserDiskFileRenames() (err error) {
 	return err
 }
 
-// MoveDiskFileOutOfGuestDir moves a disk file out of the guest's directory, so that it outlives the guest, and
-// returns its path. A file that is elsewhere stays where it is.
+// MoveDiskFileOutOfGuestDir moves a disk file out of the guest's directory, so that it outlives the
+// guest, and returns its path. A file that is elsewhere stays where it is.
 func (g *Guest) MoveDiskFileOutOfGuestDir(diskName string, file vm.DiskFile) (string, error) {
 	if filepath.Dir(file.Path) != g.Layout.DisksDir() {
 		return file.Path, nil

@@ -50,8 +50,9 @@ func entryOf(ctx context.Context) *TrackedConn {
 	return e
 }
 
-// RateLimitKeyOfRequest returns the key by which the client of a request is limited: its IPv4 address,
-// IPv6 /64 or local process. It returns "" if the request's server has no connection limits.
+// RateLimitKeyOfRequest returns the key by which the client of a request is limited: its IPv4
+// address, IPv6 /64 or local process. It returns "" if the request's server has no connection
+// limits.
 func RateLimitKeyOfRequest(ctx context.Context) string {
 	if e := entryOf(ctx); e != nil {
 		return e.name

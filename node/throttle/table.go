@@ -67,8 +67,8 @@ func connClientKey(conn net.Conn) string {
 	return addr.IP.Mask(net.CIDRMask(64, 128)).String() + "/64"
 }
 
-// RateLimitKeyOfProcess returns the key by which a local process is limited when it connects to a unix
-// socket.
+// RateLimitKeyOfProcess returns the key by which a local process is limited when it connects to a
+// unix socket.
 func RateLimitKeyOfProcess(pid int) string { return fmt.Sprint("process ", pid) }
 
 // peerPID returns the client's PID, or 0 if it is unknown, as for a process in another PID

@@ -21,7 +21,7 @@ var (
 	validUntil = time.Date(2199, 12, 31, 0, 0, 0, 0, time.UTC)
 )
 
-// Credentials is the serialized, unencrypted form of an Identity, as stored and as sent to a
+// Credentials is the serialized, unencrypted form of a TLSIdentity, as stored and as sent to a
 // joining node. Certificates and keys are DER-encoded. Both nodes hold the CA key, so that either
 // can admit a new peer when the other is permanently lost.
 type Credentials struct {
@@ -69,7 +69,7 @@ func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (*TLSIdent
 	return creds.issueIdentity(firstNodeName, nodeKey)
 }
 
-// issueIdentity issues a certificate for node and returns the resulting Identity.
+// issueIdentity issues a certificate for node and returns the resulting TLSIdentity.
 func (s Credentials) issueIdentity(node string, key []byte) (*TLSIdentity, error) {
 	private, err := x509.ParseECPrivateKey(key)
 	if err != nil {
@@ -82,7 +82,7 @@ func (s Credentials) issueIdentity(node string, key []byte) (*TLSIdentity, error
 	return ParseTLSIdentity(s)
 }
 
-// ParseTLSIdentity parses stored credentials into an Identity.
+// ParseTLSIdentity parses stored credentials into a TLSIdentity.
 func ParseTLSIdentity(stored Credentials) (*TLSIdentity, error) {
 	id := &TLSIdentity{Credentials: stored}
 	var err error

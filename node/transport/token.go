@@ -26,8 +26,8 @@ const (
 // ErrToken means that a token is unknown, already used, expired or malformed.
 var ErrToken = errors.New("token not accepted")
 
-// OneTimeToken holds a one-time secret and the fingerprint of the certificate that the token's issuer must
-// present. Together they authenticate both ends.
+// OneTimeToken holds a one-time secret and the fingerprint of the certificate that the token's
+// issuer must present. Together they authenticate both ends.
 type OneTimeToken struct {
 	Kind        OneTimeTokenKind `msgpack:"k"`
 	Secret      []byte           `msgpack:"s"`

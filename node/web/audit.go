@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// DeniedRequestAuditor records the requests that the web console rejects. The calls that the console forwards to
-// the agent's socket are audited there.
+// DeniedRequestAuditor records the requests that the web console rejects. The calls that the
+// console forwards to the agent's socket are audited there.
 type DeniedRequestAuditor interface {
 	// RecordDeniedCall records a refused call. user is empty if the client is not authenticated.
 	RecordDeniedCall(r *http.Request, user, reason string)

@@ -132,8 +132,8 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 	}
 }
 
-// FailClosedOutputBuffer is an output buffer that may keep holding packets after the link to the peer has
-// closed, as with `degraded: hold`.
+// FailClosedOutputBuffer is an output buffer that may keep holding packets after the link to the
+// peer has closed, as with `degraded: hold`.
 type FailClosedOutputBuffer interface {
 	OutputBuffer
 	BlocksWhenUnprotected() bool

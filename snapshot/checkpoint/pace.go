@@ -32,8 +32,8 @@ func (p *Protector) pace() MigrationThrottle {
 	return p.config.Pace()
 }
 
-// extendPause prolongs a pause by as much as MigrationPace.Slowdown requires. Waiting uses no CPU,
-// so extendPause first lets other guests take their checkpoints.
+// extendPause prolongs a pause by as much as MigrationThrottle.Slowdown requires. Waiting uses no
+// CPU, so extendPause first lets other guests take their checkpoints.
 func (p *Protector) extendPause(ctx context.Context, captured *capturedState) {
 	fraction := p.pace().Slowdown
 	if !captured.wasRunning || fraction <= 0 || p.cpu.resumedAt.IsZero() {

@@ -11,9 +11,9 @@ import (
 // pause does not block the checkpoints of other guests.
 const pauseSlotTimeout = 200 * time.Millisecond
 
-// GuestPauseSerializer pauses the guests of a node one at a time. Simultaneous pauses would compete for
-// CPUs and all take longer. It is safe for concurrent use, and a nil *GuestPauseSerializer imposes no
-// limit.
+// GuestPauseSerializer pauses the guests of a node one at a time. Simultaneous pauses would compete
+// for CPUs and all take longer. It is safe for concurrent use, and a nil *GuestPauseSerializer
+// imposes no limit.
 type GuestPauseSerializer struct {
 	slot      chan struct{}
 	lastLight atomic.Pointer[lightCheckpoint] // the last guest with small checkpoints that had buffered output waiting, and when

@@ -107,7 +107,7 @@ type ProtectorConfig struct {
 	// Budget returns the allowed cost of output buffering, which determines when checkpoints are
 	// taken. Nil means that output is not buffered.
 	Budget func() OutputBufferingBudget
-	// Pace returns the current migration settings. Nil means normal checkpointing.
+	// Pace returns the throttle settings of the current migration. Nil means normal checkpointing.
 	Pace func() MigrationThrottle
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte

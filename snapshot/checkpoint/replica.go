@@ -202,8 +202,9 @@ func (r *Replica) RevertToPreviousCheckpoint(ctx context.Context) error {
 	return r.replica.RevertToPreviousCheckpoint(ctx)
 }
 
-// ActivatePromotedCheckpoint rolls the disks back to the promoted checkpoint and returns the path of the guest's RAM
-// file. It must be called immediately before the guest runs; see replica.Replica.Activate.
+// ActivatePromotedCheckpoint rolls the disks back to the promoted checkpoint and returns the path
+// of the guest's RAM file. It must be called immediately before the guest runs; see
+// replica.Replica.ActivatePromotedCheckpoint.
 func (r *Replica) ActivatePromotedCheckpoint(ctx context.Context) (ramPath string, err error) {
 	return r.replica.ActivatePromotedCheckpoint(ctx)
 }
@@ -316,8 +317,8 @@ func (r *replicaDisks) DropMarkers(before uint64) error {
 	return nil
 }
 
-// MergeRollbackMarkers removes the disk markers of abandoned checkpoints from the undo logs. It emits an
-// event the first time that it removes a marker after a commit.
+// MergeRollbackMarkers removes the disk markers of abandoned checkpoints from the undo logs. It
+// emits an event the first time that it removes a marker after a commit.
 func (r *replicaDisks) MergeRollbackMarkers(keep, before uint64) error {
 	merged := false
 	var used int64

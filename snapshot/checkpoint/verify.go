@@ -8,7 +8,7 @@ import (
 )
 
 // VerifyDisks compares the guest's disks with the replica, which must be in sync; see
-// mirror.Replicator.VerifyDisks. It does nothing for a guest without disks.
+// mirror.Replicator.Verify. It does nothing for a guest without disks.
 func (p *Protector) VerifyDisks(ctx context.Context, progress func(mirror.VerifyResult)) (mirror.VerifyResult, error) {
 	if p.replicator == nil {
 		return mirror.VerifyResult{}, nil
@@ -20,8 +20,8 @@ func (p *Protector) VerifyDisks(ctx context.Context, progress func(mirror.Verify
 	return v, nil
 }
 
-// ResyncDifferences returns how many bytes the resync on the current link has sent, and the first ranges
-// that differed.
+// ResyncDifferences returns how many bytes the resync on the current link has sent, and the first
+// ranges that differed.
 func (p *Protector) ResyncDifferences() (sentBytes int64, differences []mirror.DiskRange) {
 	if p.replicator == nil {
 		return 0, nil

@@ -12,8 +12,8 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// ReplicaPointInTimeView is a read-only view of a replica at one committed checkpoint. It lets a snapshot be
-// stored while newer checkpoints arrive. The caller must call Close.
+// ReplicaPointInTimeView is a read-only view of a replica at one committed checkpoint. It lets a
+// snapshot be stored while newer checkpoints arrive. The caller must call Close.
 type ReplicaPointInTimeView struct {
 	replica.CheckpointCopy
 	Disks []*undo.PointInTimeView // in the order of ReplicaConfig.Disks
@@ -22,15 +22,15 @@ type ReplicaPointInTimeView struct {
 	id     string
 }
 
-// PointInTimeViewOptions selects what OpenView provides.
+// PointInTimeViewOptions selects what OpenPointInTimeView provides.
 type PointInTimeViewOptions struct {
 	ID     string               // name of the snapshot, which MarkStoredAsSnapshot records
 	Memory bool                 // include guest memory
 	Usable func(id string) bool // reports whether an earlier snapshot can be the base of incremental memory
 }
 
-// OpenPointInTimeView returns a read-only view of the guest at the last committed checkpoint, for storing as a
-// snapshot. The view stays valid until the replica is promoted.
+// OpenPointInTimeView returns a read-only view of the guest at the last committed checkpoint, for
+// storing as a snapshot. The view stays valid until the replica is promoted.
 func (r *Replica) OpenPointInTimeView(ctx context.Context, opts PointInTimeViewOptions) (result ReplicaPointInTimeView, err error) {
 	result.source, result.id = r, opts.ID
 	disks := func(sequence uint64) error {
@@ -101,8 +101,8 @@ func (s *ReplicaPointInTimeView) ChangedSince(diskIndex int, snapshotID string) 
 	return spans, known && alsoKnown
 }
 
-// MarkStoredAsSnapshot records that the view has been stored as a snapshot, so that the next view can report
-// what has changed since.
+// MarkStoredAsSnapshot records that the view has been stored as a snapshot, so that the next view
+// can report what has changed since.
 func (s *ReplicaPointInTimeView) MarkStoredAsSnapshot(ctx context.Context) error {
 	err := s.track()
 	for _, disk := range s.source.disks {

@@ -1,7 +1,7 @@
 // Package durable performs the file operations whose order determines what survives a power loss,
 // such as those on a replica's disks, undo logs and record.
 //
-// It is a thin layer over the system calls that adds one hook. A test that sets Files.Watch sees
+// It is a thin layer over the system calls that adds one hook. A test that sets FileSystem.Watch sees
 // every change before it is made, can simulate a crash at that point, and can derive from the
 // unsynced changes what a power loss may leave. The package must not depend on what the files
 // contain.

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is an open file whose changes are reported to Files.Watch.
+// File is an open file whose changes are reported to FileSystem.Watch.
 type File struct {
 	*os.File
 	files FileSystem

@@ -34,7 +34,7 @@ type FileChange struct {
 	Data   []byte // for Write; valid only during the Watch call
 }
 
-// ErrTorn can be returned by Files.Watch to simulate a write that a crash cuts off halfway.
+// ErrTorn can be returned by FileSystem.Watch to simulate a write that a crash cuts off halfway.
 var ErrTorn = errors.New("torn write")
 
 // FileSystem performs file operations. The zero value is ready to use. Only tests set Watch, which is

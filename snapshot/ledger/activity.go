@@ -71,7 +71,8 @@ func (l *Ledger) DropActivityLog() error {
 }
 
 // NewActivityLog creates an empty activity log, which crash recovery trusts only after the first
-// EndHotExtentEviction call. The limit is the size, in bytes, allowed for the hot (recently written) extents.
+// EndHotExtentEviction call. The limit is the size, in bytes, allowed for the hot (recently
+// written) extents.
 func (l *Ledger) NewActivityLog(disks []Disk, maxHotBytes int64) (*ActivityLog, error) {
 	a := &ActivityLog{
 		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, maxHotBytes/ExtentSize/8),
@@ -244,11 +245,12 @@ func (a *ActivityLog) TakeNewlyHotExtents() []DiskChunkBitmap {
 	return sets
 }
 
-// BeginHotExtentEviction starts to shrink the set of hot extents. It selects the extents that stay hot: the
-// most recently used ones that were written since the given time, up to the given number of bytes.
+// BeginHotExtentEviction starts to shrink the set of hot extents. It selects the extents that stay
+// hot: the most recently used ones that were written since the given time, up to the given number
+// of bytes.
 //
-// Before EndHotExtentEviction, the caller must install a new write filter in QEMU, and wait until every write
-// that passed the old filter is recorded in the ledger.
+// Before EndHotExtentEviction, the caller must install a new write filter in QEMU, and wait until
+// every write that passed the old filter is recorded in the ledger.
 func (a *ActivityLog) BeginHotExtentEviction(keepHotBytes int64, keepWrittenSince time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -19,7 +19,8 @@ type ReplicaResyncState struct {
 	Snapshots   []string            `msgpack:"snapshots,omitempty"` // snapshots whose changed blocks the replica tracks
 }
 
-// ReplicaResyncState returns the replica's ledger state. Call BeginReplicaWrites and SetDiskSizes first.
+// ReplicaResyncState returns the replica's ledger state. Call BeginReplicaWrites and SetDiskSizes
+// first.
 func (l *Ledger) ReplicaResyncState() *ReplicaResyncState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -96,9 +97,9 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 	return m
 }
 
-// DropGenerationIfMismatched must be called on the replica before a replication stream writes, with the generation
-// that the owner sent. If the replica does not have that generation, no ledger records the stream's
-// writes, so the replica drops its own generation.
+// DropGenerationIfMismatched must be called on the replica before a replication stream writes, with
+// the generation that the owner sent. If the replica does not have that generation, no ledger
+// records the stream's writes, so the replica drops its own generation.
 func (l *Ledger) DropGenerationIfMismatched(ownerGeneration string) error {
 	return l.update(func() bool {
 		if ownerGeneration == "" || ownerGeneration != l.Generation && ownerGeneration != l.Proposed {
@@ -170,9 +171,9 @@ func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, re
 	return p
 }
 
-// MergeProposedChangedBlocks adds the changed blocks in the owner's generation proposal to the replica's
-// ledger. Call it after applying the writes that precede the proposal in the replication stream,
-// and before any later write.
+// MergeProposedChangedBlocks adds the changed blocks in the owner's generation proposal to the
+// replica's ledger. Call it after applying the writes that precede the proposal in the replication
+// stream, and before any later write.
 func (l *Ledger) MergeProposedChangedBlocks(p *DataGenerationProposal) error {
 	lost, err := p.Lost.decode()
 	if err != nil {

@@ -223,8 +223,8 @@ func (l *Ledger) entry(disk string) *entry {
 	return l.disks[disk]
 }
 
-// RecordQEMUStart durably records that QEMU is about to write. Call InvalidateModifiedImages before QEMU opens
-// the images.
+// RecordQEMUStart durably records that QEMU is about to write. Call InvalidateModifiedImages before
+// QEMU opens the images.
 func (l *Ledger) RecordQEMUStart() error {
 	if err := l.RecordQEMUExit(false); err != nil { // a failed start may have left the ledger in the running state
 		return err
@@ -347,8 +347,8 @@ func (l *Ledger) PromoteReplica() {
 	}
 }
 
-// FingerprintPromotedImages stores the ledger of a promoted replica whose guest stays stopped. It records
-// the images' change times, so that later changes are detected.
+// FingerprintPromotedImages stores the ledger of a promoted replica whose guest stays stopped. It
+// records the images' change times, so that later changes are detected.
 func (l *Ledger) FingerprintPromotedImages() error {
 	return l.update(func() bool {
 		if l.State != receiving || !l.promoted {
@@ -359,8 +359,8 @@ func (l *Ledger) FingerprintPromotedImages() error {
 	})
 }
 
-// PersistReplicaPromotion flushes the images and stores the ledger if the guest runs on a promoted replica
-// but the ledger file still describes a replica.
+// PersistReplicaPromotion flushes the images and stores the ledger if the guest runs on a promoted
+// replica but the ledger file still describes a replica.
 func (l *Ledger) PersistReplicaPromotion() error {
 	return l.update(func() bool { return l.promoted && l.State == running })
 }

@@ -6,7 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ImageFingerprint identifies an image file and its last modification, to detect changes made outside vmctl.
+// ImageFingerprint identifies an image file and its last modification, to detect changes made
+// outside vmctl.
 type ImageFingerprint struct {
 	File    string `msgpack:"file"`    // inode and birth time; empty if the file is missing
 	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set
@@ -39,7 +40,7 @@ func (l *Ledger) stat(disk string) ImageFingerprint {
 	return seal
 }
 
-// seal marks the ledger idle and records the images' current change times. The caller holds mu.
+// seal marks the ledger idle and records the images' current fingerprints. The caller holds mu.
 func (l *Ledger) seal() {
 	l.State = idle
 	for disk, e := range l.disks {
@@ -47,8 +48,8 @@ func (l *Ledger) seal() {
 	}
 }
 
-// InvalidateModifiedImages drops the metadata of each disk whose image was replaced, or was modified while
-// nothing was allowed to write to it.
+// InvalidateModifiedImages drops the metadata of each disk whose image was replaced, or was
+// modified while nothing was allowed to write to it.
 func (l *Ledger) InvalidateModifiedImages() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,9 +92,9 @@ func (l *Ledger) checkSinceBoot() {
 	}
 }
 
-// UpdateImageFingerprint records the current identity and change time of a disk's file, after vmctl has
-// relocated or grown the file without changing its content. Call InvalidateModifiedImages before that
-// operation.
+// UpdateImageFingerprint records the current identity and change time of a disk's file, after vmctl
+// has relocated or grown the file without changing its content. Call InvalidateModifiedImages
+// before that operation.
 func (l *Ledger) UpdateImageFingerprint(disk string) error {
 	return l.update(func() bool {
 		e := l.disks[disk]

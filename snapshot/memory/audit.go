@@ -2,11 +2,11 @@ package memory
 
 import "fmt"
 
-// CheckDirtyTracking checks roughly the given number of bytes of the running guest's memory against their
-// hashes. It reports whether it reached the end of memory, in which case the next call starts over.
-// If a page has changed that the tracker reports as clean, Audit returns ErrMissedWrite and
-// disables the tracker. Every Copier of the guest then hashes all memory, which repairs its
-// destination.
+// CheckDirtyTracking checks roughly the given number of bytes of the running guest's memory against
+// their hashes. It reports whether it reached the end of memory, in which case the next call starts
+// over. If a page has changed that the tracker reports as clean, CheckDirtyTracking returns
+// ErrMissedWrite and disables the tracker. Every Copier of the guest then hashes all memory, which
+// repairs its destination.
 func (c *Copier) CheckDirtyTracking(maxBytes int64) (reachedEnd bool, err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()
@@ -27,7 +27,7 @@ func (c *Copier) CheckDirtyTracking(maxBytes int64) (reachedEnd bool, err error)
 	return false, nil
 }
 
-// RestartDirtyTrackingCheck makes the next Audit start at the first page.
+// RestartDirtyTrackingCheck makes the next CheckDirtyTracking start at the first page.
 func (c *Copier) RestartDirtyTrackingCheck() { c.auditNext = 0 }
 
 func (c *Copier) auditBlock(r *blockReader, block uint64) error {

@@ -94,11 +94,11 @@ func parseChunk(chunk Chunk, pages uint64, parts []chunkRun) (_ []chunkRun, payl
 	return parts, chunk[chunkHeaderSize+int(runs)*runSize:], int(size), nil
 }
 
-// ChunkStreamChecksum is a running checksum over a sequence of chunks. Sender and receiver get the same value
-// only if no chunk was lost, added, changed or reordered.
+// ChunkStreamChecksum is a running checksum over a sequence of chunks. Sender and receiver get the
+// same value only if no chunk was lost, added, changed or reordered.
 type ChunkStreamChecksum struct{ hash xxhash.Digest }
 
-// NewChunkStreamChecksum returns an empty digest.
+// NewChunkStreamChecksum returns an empty checksum.
 func NewChunkStreamChecksum() *ChunkStreamChecksum {
 	d := &ChunkStreamChecksum{}
 	d.hash.Reset()
@@ -116,5 +116,5 @@ func (d *ChunkStreamChecksum) Add(chunk Chunk) {
 	_, _ = d.hash.Write(b[:])
 }
 
-// Sum returns the digest of the chunks added so far.
+// Sum returns the checksum of the chunks added so far.
 func (d *ChunkStreamChecksum) Sum() uint64 { return d.hash.Sum64() }

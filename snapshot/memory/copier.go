@@ -30,7 +30,7 @@ type Copier struct {
 	// KiB units. It holds the pages of the units that were copied so far.
 	units *PageSet
 
-	auditNext uint64 // block at which the next Audit starts
+	auditNext uint64 // block at which the next CheckDirtyTracking starts
 }
 
 // CopyStats describes the work of copying dirty pages into a Copier's buffer.

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// exactTracker is a fake Tracker that compares the memory with its own copy. It does not report the
-// pages in its blind field.
+// exactTracker is a fake DirtyPageTracker that compares the memory with its own copy. It does not
+// report the pages in its blind field.
 type exactTracker struct {
 	g      *guest
 	clean  []byte

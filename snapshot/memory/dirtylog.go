@@ -32,8 +32,8 @@ type DirtyTrackingStatus struct {
 	Reason error  // why Hashing is used
 }
 
-// DirtyLog shares one Tracker among all Copiers of a guest, for the lifetime of its QEMU. The
-// tracker runs only while a Copier exists. A DirtyLog is safe for concurrent use.
+// DirtyLog shares one DirtyPageTracker among all Copiers of a guest, for the lifetime of its QEMU.
+// The tracker runs only while a Copier exists. A DirtyLog is safe for concurrent use.
 type DirtyLog struct {
 	pages      uint64
 	open       func() (DirtyPageTracker, error)

@@ -2,18 +2,20 @@
 // number of dirty pages.
 //
 // Guest RAM is a shared file on tmpfs, opened as an [Image]. A [DirtyLog] collects the written
-// pages from the guest's single [Tracker] and distributes them to every [Copier]. A Copier serves
-// one destination, a replica or a snapshot. It keeps a hash of each page that the destination has,
-// reads the dirty pages, and puts those whose hash has changed into a [Buffer]. An [Encoder] turns
-// the buffer into chunks for the peer; a [Spool] writes it to a temporary file for a snapshot.
-// Without a Tracker every page counts as dirty.
+// pages from the guest's single [DirtyPageTracker] and distributes them to every [Copier]. A Copier
+// serves one destination, a replica or a snapshot. It keeps a hash of each page that the
+// destination has, reads the dirty pages, and puts those whose hash has changed into a
+// [DirtyPageBuffer]. An [Encoder] turns the buffer into chunks for the peer; a [SnapshotSpool]
+// writes it to a temporary file for a snapshot. Without a DirtyPageTracker every page counts as
+// dirty.
 //
 // The package deals only with pages and bytes. It must not depend on QEMU, checkpoint numbers,
 // disks or the transport of chunks.
 //
 // Invariants:
-//   - A page whose content differs from its hash is pending in the Copier or dirty in the Tracker.
-//     [Copier.Audit] checks this, and the first violation disables the Tracker.
+//   - A page whose content differs from its hash is pending in the Copier or dirty in the
+//     DirtyPageTracker. [Copier.CheckDirtyTracking] checks this, and the first violation disables
+//     the DirtyPageTracker.
 //   - A hash is always computed from the copied bytes, never from the live page.
 //   - Guest RAM is only read, and only with pread, so reading a hole never allocates memory.
 //   - A chunk that decodes has a valid checksum and stays inside the image.

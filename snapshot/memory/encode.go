@@ -27,7 +27,7 @@ type EncodeSummary struct {
 	Pages    uint64 // pages with data
 	Zeros    uint64 // pages sent as zero
 	Bytes    uint64 // encoded size
-	Checksum uint64 // Digest of the chunks
+	Checksum uint64 // ChunkStreamChecksum of the chunks
 }
 
 // Encoder encodes buffered pages as chunks. It reuses its buffers between calls and is not safe for

@@ -58,6 +58,10 @@ func (h hashes) nextUsed(image *Image, from uint64) (uint64, error) {
 }
 
 // blockReader reads and hashes one block at a time.
+//
+// The package uses two xxhash libraries because each has only one algorithm: pages are hashed with
+// the faster XXH3, as a pause may have to hash all memory, while the chunk format (chunk.go) fixes
+// its checksum as XXH64.
 type blockReader struct {
 	key    uint64
 	hasher *xxh3.Hasher // reused, because expanding the key is a fifth of the work per page

@@ -104,7 +104,8 @@ type SnapshotSpool struct {
 	baseID string
 }
 
-// NewSnapshotSpool creates a spool. The caller must call Finish or Close, and keeps ownership of image.
+// NewSnapshotSpool creates a spool. The caller must call Finish or Close, and keeps ownership of
+// image.
 func NewSnapshotSpool(image *Image, dirtyLog *DirtyLog, opts SnapshotSpoolOptions) (s *SnapshotSpool, err error) {
 	used, err := image.AllocatedBytes()
 	if err != nil {
@@ -274,8 +275,8 @@ func (c *CapturedRAM) ReadAt(p []byte, off int64) (int, error) {
 	return c.file.ReadAt(p, off)
 }
 
-// CopiedPageRuns returns the copied pages and true if the content is incremental, and nil and false if
-// it is complete.
+// CopiedPageRuns returns the copied pages and true if the content is incremental, and nil and false
+// if it is complete.
 func (c *CapturedRAM) CopiedPageRuns() (runs []PageRun, incremental bool) {
 	if c.copied == nil {
 		return nil, false

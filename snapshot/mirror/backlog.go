@@ -10,7 +10,7 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// During a resync, the replica preserves its last consistent content in an undo log, the hold log.
+// During a resync, the replica preserves its last consistent content in the pre-resync undo log.
 // The data that a write overwrites must be durable in that log before the write is applied. To
 // share one sync among many writes, the receiving goroutine queues the writes in a backlog, and
 // another goroutine applies them in batches.

@@ -137,9 +137,9 @@ func (r *Replicator) degrade(ctx context.Context) error {
 	return nil
 }
 
-// MarkReplicaOutdated records that the replica is durably outdated, as after a successful Options.Degrade
-// call. It does nothing while the peer is connected, because losing that connection requires its
-// own Degrade call.
+// MarkReplicaOutdated records that the replica is durably outdated, as after a successful
+// Options.Degrade call. It does nothing while the peer is connected, because losing that connection
+// requires its own Degrade call.
 func (r *Replicator) MarkReplicaOutdated() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

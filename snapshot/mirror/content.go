@@ -9,7 +9,8 @@ import (
 
 // A replica's identity file records one of three states for its disks:
 //   - consistent: as far as the guest can tell, its disks once had this content.
-//   - held: a resync is in progress, and the last consistent content is preserved in an undo log.
+//   - preserved (Held): a resync is in progress, and the pre-resync undo log has the last
+//     consistent content.
 //   - inconsistent: neither of the above.
 
 // ReplicaConsistency describes the consistency of a replica's disks.

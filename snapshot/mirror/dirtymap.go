@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ResyncBitmapFileOptions configure a guest's dirty map, the file that preserves the resync bitmap across
-// agent restarts.
+// ResyncBitmapFileOptions configure a guest's dirty map, the file that preserves the resync bitmap
+// across agent restarts.
 type ResyncBitmapFileOptions struct {
 	// Path is the map file, preferably on a tmpfs. If it is empty, the bitmap is kept only in
 	// memory.

@@ -2,7 +2,7 @@
 //
 // On the owner, QEMU mirrors every disk in write-blocking mode into a Replicator. The Replicator is
 // an NBD server with one export per disk, and sends the writes in order over one Stream to the
-// peer. On the peer, a Receiver applies the writes to undo.Disks and acknowledges them. Markers
+// peer. On the peer, a Receiver applies the writes to each undo.Disk and acknowledges them. Markers
 // travel in the same stream, so a marker names the same point in time on all disks of the guest.
 //
 // The package deals in disk names, frames and marker numbers. It must not depend on QMP,
@@ -76,24 +76,25 @@
 // identity changes whenever such writes may have been lost. The owner sends the identity it expects
 // in Hello, and a Receiver whose replica has another identity refuses the stream.
 //
-// # Holding the last consistent content
+// # Preserving the pre-resync content
 //
 // Resync data does not arrive in the guest's write order, so the replica is inconsistent until the
 // resync is complete. The owner sends ResyncBegin before the first chunk, and a replica that is
-// consistent at that point preserves its content in an undo log (undo.Disk.PreservePreResyncContent). The owner
-// sends ResyncEnd at the end, and the replica replies once all data is durable and the hold is
-// released. The identity file records both states and switches between them in one write.
+// consistent at that point preserves its content in the pre-resync undo log
+// (undo.Disk.PreservePreResyncContent). The owner sends ResyncEnd at the end, and the replica
+// replies once all data is durable and that log is dropped. The identity file records both states
+// and switches between them in one write.
 //
-//   - ResyncBegin with Keep is sent only while the replica is durably outdated, and InSync is called only
-//     after the reply to ResyncEnd. A replica that is eligible for failover therefore has no hold,
-//     and a failover that finds a hold was forced by an operator.
+//   - ResyncBegin with Keep is sent only while the replica is durably outdated, and InSync is
+//     called only after the reply to ResyncEnd. A replica that is eligible for failover therefore
+//     has no pre-resync content, and a failover that finds such content was forced by an operator.
 //   - The owner decides whether the content is consistent. After Verify found a difference, or when
 //     writes may have bypassed only some of the mirrors, the content is inconsistent until the next
 //     ResyncEnd.
-//   - A change of identity clears the consistent flag. A hold survives the change, because its log
-//     is made durable before the data is overwritten. Writes wait for that sync in a backlog, in
-//     batches.
-//   - If the hold cannot be maintained, the hold is abandoned and the resync continues.
+//   - A change of identity clears the consistent flag. The pre-resync content survives the change,
+//     because its log is made durable before the data is overwritten. Writes wait for that sync in
+//     a backlog, in batches.
+//   - If the pre-resync undo log cannot be maintained, it is abandoned and the resync continues.
 //
 // # Online verification
 //

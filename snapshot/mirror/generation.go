@@ -13,8 +13,8 @@ import (
 // new generation ID in their ledgers. A resync after a crash starts from the last generation.
 const generationInterval = 30 * time.Second
 
-// RequestNewDataGeneration asks both hosts to flush their disks and store a new generation ID in their
-// ledgers. It does not wait, and does nothing while the peer is disconnected.
+// RequestNewDataGeneration asks both hosts to flush their disks and store a new generation ID in
+// their ledgers. It does not wait, and does nothing while the peer is disconnected.
 func (r *Replicator) RequestNewDataGeneration() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -23,9 +23,9 @@ func (r *Replicator) RequestNewDataGeneration() {
 	}
 }
 
-// AwaitFirstDataGeneration waits for the end of the current connection's first attempt to store a common
-// generation ID in both hosts' ledgers. It returns at once if the peer is disconnected or either
-// host has no ledger.
+// AwaitFirstDataGeneration waits for the end of the current connection's first attempt to store a
+// common generation ID in both hosts' ledgers. It returns at once if the peer is disconnected or
+// either host has no ledger.
 func (r *Replicator) AwaitFirstDataGeneration(ctx context.Context) {
 	r.mu.Lock()
 	l := r.link

@@ -26,9 +26,9 @@ func (r *Receiver) isHolding() bool {
 	return r.holding
 }
 
-// RecoverPreResyncUndoLogs must be called at startup, before Serve. After a crash, the identity file and
-// the disks' undo logs may disagree on whether the content from before a resync is preserved. It
-// keeps that content only if the file records it and every disk has a usable log.
+// RecoverPreResyncUndoLogs must be called at startup, before Serve. After a crash, the identity
+// file and the disks' undo logs may disagree on whether the content from before a resync is
+// preserved. It keeps that content only if the file records it and every disk has a usable log.
 func (r *Receiver) RecoverPreResyncUndoLogs() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()

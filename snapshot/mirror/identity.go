@@ -19,7 +19,8 @@ import (
 
 // ReplicaStateFile is a random ID for the content of a replica. While the ID is unchanged, only the
 // replication streams that were admitted under that ID have modified the disks. The ID is stored in
-// a file next to the replica. Renew replaces the ID, and so does OpenReplicaStateFile in two cases:
+// a file next to the replica. RotateContentID replaces the ID, and so does OpenReplicaStateFile in
+// two cases:
 //   - The host has rebooted and the replica was not marked clean (see MarkClean), so applied writes
 //     may have been lost.
 //   - An image was replaced by another file.
@@ -107,8 +108,8 @@ func (i *ReplicaStateFile) ContentID() []byte {
 	return slices.Clone(i.rec.ID)
 }
 
-// RotateContentID replaces the identity because the content has changed in an unknown way. An error means
-// that the next agent may still load the old identity.
+// RotateContentID replaces the identity because the content has changed in an unknown way. An error
+// means that the next agent may still load the old identity.
 func (i *ReplicaStateFile) RotateContentID() error {
 	if i == nil {
 		return nil
@@ -131,9 +132,9 @@ func (i *ReplicaStateFile) writeOrRemove() error {
 	return nil
 }
 
-// RotateContentIDWithoutSync replaces the identity when the disks stop being a replica. Unlike Renew, it does
-// not wait for a sync. That is safe: only a reboot of this host could bring the old identity back,
-// and the former owners that know the old identity are fenced.
+// RotateContentIDWithoutSync replaces the identity when the disks stop being a replica. Unlike
+// RotateContentID, it does not wait for a sync. That is safe: only a reboot of this host could
+// bring the old identity back, and the former owners that know the old identity are fenced.
 func (i *ReplicaStateFile) RotateContentIDWithoutSync() error {
 	if i == nil {
 		return nil

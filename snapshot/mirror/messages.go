@@ -123,8 +123,8 @@ type HoleMapReply struct {
 	Holes []int64
 }
 
-// DataGenerationAccepted is the replica's reply to the proposal of a new ledger generation. The replica
-// has flushed all earlier writes and stored the generation.
+// DataGenerationAccepted is the replica's reply to the proposal of a new ledger generation. The
+// replica has flushed all earlier writes and stored the generation.
 type DataGenerationAccepted struct {
 	Generation string
 }

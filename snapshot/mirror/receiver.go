@@ -47,8 +47,8 @@ type ReceiverOptions struct {
 	OwnerLastSeen func() time.Time
 	// OnResynced, if set, is called once, when the first resync completes. It is for a former
 	// owner's disks, whose overwritten blocks must be durable in a log before each write (see
-	// undo.DivergedBlockLogOptions). Until the call, writes are applied in batches that share a sync of
-	// that log.
+	// undo.DivergedBlockLogOptions). Until the call, writes are applied in batches that share a
+	// sync of that log.
 	OnResynced func() error
 	// OnEvent, if set, receives events for the operator, with their event kind.
 	OnEvent func(kind, text string)
@@ -227,7 +227,7 @@ func (r *Receiver) broadcast() {
 }
 
 // admit validates an owner's Hello and makes stream the only writer. It returns the disks in the
-// owner's order, the stream ID to write with, and the token for ReplicaIdentity.MarkClean.
+// owner's order, the stream ID to write with, and the token for ReplicaStateFile.MarkClean.
 func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, token uint64, err error) {
 	if hello.Guest != r.opts.Guest || len(hello.Disks) != len(r.opts.Disks) {
 		return nil, 0, 0, fmt.Errorf("owner has guest %q with %d disks, replica has %q with %d: %w",

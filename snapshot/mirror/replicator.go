@@ -279,10 +279,10 @@ func (r *Replicator) state() State {
 	return s
 }
 
-// QueueRollbackMarker queues a rollback marker with this sequence number after every write acknowledged so
-// far. The peer can later roll all disks back to the marker. Call it while the guest is paused and
-// its I/O is drained. It does not wait for the peer, and returns ErrNotInSync if the replica is not
-// in sync.
+// QueueRollbackMarker queues a rollback marker with this sequence number after every write
+// acknowledged so far. The peer can later roll all disks back to the marker. Call it while the
+// guest is paused and its I/O is drained. It does not wait for the peer, and returns ErrNotInSync
+// if the replica is not in sync.
 func (r *Replicator) QueueRollbackMarker(_ context.Context, sequence uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

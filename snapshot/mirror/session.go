@@ -21,7 +21,7 @@ type session struct {
 	stream             Stream
 	disks              []*undo.Disk
 	streamID           uint64
-	writeToken         uint64 // result of ReplicaIdentity.MarkDirty when the stream was admitted
+	writeToken         uint64 // result of ReplicaStateFile.MarkDirty when the stream was admitted
 	lastID             uint64
 	applied            atomic.Uint64 // ID of the last frame applied to the disks
 	wake               chan struct{} // wakes ackLoop

@@ -54,8 +54,8 @@ func Dial(ctx context.Context, socketPath, exportName string) (*Client, error) {
 	return dial(ctx, socketPath, exportName, baseAllocation)
 }
 
-// DialWithDirtyBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then reports
-// clean ranges as Zero.
+// DialWithDirtyBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then
+// reports clean ranges as Zero.
 func DialWithDirtyBitmap(ctx context.Context, socketPath, exportName, bitmapName string) (*Client, error) {
 	c, err := dial(ctx, socketPath, exportName, "qemu:dirty-bitmap:"+bitmapName)
 	if err == nil && !c.hasMeta {

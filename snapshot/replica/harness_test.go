@@ -396,7 +396,8 @@ func verify(t testing.TB, cfg Config, ramAtPause map[uint64][]byte, epoch uint64
 	return c.Sequence
 }
 
-// activate checks that Activate keeps the RAM file and rolls the disks back to the checkpoint.
+// activate checks that ActivatePromotedCheckpoint keeps the RAM file and rolls the disks back to
+// the checkpoint.
 func activate(t testing.TB, r *Replica, c Checkpoint) {
 	t.Helper()
 	before, err := os.Stat(c.RAMPath)

@@ -33,8 +33,8 @@ type Stream interface {
 	Close() error
 }
 
-// ReceiverHandshake is the receiver's first message. It describes the replica's state and capabilities.
-// Older releases omit the omitempty fields.
+// ReceiverHandshake is the receiver's first message. It describes the replica's state and
+// capabilities. Older releases omit the omitempty fields.
 type ReceiverHandshake struct {
 	Floor    uint64 `msgpack:"floor"`    // lower epochs are refused
 	Epoch    uint64 `msgpack:"epoch"`    // epoch of the committed checkpoint; 0 if there is none

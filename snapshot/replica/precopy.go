@@ -13,9 +13,9 @@ import (
 // committed alone. The next checkpoint on the same stream continues in the same staging file, and
 // its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
-// CheckPeerHasRoomForRAM checks that the peer has enough memory for a full image, before the first page is
-// copied. The flag tells whether the replica is durably outdated, in which case the peer may
-// discard its current image to make space.
+// CheckPeerHasRoomForRAM checks that the peer has enough memory for a full image, before the first
+// page is copied. The flag tells whether the replica is durably outdated, in which case the peer
+// may discard its current image to make space.
 func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated bool) (err error) {
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil

@@ -17,10 +17,10 @@ type Checkpoint struct {
 	Epoch       uint64 // the new owner's epoch
 	SourceEpoch uint64 // epoch in which the checkpoint was taken
 	Sequence    uint64
-	RAMPath     string // RAM file; must not be written before Activate
+	RAMPath     string // RAM file; must not be written before ActivatePromotedCheckpoint
 	RAMSize     int64  // bytes
 	DeviceState []byte
-	DiskPaths   []string // disk images; Activate rolls them back and closes them
+	DiskPaths   []string // disk images; ActivatePromotedCheckpoint rolls them back and closes them
 	RunState    string   // QEMU's run state; a guest paused by the user stays paused
 	Time        int64    // wall-clock time of the pause, in Unix nanoseconds
 	SpecHash    []byte   // hash of the spec that the device state belongs to
@@ -86,12 +86,12 @@ func (r *Replica) store(next *record) error {
 
 // Promote ends replication for a failover or switchover. It fences older epochs and returns the
 // checkpoint to resume. newEpoch must be higher than the checkpoint's epoch. The disks keep their
-// last write until Activate, so the guest can still boot from its newest data if the checkpoint
-// cannot be loaded.
+// last write until ActivatePromotedCheckpoint, so the guest can still boot from its newest data if
+// the checkpoint cannot be loaded.
 //
-// Until Activate, Promote may be retried after a failure or crash, with the same or a higher epoch.
-// The older epochs are fenced even if Promote returns ErrInvalidated, ErrNoCheckpoint or
-// ErrMemoryAbsent.
+// Until ActivatePromotedCheckpoint, Promote may be retried after a failure or crash, with the same
+// or a higher epoch. The older epochs are fenced even if Promote returns ErrInvalidated,
+// ErrNoCheckpoint or ErrMemoryAbsent.
 func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (Checkpoint, error) {
 	if err := r.fence(ctx, newEpoch); err != nil {
 		return Checkpoint{}, fmt.Errorf("promote the replica of %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
@@ -131,11 +131,11 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	return c, ram.Close()
 }
 
-// ActivatePromotedCheckpoint must be called after Promote, immediately before the guest runs. It rolls the disks back
-// to the checkpoint and releases them, so a process that has the disks open must not have read them
-// yet. It renames the RAM file to RAMDir/Name.ram, the name for a running guest, and returns that
-// path. A QEMU that has the file open is unaffected. The RAM then no longer holds the checkpoint,
-// and no later Promote offers it.
+// ActivatePromotedCheckpoint must be called after Promote, immediately before the guest runs. It
+// rolls the disks back to the checkpoint and releases them, so a process that has the disks open
+// must not have read them yet. It renames the RAM file to RAMDir/Name.ram, the name for a running
+// guest, and returns that path. A QEMU that has the file open is unaffected. The RAM then no longer
+// holds the checkpoint, and no later Promote offers it.
 func (r *Replica) ActivatePromotedCheckpoint(ctx context.Context) (ramPath string, _ error) {
 	if err := r.acquire(ctx); err != nil {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)

@@ -34,9 +34,9 @@ type Disks interface {
 	// DropMarkers discards the undo data for all markers with a sequence number less than the
 	// argument before.
 	DropMarkers(before uint64) error
-	// MergeRollbackMarkers removes the markers of abandoned checkpoints whose sequence numbers lie between
-	// the two arguments. The disks can still be rolled back to the marker keep. The newest marker
-	// may remain.
+	// MergeRollbackMarkers removes the markers of abandoned checkpoints whose sequence numbers lie
+	// between the two arguments. The disks can still be rolled back to the marker keep. The newest
+	// marker may remain.
 	MergeRollbackMarkers(keep, before uint64) error
 	// Close releases the images so that another program can write to them.
 	Close() error
@@ -50,7 +50,7 @@ type Config struct {
 	Dir           string             // persistent directory of this replica; created if missing
 	RAMDir        string             // tmpfs directory; may be shared with other guests
 	Name          string             // the guest's UUID, used as the prefix of its files in RAMDir
-	Disks         Disks              // nil for a guest without disks; the caller must close them, unless Activate has done so
+	Disks         Disks              // nil for a guest without disks; the caller must close them, unless ActivatePromotedCheckpoint has done so
 	DiskPaths     []string           // images behind Disks, which Promote returns
 	MaxRAM        func() int64       // checkpoints with more bytes of RAM are refused; nil for no limit
 	SpareMemory   func() int64       // bytes still available in RAMDir; nil if unknown

@@ -110,7 +110,8 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 	return sent, err
 }
 
-// SendGuestNetworkConnections sends the guest's open connections to the peer. Call it between checkpoints.
+// SendGuestNetworkConnections sends the guest's open connections to the peer. Call it between
+// checkpoints.
 func (s *Sender) SendGuestNetworkConnections(ctx context.Context, connections []byte) error {
 	if s.stream == nil || !s.peerAcceptsConnections {
 		return nil

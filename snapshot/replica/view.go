@@ -9,8 +9,8 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// CheckpointCopy is a copy of a committed checkpoint. It can be stored as a snapshot while newer checkpoints
-// arrive.
+// CheckpointCopy is a copy of a committed checkpoint. It can be stored as a snapshot while newer
+// checkpoints arrive.
 type CheckpointCopy struct {
 	Epoch       uint64
 	Sequence    uint64
@@ -22,14 +22,14 @@ type CheckpointCopy struct {
 	Since       string // ID of the snapshot that Memory builds on; empty if Memory is complete
 }
 
-// errReplaced means that the replica's memory was replaced while OpenView was copying it.
+// errReplaced means that the replica's memory was replaced while OpenCheckpointCopy was copying it.
 var errReplaced = errors.New("a full image has replaced the replica's memory")
 
-// viewState is the state that OpenView keeps between calls. The commit lock guards it.
+// viewState is the state that OpenCheckpointCopy keeps between calls. The commit lock guards it.
 type viewState struct {
 	log                *memory.DirtyLog           // pages overwritten by deltas; nil before the first view
-	busy               bool                       // OpenView is in progress
-	replaced           bool                       // the memory was replaced since OpenView started
+	busy               bool                       // OpenCheckpointCopy is in progress
+	replaced           bool                       // the memory was replaced since OpenCheckpointCopy started
 	stored             *memory.SnapshotPageHashes // the last view that was stored as a snapshot
 	pending            *memory.SnapshotPageHashes // a later view that may still be stored
 	testMaxLockedPages uint64                     // for tests; overrides maxLockedPages
@@ -59,16 +59,16 @@ const (
 	maxViewPasses = 6
 )
 
-// errBusy means that the guest changes its memory faster than OpenView can copy it.
+// errBusy means that the guest changes its memory faster than OpenCheckpointCopy can copy it.
 var errBusy = errors.New("the guest changes too much of its memory")
 
-// OpenCheckpointCopy copies the last checkpoint for a snapshot with the given ID. Checkpoints continue during
-// the copy, except in the final step, in which the second callback opens the disks at the
-// checkpoint's sequence number.
+// OpenCheckpointCopy copies the last checkpoint for a snapshot with the given ID. Checkpoints
+// continue during the copy, except in the final step, in which the second callback opens the disks
+// at the checkpoint's sequence number.
 //
 // If the first callback accepts the last stored snapshot as a base, the copy holds only the pages
-// that may have changed since, and the result's Since field names that snapshot. OpenView returns
-// ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
+// that may have changed since, and the result's Since field names that snapshot. OpenCheckpointCopy
+// returns ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
 func (r *Replica) OpenCheckpointCopy(ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error) (view CheckpointCopy, err error) {
 	defer func() {
 		if err != nil {
@@ -112,7 +112,7 @@ func (c *commit) view() CheckpointCopy {
 	return CheckpointCopy{Epoch: c.Begin.Epoch, Sequence: c.Begin.Sequence, Time: c.Begin.Time, RunState: c.Begin.RunState, SpecHash: c.Begin.Spec, DeviceState: c.BlobData}
 }
 
-// OpenDiskOnlyCheckpointCopy is like OpenView but does not copy memory.
+// OpenDiskOnlyCheckpointCopy is like OpenCheckpointCopy but does not copy memory.
 func (r *Replica) OpenDiskOnlyCheckpointCopy(ctx context.Context, openDisks func(sequence uint64) error) (view CheckpointCopy, err error) {
 	if err = r.acquire(ctx); err != nil {
 		return view, err
@@ -147,8 +147,8 @@ func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Snapshot
 	}
 }
 
-// MarkStoredAsSnapshot records that the view with the given ID has been stored as a snapshot, so that the
-// next view can be incremental.
+// MarkStoredAsSnapshot records that the view with the given ID has been stored as a snapshot, so
+// that the next view can be incremental.
 func (r *Replica) MarkStoredAsSnapshot(ctx context.Context, snapshotID string) error {
 	if err := r.acquire(ctx); err != nil {
 		return err

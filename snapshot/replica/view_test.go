@@ -95,7 +95,7 @@ func TestViewsDuringCheckpoints(t *testing.T) {
 	}
 }
 
-// TestOpenViewErrors checks the errors that OpenView returns when no view is possible.
+// TestOpenViewErrors checks the errors that OpenCheckpointCopy returns when no view is possible.
 func TestOpenViewErrors(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	r := mustOpen(t, cfg)

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// MissingDataReport is the result of Audit: the evidence that a repository lacks files, for example
-// because copying it was interrupted.
+// MissingDataReport is the result of FindMissingData: the evidence that a repository lacks files,
+// for example because copying it was interrupted.
 type MissingDataReport struct {
 	// Missing lists the snapshots that the catalog knows but whose record files are gone, although
 	// no removal was recorded.
@@ -78,9 +78,9 @@ func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	return v, nil
 }
 
-// FindMissingData looks for missing snapshot records and packs, using only the repository's own metadata. It
-// changes nothing. Unless the flag is set, it reads the snapshots' hash trees only if the catalog,
-// the index and the files disagree.
+// FindMissingData looks for missing snapshot records and packs, using only the repository's own
+// metadata. It changes nothing. Unless the flag is set, it reads the snapshots' hash trees only if
+// the catalog, the index and the files disagree.
 func (r *Repository) FindMissingData(ctx context.Context, alwaysReadTrees bool) (MissingDataReport, error) {
 	for attempt := 1; ; attempt++ {
 		f, sizes, err := r.audit(ctx, alwaysReadTrees)
@@ -97,9 +97,9 @@ func (r *Repository) FindMissingData(ctx context.Context, alwaysReadTrees bool) 
 	}
 }
 
-// AcknowledgeMissingData records the losses that an audit found as deliberate: the missing and incomplete
-// snapshots are not reported again, and Prune may free the orphaned blocks. It also adds unlisted
-// snapshots and packs to the catalog, so it is useful even if nothing is missing.
+// AcknowledgeMissingData records the losses that an audit found as deliberate: the missing and
+// incomplete snapshots are not reported again, and Prune may free the orphaned blocks. It also adds
+// unlisted snapshots and packs to the catalog, so it is useful even if nothing is missing.
 func (r *Repository) AcknowledgeMissingData(ctx context.Context, f MissingDataReport) error {
 	if f.IsClean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
@@ -125,8 +125,8 @@ func markLost(missing []CatalogEntry) []CatalogEntry {
 	return missing
 }
 
-// audit runs one attempt of Audit. It holds no repository lock, so it must not call survey, which
-// changes the set of packs that this process's writers rely on.
+// audit runs one attempt of FindMissingData. It holds no repository lock, so it must not call
+// survey, which changes the set of packs that this process's writers rely on.
 func (r *Repository) audit(ctx context.Context, thorough bool) (f MissingDataReport, sizes map[packID]int64, err error) {
 	_, earlier, err := r.readRecords(ctx) // check only these for missing packs: later snapshots may use packs not listed below
 	if err != nil {

@@ -229,8 +229,8 @@ func (d *DirectoryBackend) Remove(ctx context.Context, name string) error {
 	return err
 }
 
-// cancelGracePeriod is how long a Directory operation still waits for its system calls after the
-// context is done.
+// cancelGracePeriod is how long a DirectoryBackend operation still waits for its system calls after
+// the context is done.
 const cancelGracePeriod = 5 * time.Second
 
 // do runs the calls function in a goroutine, so that the caller can return even if a system call

@@ -30,8 +30,8 @@
 //
 // # Backends
 //
-// A Backend stores named files and must not interpret their content. Directory uses a file system
-// and Bucket uses S3.
+// A Backend stores named files and must not interpret their content. DirectoryBackend uses a file
+// system and S3Backend uses S3.
 //
 // TarArchive holds a whole repository in one tar file, to carry a guest to another site; tar is the
 // only tool needed to look inside. The file is called NAME.part until it is complete and durable,

@@ -62,7 +62,7 @@ type SparseSource interface {
 	NextDataRange(from int64) (Extent, error)
 }
 
-// FileSource returns a Source that reads file and skips its holes.
+// FileSource returns a SparseSource that reads file and skips its holes.
 func FileSource(file *os.File) SparseSource { return fileSource{file} }
 
 type fileSource struct{ *os.File }
@@ -89,12 +89,12 @@ func (f fileSource) NextDataRange(from int64) (run Extent, err error) {
 	return run, errors.Join(outer, err)
 }
 
-// BytesSource returns a Source that reads data.
+// BytesSource returns a SparseSource that reads data.
 func BytesSource(data []byte) SparseSource {
 	return denseSource{bytes.NewReader(data), int64(len(data))}
 }
 
-// ReaderSource returns a Source of size bytes that reads r and reports no holes.
+// ReaderSource returns a SparseSource of size bytes that reads r and reports no holes.
 func ReaderSource(r io.ReaderAt, size int64) SparseSource { return denseSource{r, size} }
 
 type denseSource struct {

@@ -12,7 +12,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-// sparseDisk is a Source of any size that holds only the blocks that were written.
+// sparseDisk is a SparseSource of any size that holds only the blocks that were written.
 type sparseDisk struct {
 	size, block int64
 	blocks      map[int64][]byte

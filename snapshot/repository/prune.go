@@ -30,7 +30,7 @@ const (
 
 // Prune removes the data that no snapshot references. Writers on this and other hosts may run
 // concurrently. Prune returns ErrBusy if another prune is running, and ErrMissing if
-// Options.Catalog is set and Audit has findings.
+// Options.Catalog is set and FindMissingData has findings.
 func (r *Repository) Prune(ctx context.Context) (PruneResult, error) {
 	p := pruner{r: r, lock: notice{Kind: noticePruneLock}}
 	if err := r.putNotice(ctx, &p.lock); err != nil {

@@ -8,9 +8,10 @@ import (
 	"sync"
 )
 
-// SnapshotStreamReader reads one large part of a snapshot, such as a disk, and is safe for concurrent use. Stream
-// implements Source, so passing it to a Writer copies it to another repository. It does not need to
-// be closed; its reads use the context that it was opened with.
+// SnapshotStreamReader reads one large part of a snapshot, such as a disk, and is safe for
+// concurrent use. It implements SparseSource, so passing it to a SnapshotWriter copies it to
+// another repository. It does not need to be closed; its reads use the context that it was opened
+// with.
 type SnapshotStreamReader struct {
 	ctx  context.Context
 	tree *tree

@@ -2,8 +2,8 @@ package repository
 
 import "io"
 
-// DeltaRestoreTarget is a destination that already has content, which WriteDifferencesTo reads to avoid needless
-// writes.
+// DeltaRestoreTarget is a destination that already has content, which WriteDifferencesTo reads to
+// avoid needless writes.
 type DeltaRestoreTarget interface {
 	io.ReaderAt
 	SparseRestoreTarget
@@ -12,9 +12,10 @@ type DeltaRestoreTarget interface {
 	HasData(from, end int64) (bool, error)
 }
 
-// WriteDifferencesTo makes the target's content equal to the stream. The target must be at least as long as the
-// stream. If the extents are not nil, the caller guarantees that the target differs only there.
-// Otherwise WriteDifferencesTo reads the target and writes only the blocks whose hashes differ.
+// WriteDifferencesTo makes the target's content equal to the stream. The target must be at least as
+// long as the stream. If the extents are not nil, the caller guarantees that the target differs
+// only there. Otherwise WriteDifferencesTo reads the target and writes only the blocks whose hashes
+// differ.
 func (s *SnapshotStreamReader) WriteDifferencesTo(to DeltaRestoreTarget, differingExtents Extents) error {
 	if differingExtents != nil {
 		return s.WriteTo(to, differingExtents)

@@ -35,7 +35,8 @@ func (r countingTarget) PunchHole(off, length int64) error {
 	return zeroFillTarget{r.File}.PunchHole(off, length)
 }
 
-// TestSyncTo checks that WriteDifferencesTo restores a modified file and writes only the blocks that differ.
+// TestSyncTo checks that WriteDifferencesTo restores a modified file and writes only the blocks
+// that differ.
 func TestSyncTo(t *testing.T) {
 	r, _ := newRepository(t, Options{})
 	random := rand.New(rand.NewPCG(8, 9))

@@ -12,8 +12,9 @@ import (
 	"time"
 )
 
-// SnapshotWriter creates one snapshot. Its streams may be written concurrently. A Writer ends with Commit
-// or Abort. After a crash its packs remain, for the next writer to reuse or for Prune to remove.
+// SnapshotWriter creates one snapshot. Its streams may be written concurrently. A SnapshotWriter
+// ends with Commit or Abort. After a crash its packs remain, for the next writer to reuse or for
+// Prune to remove.
 type SnapshotWriter struct {
 	r              *Repository
 	ctx            context.Context
@@ -70,8 +71,8 @@ func (r *Repository) snapshotExists(ctx context.Context, s *Snapshot) (bool, err
 	return err == nil, err
 }
 
-// SetStreamParentSnapshot makes the named stream incremental to another snapshot than the writer's parent.
-// It returns ErrNotFound if that snapshot is gone. It is not safe for concurrent use.
+// SetStreamParentSnapshot makes the named stream incremental to another snapshot than the writer's
+// parent. It returns ErrNotFound if that snapshot is gone. It is not safe for concurrent use.
 func (w *SnapshotWriter) SetStreamParentSnapshot(ctx context.Context, name string, parent *Snapshot) error {
 	exists, err := w.r.snapshotExists(ctx, parent)
 	if err == nil && !exists {
@@ -104,7 +105,7 @@ func (w *SnapshotWriter) AddBlob(name string, data []byte) error {
 
 // AddStream adds a stream of size bytes. changed lists where the content may differ from the
 // parent's stream of that name, and only those extents are read; nil means unknown. If content is a
-// Stream of any repository, only the blocks that this repository lacks are read.
+// SnapshotStreamReader of any repository, only the blocks that this repository lacks are read.
 func (w *SnapshotWriter) AddStream(ctx context.Context, name string, size int64, content SparseSource, changed Extents) error {
 	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindData)
 }
@@ -308,7 +309,7 @@ type chunker struct {
 	changed     Extents
 	kind        int   // block kind
 	parentTree  *tree // the parent's tree; nil if nothing can be reused
-	sourceTree  *tree // the source's tree, if the source is a Stream
+	sourceTree  *tree // the source's tree, if the source is a SnapshotStreamReader
 	tree        *treeBuilder
 	next        Extent // the data run at or after the last offset examined
 	ended       bool   // the source has no more data

@@ -2,9 +2,9 @@ package undo
 
 import "slices"
 
-// changeTracker tracks the blocks written since the last View (a point-in-time image of the disk)
-// that was saved as a snapshot, so that the next snapshot can be incremental. It is guarded by
-// Disk.mu and kept only in memory.
+// changeTracker tracks the blocks written since the last PointInTimeView (a point-in-time image of
+// the disk) that was saved as a snapshot, so that the next snapshot can be incremental. It is
+// guarded by Disk.mu and kept only in memory.
 type changeTracker struct {
 	savedView   string // name of the last saved view, or empty
 	sinceSaved  blockSet
@@ -28,8 +28,9 @@ func (s *changeTracker) recordWrite(off, length int64) {
 // reset discards the tracking after a rollback.
 func (s *changeTracker) reset() { s.savedView, s.latestView = "", "" }
 
-// MarkViewSavedAsSnapshot records that the named View was saved as a snapshot. From then on, changed blocks
-// are tracked relative to that View instead of the previously saved one.
+// MarkViewSavedAsSnapshot records that the named PointInTimeView was saved as a snapshot. From then
+// on, changed blocks are tracked relative to that PointInTimeView instead of the previously saved
+// one.
 func (d *Disk) MarkViewSavedAsSnapshot(viewName string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -38,8 +39,8 @@ func (d *Disk) MarkViewSavedAsSnapshot(viewName string) {
 	}
 }
 
-// LastSavedSnapshotName returns the name of the last View that was saved as a snapshot, or "" if the
-// changes since then are unknown.
+// LastSavedSnapshotName returns the name of the last PointInTimeView that was saved as a snapshot,
+// or "" if the changes since then are unknown.
 func (d *Disk) LastSavedSnapshotName() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -49,9 +50,9 @@ func (d *Disk) LastSavedSnapshotName() string {
 // ByteRange is the byte range [Start, End).
 type ByteRange struct{ Start, End int64 }
 
-// ChangedSinceSavedSnapshot returns the ranges in which the disk may differ from the named View, which
-// was saved as a snapshot. The ranges are in ascending order. known is false if the changes since
-// that View are not tracked.
+// ChangedSinceSavedSnapshot returns the ranges in which the disk may differ from the named
+// PointInTimeView, which was saved as a snapshot. The ranges are in ascending order. known is false
+// if the changes since that PointInTimeView are not tracked.
 func (d *Disk) ChangedSinceSavedSnapshot(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -61,9 +62,9 @@ func (d *Disk) ChangedSinceSavedSnapshot(viewName string) (spans []ByteRange, kn
 	return d.spans(d.changes.sinceSaved), true
 }
 
-// ChangedSincePointInTimeView returns the ranges written since the point in time of the most recently
-// opened View. known is false if that View has another name, or if the changes since then are not
-// tracked.
+// ChangedSincePointInTimeView returns the ranges written since the point in time of the most
+// recently opened PointInTimeView. known is false if that PointInTimeView has another name, or if
+// the changes since then are not tracked.
 func (d *Disk) ChangedSincePointInTimeView(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

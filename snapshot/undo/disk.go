@@ -24,7 +24,7 @@ var (
 	// errInUse means that another Disk has the image open.
 	errInUse = errors.New("disk is in use")
 	// ErrMarker means that a new rollback marker is not newer than the last one, or that the
-	// rollback marker or held content that a call needs does not exist.
+	// rollback marker or pre-resync content that a call needs does not exist.
 	ErrMarker = errors.New("no such marker")
 	// ErrDamaged means that an undo segment is corrupt or truncated. The image cannot be rolled
 	// back past that segment, and must be resynced with the other host.
@@ -41,9 +41,9 @@ type Disk struct {
 	mu       sync.Mutex // serializes writes, and orders each log record before its data
 	image    *durable.File
 	segments []*segment       // oldest first; new records go to the last
-	held     *segment         // log that preserves one content across a power loss; nil if there is none
+	held     *segment         // pre-resync undo log, which survives a power loss; nil if there is none
 	retained *retention       // log of a former owner's overwritten blocks; nil if there is none
-	view     *PointInTimeView // nil without an open View
+	view     *PointInTimeView // nil without an open PointInTimeView
 	changes  changeTracker
 	observer WriteObserver // optional
 	scratch  []byte

@@ -14,11 +14,11 @@ import (
 )
 
 // After a failover, the former owner's disk may hold writes that exist nowhere else. When that disk
-// is reused as the replica, a retention log saves every block that is overwritten. The image and
+// is reused as the replica, a diverged-block log saves every block that is overwritten. The image and
 // the log together reconstruct the old disk, as long as every write is logged. The log has the same
-// format as the hold log in hold.go.
+// format as the pre-resync undo log in hold.go.
 
-// DivergedBlockLogOptions configures a retention log, which saves the blocks that replication
+// DivergedBlockLogOptions configures a diverged-block log, which saves the blocks that replication
 // overwrites in a former owner's disk.
 type DivergedBlockLogOptions struct {
 	Path string // a log created by CreateDivergedBlockLog
@@ -30,14 +30,14 @@ type DivergedBlockLogOptions struct {
 	Abandon func(why error) error
 }
 
-// retention is the state of an open retention log. It is guarded by Disk.mu.
+// retention is the state of an open diverged-block log. It is guarded by Disk.mu.
 type retention struct {
 	DivergedBlockLogOptions
 	log     *segment
 	checked int64 // log size at the last free space check
 }
 
-// CreateDivergedBlockLog durably creates an empty retention log for a disk of the given size.
+// CreateDivergedBlockLog durably creates an empty diverged-block log for a disk of the given size.
 func CreateDivergedBlockLog(files durable.FileSystem, path string, diskSize int64) error {
 	s, err := createHold(files, path, diskSize)
 	if err != nil {
@@ -60,7 +60,7 @@ func (d *Disk) StartDivergedBlockLog(options DivergedBlockLogOptions) error {
 	return nil
 }
 
-// DivergedBlockLogBytes returns the size of the retention log, or 0 if there is none.
+// DivergedBlockLogBytes returns the size of the diverged-block log, or 0 if there is none.
 func (d *Disk) DivergedBlockLogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -70,8 +70,8 @@ func (d *Disk) DivergedBlockLogBytes() int64 {
 	return d.retained.log.end
 }
 
-// LimitDivergedBlockLog sets the limit of the retention log. From then on the log is flushed by Sync
-// rather than before each write.
+// LimitDivergedBlockLog sets the limit of the diverged-block log. From then on the log is flushed
+// by Sync rather than before each write.
 func (d *Disk) LimitDivergedBlockLog(maxBytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -80,7 +80,7 @@ func (d *Disk) LimitDivergedBlockLog(maxBytes int64) {
 	}
 }
 
-// CloseDivergedBlockLog closes the retention log without deleting it.
+// CloseDivergedBlockLog closes the diverged-block log without deleting it.
 func (d *Disk) CloseDivergedBlockLog() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -94,8 +94,8 @@ func (d *Disk) stopRetaining() {
 	}
 }
 
-// retain saves the blocks that a write will overwrite in the retention log. If flush is set and the
-// log has no size limit, it also makes the log durable. d.mu must be held.
+// retain saves the blocks that a write will overwrite in the diverged-block log. If flush is set
+// and the log has no size limit, it also makes the log durable. d.mu must be held.
 func (d *Disk) retain(off, length int64, flush bool) error {
 	r := d.retained
 	if r == nil {
@@ -137,8 +137,8 @@ func (d *Disk) checkRetentionSpace() error {
 	return nil
 }
 
-// syncRetained flushes the retention log without blocking writes. After a failure, the next write
-// abandons the log.
+// syncRetained flushes the diverged-block log without blocking writes. After a failure, the next
+// write abandons the log.
 func (d *Disk) syncRetained() {
 	d.mu.Lock()
 	r := d.retained
@@ -151,14 +151,14 @@ func (d *Disk) syncRetained() {
 	_ = d.finishSync(r.log, end, r.log.file.SyncData())
 }
 
-// DivergedBlockLogReader reads a retention log: the blocks of a former owner's disk that replication has
-// overwritten.
+// DivergedBlockLogReader reads a diverged-block log: the blocks of a former owner's disk that
+// replication has overwritten.
 type DivergedBlockLogReader struct {
 	disk *Disk
 	log  *segment
 }
 
-// OpenDivergedBlockLog opens a retention log, which a Disk may still be appending to.
+// OpenDivergedBlockLog opens a diverged-block log, which a Disk may still be appending to.
 func OpenDivergedBlockLog(path string) (*DivergedBlockLogReader, error) {
 	var head [headerSize]byte
 	file, err := os.Open(path)

@@ -13,8 +13,8 @@ import (
 
 const retainedSize = 1 << 20
 
-// openRetaining opens a disk of random data with an empty retention log, and also returns the log's
-// path and the data.
+// openRetaining opens a disk of random data with an empty diverged-block log, and also returns the
+// log's path and the data.
 func openRetaining(t *testing.T, files durable.FileSystem, r DivergedBlockLogOptions) (d *Disk, log string, old []byte) {
 	t.Helper()
 	dir := t.TempDir()
@@ -31,7 +31,7 @@ func openRetaining(t *testing.T, files durable.FileSystem, r DivergedBlockLogOpt
 	return d, r.Path, old
 }
 
-// exportOldDisk applies a retention log to a copy of the image and returns the result.
+// exportOldDisk applies a diverged-block log to a copy of the image and returns the result.
 func exportOldDisk(t *testing.T, d *Disk, log string) []byte {
 	t.Helper()
 	content, err := os.ReadFile(d.path)

@@ -21,11 +21,11 @@
 //   - MergeMarkers merges the records of abandoned markers into the segment of the retained marker, and
 //     removes their segments once the merge is durable. Meanwhile a block may be in two segments;
 //     the older record is undone last and has the older content.
-//   - A hold (see Disk.PreservePreResyncContent and Disk.RestorePreResyncContent) has its own log, which is made durable before a block
-//     is overwritten. Unlike a marker, a hold survives a power loss.
-//   - A View shows the content at a marker while writes continue and markers are dropped. A view
-//     never makes a write fail: it is invalidated when space runs out.
-//   - An image grows only through Grow, which is given the old size. Earlier records stay valid,
+//   - The pre-resync content (see Disk.PreservePreResyncContent) has its own undo log, which is made
+//     durable before a block is overwritten. Unlike a marker, that content survives a power loss.
+//   - A PointInTimeView shows the content at a marker while writes continue and markers are
+//     dropped. A view never makes a write fail: it is invalidated when space runs out.
+//   - An image grows only through GrowImage, which is given the old size. Earlier records stay valid,
 //     because the new part was empty when they were written.
 //   - Marker numbers increase. After Rollback(N), N is the newest marker and nothing has been
 //     written since.

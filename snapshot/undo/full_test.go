@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// An operation that fails on a full disk leaves nothing behind: neither a temporary file nor a hold
-// log whose creation was reported as failed.
+// An operation that fails on a full disk leaves nothing behind: neither a temporary file nor a
+// pre-resync undo log whose creation was reported as failed.
 func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	for name, operation := range map[string]func(*Disk) error{
 		"hold":     (*Disk).PreservePreResyncContent,

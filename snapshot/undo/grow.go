@@ -19,9 +19,9 @@ import (
 // old size was not a multiple of the block size, the last block was logged only in part; see
 // record.fullBlocks.
 
-// GrowImage durably extends the image at path from one size to another. The new part reads as zeroes.
-// The image may already have the new size, so an interrupted Grow is simply repeated. After ErrSize
-// or errInUse nothing has changed.
+// GrowImage durably extends the image at path from one size to another. The new part reads as
+// zeroes. The image may already have the new size, so an interrupted GrowImage is simply repeated.
+// After ErrSize or errInUse nothing has changed.
 func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (err error) {
 	defer func() {
 		if err != nil {

@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// A disk that has grown repeatedly rolls back to every marker and to its held content, with the new
-// part reading as zeroes.
+// A disk that has grown repeatedly rolls back to every marker and to its pre-resync content, with
+// the new part reading as zeroes.
 func TestGrownDiskRollsBack(t *testing.T) {
 	for seed := range uint64(60) {
 		random := rand.New(rand.NewPCG(seed, 9))
@@ -62,7 +62,7 @@ func TestGrownDiskRollsBack(t *testing.T) {
 			must(t, d.CheckPreResyncContent())
 			must(t, d.RestorePreResyncContent())
 			same("what was held", held)
-			newest = 1 // restoring the held content is not logged, so later markers cannot be used
+			newest = 1 // restoring the pre-resync content is not logged, so later markers cannot be used
 		}
 		for n := newest; n > 0; n-- {
 			if want := marks[n]; want != nil {

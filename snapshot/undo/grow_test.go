@@ -9,7 +9,7 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// Grow rejects an image that is open or does not have the stated size.
+// GrowImage rejects an image that is open or does not have the stated size.
 func TestGrowRefuses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "d")
 	d := mustOpen(t, path, 10240)

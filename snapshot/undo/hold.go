@@ -9,10 +9,10 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// A hold preserves one state of the disk so that the disk can be rolled back to it. Unlike a
-// marker, a hold survives a power loss. It has its own undo log, the hold log, and a block's old
-// content is durable in that log before the block is first overwritten. A hold does not affect the
-// markers, but a Rollback to a marker makes the hold invalid.
+// The pre-resync undo log preserves one state of the disk, the pre-resync content, so that the disk
+// can be rolled back to it. Unlike a marker, that content survives a power loss, because a block's
+// old content is durable in the log before the block is first overwritten. The log does not affect
+// the markers, but a Rollback to a marker makes the log invalid.
 //
 // Each record stores how much of the log was durable when the record was written. Anything that a
 // power loss tore or dropped lies beyond that offset and belongs to blocks that were not
@@ -22,9 +22,9 @@ const holdName = "hold.log"
 
 func (d *Disk) holdPath() string { return filepath.Join(d.undoPath(), holdName) }
 
-// PreservePreResyncContent preserves the disk's current content in a durable undo log, the hold log, so that the
-// content can be restored even after a power loss. All earlier writes are durable when it returns.
-// It does nothing if a content is already held.
+// PreservePreResyncContent preserves the disk's current content in the durable pre-resync undo log,
+// so that the content can be restored even after a power loss. All earlier writes are durable when
+// it returns. It does nothing if the disk already has pre-resync content.
 func (d *Disk) PreservePreResyncContent() error {
 	if d.HasPreResyncContent() {
 		return nil
@@ -62,21 +62,21 @@ func createHold(files durable.FileSystem, path string, diskSize int64) (*segment
 		return nil, err
 	}
 	if err = files.SyncDir(filepath.Dir(path)); err != nil {
-		return nil, errors.Join(err, s.remove()) // a later Open must not mistake the file for a valid hold log
+		return nil, errors.Join(err, s.remove()) // a later Open must not mistake the file for a valid pre-resync undo log
 	}
 	return s, nil
 }
 
-// HasPreResyncContent reports whether an earlier content of the disk is preserved in a hold log, even a
-// damaged one.
+// HasPreResyncContent reports whether an earlier content of the disk is preserved in a pre-resync
+// undo log, even a damaged one.
 func (d *Disk) HasPreResyncContent() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
 }
 
-// CheckPreResyncContent returns ErrMarker if no earlier content is preserved in a hold log, and
-// ErrDamaged if that log is known to be damaged. It does no I/O.
+// CheckPreResyncContent returns ErrMarker if no earlier content is preserved in a pre-resync undo
+// log, and ErrDamaged if that log is known to be damaged. It does no I/O.
 func (d *Disk) CheckPreResyncContent() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -86,8 +86,8 @@ func (d *Disk) CheckPreResyncContent() error {
 	return d.held.damage
 }
 
-// PreResyncLogBytes returns the size of the log that preserves the held content, or 0 if there is
-// none.
+// PreResyncLogBytes returns the size of the log that preserves the pre-resync content, or 0 if
+// there is none.
 func (d *Disk) PreResyncLogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -97,9 +97,10 @@ func (d *Disk) PreResyncLogBytes() int64 {
 	return d.held.end
 }
 
-// PreserveBlocksBeforeWrite saves the blocks that a write to the range will overwrite in the hold log and the
-// retention log, without syncing them. One SyncPreservedBlocks call can then cover many ranges, and the
-// writes themselves need not wait for a sync. If the disk has neither log, both methods do nothing.
+// PreserveBlocksBeforeWrite saves the blocks that a write to the range will overwrite in the
+// pre-resync undo log and the diverged-block log, without syncing them. One SyncPreservedBlocks
+// call can then cover many ranges, and the writes themselves need not wait for a sync. If the disk
+// has neither log, both methods do nothing.
 func (d *Disk) PreserveBlocksBeforeWrite(off, length int64) error {
 	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
@@ -115,7 +116,8 @@ func (d *Disk) PreserveBlocksBeforeWrite(off, length int64) error {
 	return d.preserveIn(d.held, off, length)
 }
 
-// SyncPreservedBlocks makes the hold and retention logs durable without blocking writes.
+// SyncPreservedBlocks makes the pre-resync undo log and the diverged-block log durable without
+// blocking writes.
 func (d *Disk) SyncPreservedBlocks() error {
 	d.syncMu.Lock() // keeps the log from being deleted or closed during the sync
 	defer d.syncMu.Unlock()
@@ -143,7 +145,7 @@ func (d *Disk) finishSync(s *segment, end int64, err error) error {
 	return nil
 }
 
-// syncLocked makes a hold log durable. Disk.mu must be held.
+// syncLocked makes a pre-resync undo log durable. Disk.mu must be held.
 func (s *segment) syncLocked() error {
 	if err := s.file.SyncData(); err != nil {
 		return s.failSync(err)
@@ -159,8 +161,8 @@ func (s *segment) failSync(err error) error {
 	return fmt.Errorf("sync the hold log: %w", err)
 }
 
-// VerifyPreResyncContent reads the whole hold log, and returns an error if the held content could not be
-// restored from it.
+// VerifyPreResyncContent reads the whole pre-resync undo log, and returns an error if the
+// pre-resync content could not be restored from it.
 func (d *Disk) VerifyPreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
@@ -173,9 +175,10 @@ func (d *Disk) VerifyPreResyncContent() error {
 	return err
 }
 
-// RestorePreResyncContent durably rolls the image back to the content that the hold log preserves. The
-// log remains, so the call can be repeated, even after a power loss, provided that nothing is
-// written in between. After ErrDamaged, or ErrMarker if there is no hold log, nothing has changed.
+// RestorePreResyncContent durably rolls the image back to the content that the pre-resync undo log
+// preserves. The log remains, so the call can be repeated, even after a power loss, provided that
+// nothing is written in between. After ErrDamaged, or ErrMarker if there is no pre-resync undo log,
+// nothing has changed.
 func (d *Disk) RestorePreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
@@ -201,9 +204,9 @@ func (d *Disk) RestorePreResyncContent() error {
 	return nil
 }
 
-// DropPreResyncContent deletes the hold log, and with it the preserved content. The deletion is not
-// synced: after a crash, the log may reappear at the next Open with stale content. The caller must
-// therefore record the release durably itself.
+// DropPreResyncContent deletes the pre-resync undo log, and with it the preserved content. The
+// deletion is not synced: after a crash, the log may reappear at the next Open with stale content.
+// The caller must therefore record the release durably itself.
 func (d *Disk) DropPreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()

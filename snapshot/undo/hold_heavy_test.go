@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// The held content can be restored after any mix of writes, markers, marker merges and reopens, and
-// holding it does not affect the markers.
+// The pre-resync content can be restored after any mix of writes, markers, marker merges and
+// reopens, and preserving it does not affect the markers.
 func TestHoldRestoresContent(t *testing.T) {
 	for seed := range uint64(20) {
 		random := rand.New(rand.NewPCG(seed, 5))

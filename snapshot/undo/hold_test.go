@@ -53,8 +53,8 @@ func TestHoldIsDurableBeforeTheWrite(t *testing.T) {
 	}
 }
 
-// A torn tail beyond the durable part of a hold log is truncated. Corruption within the durable
-// part is detected, and leaves the image unchanged.
+// A torn tail beyond the durable part of a pre-resync undo log is truncated. Corruption within the
+// durable part is detected, and leaves the image unchanged.
 func TestTornHold(t *testing.T) {
 	make4 := func(t *testing.T) (path string, ends []int64) {
 		path = filepath.Join(t.TempDir(), "d")
@@ -103,7 +103,7 @@ func TestTornHold(t *testing.T) {
 	}
 }
 
-// A failed sync marks the hold log damaged, even if a later sync succeeds.
+// A failed sync marks the pre-resync undo log damaged, even if a later sync succeeds.
 func TestFailedSyncDamagesHold(t *testing.T) {
 	broken := errors.New("input/output error")
 	fail := false

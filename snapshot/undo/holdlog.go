@@ -10,7 +10,7 @@ import (
 	"os"
 )
 
-// loadHold opens the hold log left by a previous process, if there is one.
+// loadHold opens the pre-resync undo log left by a previous process, if there is one.
 func (d *Disk) loadHold() error {
 	if _, err := os.Stat(d.holdPath()); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -20,8 +20,8 @@ func (d *Disk) loadHold() error {
 	return err
 }
 
-// openHold opens a hold log or a retention log, which have the same format. The caller must close a
-// non-nil segment, even after an error.
+// openHold opens a pre-resync undo log or a diverged-block log, which have the same format. The
+// caller must close a non-nil segment, even after an error.
 func (d *Disk) openHold(path string) (*segment, error) {
 	s, err := openSegment(d.files, path, 0, d.size)
 	if err != nil {
@@ -56,9 +56,11 @@ func (d *Disk) resumeHold(s *segment) error {
 	return s.syncLocked()
 }
 
-// durableRecords returns the records of a hold log up to the first incomplete one. Each record
-// stores how much of the log was durable when it was written. For records within that durable part,
-// only the header is checked and not the content.
+// durableRecords returns the intact records of a pre-resync undo log or a diverged-block log, and
+// the offset at which they end. A power loss can tear only the records written after the last sync,
+// so it reads and checks the content of those alone, and stops at the first torn one. It learns how
+// far the log was synced from the record headers, which store the synced size at the time of
+// writing.
 func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 	var listed []record
 	var durableEnd int64
@@ -118,7 +120,7 @@ func (d *Disk) checkTornTail(s *segment, end int64, buf []byte) error {
 	return nil
 }
 
-// recordAt reads the record header at an offset in a hold log.
+// recordAt reads the record header at an offset in a pre-resync undo log.
 func (s *segment) recordAt(diskSize, at int64) (record, error) {
 	var head [headerSize]byte
 	if _, err := s.file.ReadAt(head[:], at); err != nil {
@@ -127,7 +129,7 @@ func (s *segment) recordAt(diskSize, at int64) (record, error) {
 	return parseHeader(head[:], binary.LittleEndian.Uint64(head[24:]), diskSize, at)
 }
 
-// verifyHold checks and returns all records of a hold log.
+// verifyHold checks and returns all records of a pre-resync undo log.
 func (d *Disk) verifyHold(s *segment) ([]record, error) {
 	if s.damage != nil {
 		return nil, s.damage

@@ -66,9 +66,9 @@ func (d *Disk) current() *segment {
 	return d.segments[len(d.segments)-1]
 }
 
-// SetRollbackMarker sets a marker, a point to which the disk can be rolled back, at the current content.
-// sequence must be greater than that of every existing marker. Blocks overwritten from now on are
-// logged for this marker.
+// SetRollbackMarker sets a marker, a point to which the disk can be rolled back, at the current
+// content. sequence must be greater than that of every existing marker. Blocks overwritten from now
+// on are logged for this marker.
 func (d *Disk) SetRollbackMarker(sequence uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -112,8 +112,8 @@ func (d *Disk) LogBytes() int64 {
 	return used
 }
 
-// DropRollbackMarkersBefore removes the markers that are older than the given one. If no marker remains,
-// nothing is logged until the next marker is set.
+// DropRollbackMarkersBefore removes the markers that are older than the given one. If no marker
+// remains, nothing is logged until the next marker is set.
 func (d *Disk) DropRollbackMarkersBefore(marker uint64) error {
 	d.syncMu.Lock() // do not close a segment that is being synced
 	defer d.syncMu.Unlock()
@@ -138,8 +138,8 @@ func (d *Disk) DropRollbackMarkersBefore(marker uint64) error {
 }
 
 // preserve saves the old content of a range before it is overwritten, in every active log that
-// lacks it: the retention log, the hold log (durably), the newest marker's segment and the open
-// View's log. d.mu must be held.
+// lacks it: the diverged-block log, the pre-resync undo log (durably), the newest marker's segment
+// and the open PointInTimeView's log. d.mu must be held.
 func (d *Disk) preserve(off, length int64) error {
 	if d.closed {
 		return fmt.Errorf("write %s: %w", d.path, ErrClosed)

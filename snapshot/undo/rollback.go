@@ -34,8 +34,8 @@ func (d *Disk) Rollback(marker uint64) error {
 	return nil
 }
 
-// IsAtRollbackMarker reports whether marker is the newest marker and nothing was written since, so that
-// there is nothing to undo.
+// IsAtRollbackMarker reports whether marker is the newest marker and nothing was written since, so
+// that there is nothing to undo.
 func (d *Disk) IsAtRollbackMarker(marker uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -37,12 +37,13 @@ type segment struct {
 	// onRecord, if set, is called with the disk range and the data offset of each new record.
 	onRecord func(off, length, data int64, zero bool)
 
-	hold   bool  // the segment is the log of a held content, not of a marker; see hold.go
-	synced int64 // durable size of a hold log
+	hold   bool  // the segment is the pre-resync undo log, not the log of a marker; see hold.go
+	synced int64 // durable size of a pre-resync undo log
 }
 
 // stamp returns the value for the sequence field of a new record's header. For a marker's segment,
-// that is the marker's sequence number. For a hold log, it is the size of the log's durable part.
+// that is the marker's sequence number. For a pre-resync undo log, it is the size of the log's
+// durable part.
 func (s *segment) stamp() uint64 {
 	if s.hold {
 		return uint64(s.synced)

@@ -18,9 +18,9 @@ import (
 // closed, or there was no space for the overwritten blocks.
 var errViewInvalid = errors.New("the view of the disk is no longer valid")
 
-// PointInTimeView is a read-only image of a disk at a marker. It stays valid while writes continue and markers
-// are set or dropped. It reads older content from the segment files, which it keeps open. Blocks
-// overwritten after the view was opened go to an unlinked file of its own.
+// PointInTimeView is a read-only image of a disk at a marker. It stays valid while writes continue
+// and markers are set or dropped. It reads older content from the segment files, which it keeps
+// open. Blocks overwritten after the view was opened go to an unlinked file of its own.
 type PointInTimeView struct {
 	disk      *Disk
 	size      int64
@@ -38,7 +38,7 @@ type PointInTimeView struct {
 // the content.
 type location uint64
 
-// regionSpan is the number of blocks per entry of View.locations, which covers 1 MiB.
+// regionSpan is the number of blocks per entry of PointInTimeView.locations, which covers 1 MiB.
 const regionSpan = 256
 
 // zeroLocation marks a block that contained only zeroes.
@@ -47,8 +47,8 @@ const zeroLocation location = 1
 // locationFileShift is the position of the bits in a location that hold the file index plus 1.
 const locationFileShift = 48
 
-// OpenPointInTimeView opens a read-only image of the disk as it was at a marker. name identifies the view to
-// MarkViewSavedAsSnapshot. Only one view can be open at a time.
+// OpenPointInTimeView opens a read-only image of the disk as it was at a marker. name identifies
+// the view to MarkViewSavedAsSnapshot. Only one view can be open at a time.
 func (d *Disk) OpenPointInTimeView(marker uint64, name string) (_ *PointInTimeView, err error) {
 	v := &PointInTimeView{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}, partial: map[location]int64{}}
 	defer func() {

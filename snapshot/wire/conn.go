@@ -131,8 +131,8 @@ func (c *Conn) Receive() (kind FrameKind, body []byte, _ error) {
 	return splitFrame(payload)
 }
 
-// LimitReceivedFrameSize lowers the frame size limit of Receive, for an unauthenticated sender; 0 restores
-// MaxFrame. Only the receiving goroutine may call it.
+// LimitReceivedFrameSize lowers the frame size limit of Receive, for an unauthenticated sender; 0
+// restores MaxFrame. Only the receiving goroutine may call it.
 func (c *Conn) LimitReceivedFrameSize(maxFrameBytes int) {
 	c.maxIn = min(maxFrameBytes, c.opts.MaxFrame)
 }

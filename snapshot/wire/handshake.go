@@ -57,8 +57,8 @@ func (r *RefusedError) Error() string { return r.Message }
 // Unwrap makes errors.Is(err, ErrRefused) true.
 func (r *RefusedError) Unwrap() error { return ErrRefused }
 
-// ClientHandshake performs the client side of the handshake and returns the server's Welcome with the
-// negotiated version. If the server refuses, the error wraps a *wire.RefusedError.
+// ClientHandshake performs the client side of the handshake and returns the server's HelloReply
+// with the negotiated version. If the server refuses, the error wraps a *wire.RefusedError.
 func ClientHandshake(c *Conn, hello Hello) (HelloReply, error) {
 	hello.Magic, hello.Version, hello.MinVersion = magic, Version, MinVersion
 	if err := c.Send(kindHello, hello); err != nil {

@@ -22,7 +22,7 @@ var (
 	ErrBadBundle = errors.New("not a usable guest")
 	// ErrOutsideBundle means that a filename or link leads outside the guest's files.
 	ErrOutsideBundle = errors.New("it leads outside the guest's own files")
-	// ErrCompressed means that a disk must be decompressed first; see SourceBundle.Unpack.
+	// ErrCompressed means that a disk must be decompressed first; see ImportSource.Unpack.
 	ErrCompressed = errors.New("it is compressed")
 )
 
@@ -31,7 +31,7 @@ const (
 	maxMetadataBytes = 16 << 20 // total bytes of metadata files held in memory
 )
 
-// member is one file of a ImportSource: a range of a file on this host, or an entry of a compressed
+// member is one file of an ImportSource: a range of a file on this host, or an entry of a compressed
 // archive.
 type member struct {
 	path         string // empty until it is unpacked

@@ -26,7 +26,7 @@ func isTar(start []byte) bool {
 	return err == nil || bytes.HasPrefix(start[257:], []byte("ustar"))
 }
 
-// memberName returns the key in SourceBundle.members for a name from an archive or a description.
+// memberName returns the key in ImportSource.members for a name from an archive or a description.
 func memberName(name string) string { return path.Clean(strings.ReplaceAll(name, `\`, "/")) }
 
 // zipName decodes a name that Windows has written in its OEM code page.

@@ -83,8 +83,8 @@ func (m member) file() (disk.SourceImageFile, error) {
 	return file, err
 }
 
-// bundleFinder is a disk.BackingAndExtentResolver that confines the references in an image to the files of a
-// ImportSource.
+// bundleFinder is a disk.BackingAndExtentResolver that confines the references in an image to the
+// files of an ImportSource.
 type bundleFinder struct{ *ImportSource }
 
 // FindBacking looks for a backing file next to the overlay first, and then like any file in a

@@ -10,7 +10,7 @@
 //
 // # Source files
 //
-// A ImportSource locates the description, disks and manifest of a guest in a directory, in a tar or
+// An ImportSource locates the description, disks and manifest of a guest in a directory, in a tar or
 // zip archive (compressed or not), or as a single disk. Disks are read in place; only compressed
 // data is unpacked, into a directory chosen by the caller. Invariants:
 //   - No filename or symlink in a description or image leads outside the directory or archive,
@@ -32,8 +32,8 @@
 //
 // # Tuning
 //
-// PostImportTuningScript returns a script that runs inside an imported Linux guest and adapts it to its
-// new virtual hardware. The script is idempotent and keeps a copy of each file that it changes.
+// PostImportTuningScript returns a script that runs inside an imported Linux guest and adapts it to
+// its new virtual hardware. The script is idempotent and keeps a copy of each file that it changes.
 //
 // # Export
 //

@@ -93,8 +93,8 @@ func partialFiles(path string) (list []string, err error) {
 	return list, err
 }
 
-// BytesAllocatedDuringCreate returns how many bytes have been allocated so far for a disk that is being
-// created.
+// BytesAllocatedDuringCreate returns how many bytes have been allocated so far for a disk that is
+// being created.
 func BytesAllocatedDuringCreate(path string) (bytes int64) {
 	list, _ := partialFiles(path)
 	for _, part := range list {

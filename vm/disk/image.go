@@ -86,8 +86,8 @@ func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) 
 	return tool.Create(ctx, options)
 }
 
-// hostFiles is a BackingAndExtentResolver that lets a local image refer to any regular file on this host,
-// but not to a protocol.
+// hostFiles is a BackingAndExtentResolver that lets a local image refer to any regular file on this
+// host, but not to a protocol.
 type hostFiles struct{}
 
 func (hostFiles) FindExtent(referrer SourceImageFile, name string) (SourceImageFile, error) {

@@ -12,16 +12,16 @@ var ErrDownloadedReference = errors.New("a downloaded image may not refer to oth
 // maxChainDepth limits the length of a backing chain.
 const maxChainDepth = 64
 
-// BackingAndExtentResolver maps the filenames in an image header to files, and rejects those that may not be
-// read.
+// BackingAndExtentResolver maps the filenames in an image header to files, and rejects those that
+// may not be read.
 type BackingAndExtentResolver interface {
 	FindExtent(of SourceImageFile, name string) (SourceImageFile, error)
 	FindBacking(of SourceImageFile, name string) (SourceImageFile, error)
 }
 
-// ResolveSourceImage finds every file of an image by parsing headers; it runs no external program. Pass
-// format "raw" for a file that must not be probed because its guest may have written anything to
-// it. If a VM description defines the backing chain instead of the image, pass the chain as
+// ResolveSourceImage finds every file of an image by parsing headers; it runs no external program.
+// Pass format "raw" for a file that must not be probed because its guest may have written anything
+// to it. If a VM description defines the backing chain instead of the image, pass the chain as
 // parents, nearest first.
 func ResolveSourceImage(file SourceImageFile, format string, parents []SourceImageFile, finder BackingAndExtentResolver) (SourceImage, error) {
 	source, _, err := resolve(file, format, parents, finder, 0)

@@ -19,7 +19,8 @@ import (
 	"time"
 )
 
-// ImageDownloadCache is a directory of downloaded images. It is safe for concurrent use within one process.
+// ImageDownloadCache is a directory of downloaded images. It is safe for concurrent use within one
+// process.
 type ImageDownloadCache struct {
 	Dir    string
 	Client *http.Client // nil means http.DefaultClient

@@ -18,7 +18,7 @@ const (
 )
 
 // Client is the agent's connection to a guard. It is safe for concurrent use. Client also holds a
-// pidfd for QEMU, so KillNow works without the guard's help.
+// pidfd for QEMU, so KillQEMUDirectly works without the guard's help.
 type Client struct {
 	launch    LaunchConfig
 	conn      *net.UnixConn
@@ -176,12 +176,12 @@ func (c *Client) waitForExit() {
 // reported the exit or timed out. After Close the channel is never closed.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// QEMUExited returns a channel that is closed as soon as all QEMU threads have exited. Unlike Done, it
-// does not wait for the guard's exit report.
+// QEMUExited returns a channel that is closed as soon as all QEMU threads have exited. Unlike Done,
+// it does not wait for the guard's exit report.
 func (c *Client) QEMUExited() <-chan struct{} { return c.dead }
 
-// QEMUExitRecord returns QEMU's exit record. It returns false if QEMU is still running or the guard was
-// killed too.
+// QEMUExitRecord returns QEMU's exit record. It returns false if QEMU is still running or the guard
+// was killed too.
 func (c *Client) QEMUExitRecord() (record ExitRecord, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -200,8 +200,8 @@ func (c *Client) LaunchConfig() LaunchConfig { return c.launch }
 // InitialStatus returns the status that the guard reported when this client connected.
 func (c *Client) InitialStatus() Status { return c.initial }
 
-// KillQEMUDirectly sends SIGKILL directly to QEMU, for use when the guard is unresponsive. The caller must
-// wait for Done, because a process in uninterruptible sleep does not exit immediately.
+// KillQEMUDirectly sends SIGKILL directly to QEMU, for use when the guard is unresponsive. The
+// caller must wait for Done, because a process in uninterruptible sleep does not exit immediately.
 func (c *Client) KillQEMUDirectly() error {
 	if err := c.process.kill(); err != nil {
 		return fmt.Errorf("kill QEMU (pid %d): %w", c.pid, err)

@@ -12,8 +12,8 @@
 //
 // A guard holds one epoch and one deadline (CLOCK_BOOTTIME nanoseconds, see [BoottimeNS]). At the
 // deadline the guard stops every QEMU thread, and it checks every 10 ms that they stay stopped. A
-// renewal for the same epoch thaws the same process, so no state is lost. [Client.Revoke] and
-// [Client.Kill] kill QEMU. A guest whose isolation policy is [Stop] is frozen and then killed
+// renewal for the same epoch thaws the same process, so no state is lost. [Client.KillQEMUOfEpoch]
+// and [Client.Kill] kill QEMU. A guest whose isolation policy is [Stop] is frozen and then killed
 // immediately.
 //
 // Only QEMU's own threads are frozen, not its child processes. QEMU must not change its user

@@ -21,11 +21,11 @@ var (
 	errPauseUsed = errors.New("pause id was used before")
 	// errPauseUnknown means that the pause is neither open nor among the recently aborted pauses.
 	errPauseUnknown = errors.New("unknown pause")
-	// errNotStandby means that Claim was called for a QEMU that is not a standby, or was already
-	// claimed.
+	// errNotStandby means that ActivateStandbyWithLease was called for a QEMU that is not a
+	// standby, or was already claimed.
 	errNotStandby = errors.New("not a standby")
-	// errUnclaimed means that a renewal or pause was requested for a standby QEMU before Claim made
-	// it the running guest.
+	// errUnclaimed means that a renewal or pause was requested for a standby QEMU before
+	// ActivateStandbyWithLease made it the running guest.
 	errUnclaimed = errors.New("the standby has not been claimed")
 	// errNoUserfault means that the guard failed to create a userfaultfd inside QEMU, or was never
 	// asked to.

@@ -200,7 +200,7 @@ func TestQEMUDiesWithGuard(t *testing.T) {
 	}
 }
 
-// KillNow works while the guard is stopped.
+// KillQEMUDirectly works while the guard is stopped.
 func TestKillWithoutGuard(t *testing.T) {
 	t.Parallel()
 	b := startFixture(t)

@@ -45,11 +45,12 @@ type LaunchConfig struct {
 	Epoch      uint64 `json:"epoch"`
 	DeadlineNS int64  `json:"deadline_ns"` // CLOCK_BOOTTIME, or Forever for no lease
 	// Standby is set for a QEMU that waits with -incoming and does not run the guest yet.
-	// Client.Claim later gives it a lease, whose epoch must not be lower than Epoch.
+	// Client.ActivateStandbyWithLease later gives it a lease, whose epoch must not be lower than
+	// Epoch.
 	Standby bool `json:"standby,omitempty"`
 
 	// Isolation selects whether the guest is frozen (the default) or killed when its lease expires.
-	// A standby QEMU has no lease until Client.Claim is called.
+	// A standby QEMU has no lease until Client.ActivateStandbyWithLease is called.
 	Isolation LeaseExpiryPolicy `json:"isolation,omitempty"`
 
 	Sentinel *ActivityLogInvalidator `json:"sentinel,omitempty"`

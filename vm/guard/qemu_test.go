@@ -84,7 +84,7 @@ func TestRealQEMU(t *testing.T) {
 }
 
 // A standby QEMU, which waits to take the guest over, has the same run state as a guest in a
-// checkpoint pause. Even so, no request may make the guard resume it before Claim.
+// checkpoint pause. Even so, no request may make the guard resume it before ActivateStandbyWithLease.
 func TestGuardLeavesStandbyPaused(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)

@@ -13,10 +13,10 @@ import (
 	"time"
 )
 
-// ActivityLogInvalidator configures the guard to delete File when the agent disconnects from Socket.
-// File is the activity log, in which the agent records the recently written disk extents, as in
-// DRBD. Without an agent, QEMU's writes proceed unrecorded, so the log must be deleted before a
-// resync can rely on it.
+// ActivityLogInvalidator configures the guard to delete File when the agent disconnects from
+// Socket. File is the activity log, in which the agent records the recently written disk extents,
+// as in DRBD. Without an agent, QEMU goes on writing and the log misses those writes. A resync that
+// trusted such a log would skip changed extents, so the guard deletes it.
 type ActivityLogInvalidator struct {
 	Socket string `json:"socket"`
 	File   string `json:"file"`

@@ -156,9 +156,9 @@ func (c *Client) dupGuardFD(guardFD int) (int, error) {
 	return fd, os.NewSyscallError("pidfd_getfd", err)
 }
 
-// RenewWriteFaultWatchdog tells the guard that this client handles the write faults of a memory range. The client
-// must repeat the call every uffd.Heartbeat, and an empty range cancels it. So that the guest
-// cannot hang, the guard lifts the range's write protection in these cases:
+// RenewWriteFaultWatchdog tells the guard that this client handles the write faults of a memory
+// range. The client must repeat the call every uffd.Heartbeat, and an empty range cancels it. So
+// that the guest cannot hang, the guard lifts the range's write protection in these cases:
 //   - The guard freezes the guest or aborts a checkpoint pause.
 //   - This connection closes, or the call is not repeated.
 func (c *Client) RenewWriteFaultWatchdog(ctx context.Context, memory uffd.AddressRange) error {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Accelerator names, as used by QEMU and in AccelResult.Accel.
+// Accelerator names, as used by QEMU and in AccelProbeResult.Accel.
 const (
 	KVM = "kvm"
 	TCG = "tcg"

@@ -12,8 +12,8 @@ import (
 // keeps writing.
 var snapshotDrivers = []string{"copy-before-write", "snapshot-access"}
 
-// MissingSnapshotBlockDrivers returns the block drivers that snapshots of running guests need and that
-// the QEMU at program lacks. RHEL's QEMU has a driver whitelist that omits them.
+// MissingSnapshotBlockDrivers returns the block drivers that snapshots of running guests need and
+// that the QEMU at program lacks. RHEL's QEMU has a driver whitelist that omits them.
 func MissingSnapshotBlockDrivers(ctx context.Context, program string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, qemuProbeTimeout)
 	defer cancel()

@@ -41,14 +41,14 @@
 //
 // # Memory
 //
-// [KernelFiles.AvailableMemoryBytes] estimates how much can be allocated before the OOM killer
+// [ProcAndSysFS.AvailableMemoryBytes] estimates how much can be allocated before the OOM killer
 // acts. The estimate is MemAvailable from /proc/meminfo, capped by each enclosing cgroup's limit
 // minus its usage, not counting reclaimable file cache.
 //
-// [CheckpointRAMBudget] uses that figure to decide which copies of guest RAM the host can afford. It does
-// not know what the copies are for or how they are dropped, and its decisions depend only on the
-// arguments of its methods. It evicts one copy at a time and admits no new copy that would use the
-// reserve.
+// [CheckpointRAMBudget] uses that figure to decide which copies of guest RAM the host can afford.
+// It does not know what the copies are for or how they are dropped, and its decisions depend only
+// on the arguments of its methods. It evicts one copy at a time and admits no new copy that would
+// use the reserve.
 //
 // See Documentation/filesystems/proc.rst, Documentation/admin-guide/cgroup-v2.rst and
 // cgroup-v1/memory.rst in the Linux sources.

@@ -33,8 +33,8 @@ func DefaultMemoryReserve(totalBytes int64) int64 {
 	return min(max(totalBytes/20, 256*mib), 2*gib, totalBytes/4)
 }
 
-// CheckpointRAMBudget decides which of the copies of guest RAM that checkpoints need this host can afford.
-// It is safe for concurrent use.
+// CheckpointRAMBudget decides which of the copies of guest RAM that checkpoints need this host can
+// afford. It is safe for concurrent use.
 type CheckpointRAMBudget struct {
 	reserve int64 // new copies must leave this much free; eviction starts below half of it
 
@@ -91,9 +91,9 @@ func (b *CheckpointRAMBudget) UpdateAndPickCopyToEvict(now time.Time, availableB
 	return victim, true
 }
 
-// AllowedGrowthBytes returns by how many more bytes the copy of a guest's RAM may grow. A negative result
-// means that the copy must be dropped. A new copy must leave the whole reserve free. An existing
-// copy, even a partial one, must leave only half of it free.
+// AllowedGrowthBytes returns by how many more bytes the copy of a guest's RAM may grow. A negative
+// result means that the copy must be dropped. A new copy must leave the whole reserve free. An
+// existing copy, even a partial one, must leave only half of it free.
 func (b *CheckpointRAMBudget) AllowedGrowthBytes(guest string, hasCopy bool, now time.Time) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

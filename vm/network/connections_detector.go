@@ -47,7 +47,7 @@ func seqLead(a, b uint32) uint32 {
 //     acknowledged the missing data after the checkpoint. Output buffering rules this case out.
 type breakDetector struct {
 	conns          map[flow]*checkedConn
-	outputBuffered bool // see ResumeInfo.OutputBuffered
+	outputBuffered bool // see ConnResetAfterResume.OutputBuffered
 	resets         int  // number of connections reset
 }
 
@@ -129,8 +129,10 @@ func (s *checkedConn) clientLead() uint32 {
 // sequence number that is one too low, and may have been mistaken for the answer.
 func (s *checkedConn) isAmbiguous() bool { return s.clientLead() == 1 && s.answers == 1 }
 
-// onCaptureLoss discards the guest's answers after the socket has dropped segments, because what
-// the guest has sent and received since then is unknown.
+// onCaptureLoss is called when the packet socket has dropped segments that the detector should have
+// seen. The sequence numbers that the guest reported in reply to probes may then be out of date,
+// and could make an intact connection look broken. The detector therefore forgets them and probes
+// the guest again.
 func (d *breakDetector) onCaptureLoss() {
 	for _, s := range d.conns {
 		s.answers, s.gapSince = 0, time.Time{}

@@ -13,8 +13,8 @@ type GuestLivenessSignals struct {
 	DiskOps uint64
 }
 
-// QueryGuestLivenessSignals returns a guest's activity. portChardev is the ID of the chardev behind the
-// virtio-serial port to check.
+// QueryGuestLivenessSignals returns a guest's activity. portChardev is the ID of the chardev behind
+// the virtio-serial port to check.
 func QueryGuestLivenessSignals(ctx context.Context, c Executor, portChardev string) (activity GuestLivenessSignals, err error) {
 	var ports []struct {
 		Label string `json:"label"`

@@ -23,8 +23,8 @@ func HostAddressInRegion(ctx context.Context, c Executor, guestAddress int64, re
 	return hostAddress, err
 }
 
-// TranslateGuestPhysAddress returns the memory region at a guest physical address and the corresponding
-// virtual address in QEMU's process.
+// TranslateGuestPhysAddress returns the memory region at a guest physical address and the
+// corresponding virtual address in QEMU's process.
 func TranslateGuestPhysAddress(ctx context.Context, c Executor, guestAddress int64) (region string, hostAddress int64, err error) {
 	var output string
 	if err := c.Execute(ctx, "human-monitor-command", map[string]any{"command-line": fmt.Sprintf("gpa2hva 0x%x", guestAddress)}, &output); err != nil {

@@ -6,8 +6,8 @@ import (
 	"fmt"
 )
 
-// NICOutputRedirector redirects the frames that a NIC sends to another process, which sends back those
-// that may leave the host. It is the QEMU side of output buffering.
+// NICOutputRedirector redirects the frames that a NIC sends to another process, which sends back
+// those that may leave the host. It is the QEMU side of output buffering.
 type NICOutputRedirector struct {
 	Name   string // prefix of the QEMU object and chardev IDs
 	Netdev string // ID of the NIC's backend

@@ -107,7 +107,7 @@ func TrackDirtyPages(target DirtyTrackingTarget) (_ *DirtyPageTracker, err error
 	return t, nil
 }
 
-// Heartbeat is the interval at which a tracker calls TrackingTarget.Supervise again, to show the
+// Heartbeat is the interval at which a tracker calls DirtyTrackingTarget.Supervise again, to show the
 // guard that this process is not stalled.
 const Heartbeat = time.Second
 

@@ -65,9 +65,9 @@ func (u userDisk) resyncAfter(action func()) (owner, peer *lab.Host) {
 	return owner, peer
 }
 
-// stopAndAwaitSeals stops the guest on host a and waits until both hosts have sealed their images.
-// A seal is an entry in a host's resync metadata (the ledger) that identifies an image file and its
-// last modification.
+// stopAndAwaitSeals stops the guest on host a and waits until both hosts have fingerprinted their
+// images. A fingerprint is an entry in a host's resync metadata (the ledger) that identifies an
+// image file and its last modification.
 func (u userDisk) stopAndAwaitSeals() {
 	u.t.Helper()
 	u.mustRun(u.A, "vm", "stop", u.guest, "--timeout", "1s")

@@ -100,7 +100,7 @@ func (u userDisk) ledgerPath(h *lab.Host) string {
 }
 
 // awaitSeal waits until the resync metadata (the ledger) stored on h is in the state "idle". Only
-// in that state are its seals valid, the entries that identify each image file and its last
+// in that state are its fingerprints valid, the entries that identify each image file and its last
 // modification.
 func (u userDisk) awaitSeal(h *lab.Host) {
 	u.t.Helper()

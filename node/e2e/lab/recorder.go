@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SplitBrainDetector detects split brain from outside: two QEMUs must never execute the guest at once. It
-// watches two things:
+// SplitBrainDetector detects split brain from outside: two QEMUs must never execute the guest at
+// once. It watches two things:
 //   - the UDP status records that the guest sends, which it attributes to a host by their switch
 //     port;
 //   - the CPU time of the guest's vCPU threads on both hosts.
@@ -168,7 +168,8 @@ func (r *SplitBrainDetector) ExpectSnapshotRestore() {
 	r.allowedRewinds++
 }
 
-// LastGuestStatus returns the guest's latest status record, the host that sent it and its arrival time.
+// LastGuestStatus returns the guest's latest status record, the host that sent it and its arrival
+// time.
 func (r *SplitBrainDetector) LastGuestStatus() (status GuestStatus, node string, received time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -182,9 +183,9 @@ func (r *SplitBrainDetector) GuestDatagramCount() int {
 	return len(r.receipts)
 }
 
-// OutOfOrderGuestDatagrams describes the guest's duplicated and reordered status records from either host,
-// ignoring the given number of initial records. Gaps are not reported, because buffered UDP output
-// may be lost.
+// OutOfOrderGuestDatagrams describes the guest's duplicated and reordered status records from
+// either host, ignoring the given number of initial records. Gaps are not reported, because
+// buffered UDP output may be lost.
 func (r *SplitBrainDetector) OutOfOrderGuestDatagrams(skipFirst int) (descriptions []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -196,8 +197,8 @@ func (r *SplitBrainDetector) OutOfOrderGuestDatagrams(skipFirst int) (descriptio
 	return descriptions
 }
 
-// WorkloadStepCountAt returns the latest step counter received from the guest by the given time. Any guest
-// state saved at or after that time has at least this counter.
+// WorkloadStepCountAt returns the latest step counter received from the guest by the given time.
+// Any guest state saved at or after that time has at least this counter.
 func (r *SplitBrainDetector) WorkloadStepCountAt(at time.Time) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -235,8 +236,8 @@ func (r *SplitBrainDetector) Stop() (violations []string) {
 	return r.violations
 }
 
-// WaitForGuestRunningOn waits until the guest has begun to run on node after the given time, and returns
-// the first such run period.
+// WaitForGuestRunningOn waits until the guest has begun to run on node after the given time, and
+// returns the first such run period.
 func (r *SplitBrainDetector) WaitForGuestRunningOn(ctx context.Context, node string, after time.Time, timeout time.Duration) (GuestRunPeriod, error) {
 	var found GuestRunPeriod
 	err := eventually(ctx, fastPollInterval, timeout, func() error {

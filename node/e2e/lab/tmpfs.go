@@ -13,8 +13,8 @@ import (
 // before the host first starts. The tmpfs survives a power cut.
 func (h *Host) MountStateTmpfs(size int64) error { return h.mountSmall(h.StateDir(), size) }
 
-// MountGuestRAMTmpfs mounts a tmpfs of size bytes on the host's RAM directory. It must be called before
-// the host first starts. A power cut empties the tmpfs.
+// MountGuestRAMTmpfs mounts a tmpfs of size bytes on the host's RAM directory. It must be called
+// before the host first starts. A power cut empties the tmpfs.
 func (h *Host) MountGuestRAMTmpfs(size int64) error {
 	h.ramSize = size
 	return h.mountSmall(h.ram, size)
@@ -68,7 +68,8 @@ func (h *Host) clearRAM() error {
 // RemoveFillerFiles is called.
 func (h *Host) FillStateDir() error { return h.fill(h.StateDir()) }
 
-// FillGuestRAMDir uses up all free space in the host's RAM directory until RemoveFillerFiles is called.
+// FillGuestRAMDir uses up all free space in the host's RAM directory until RemoveFillerFiles is
+// called.
 func (h *Host) FillGuestRAMDir() error { return h.fill(h.ram) }
 
 // FillGuestRAMDirExcept is like FillGuestRAMDir but leaves the given number of bytes free.

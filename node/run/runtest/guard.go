@@ -11,7 +11,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// RunTestsOrActAsGuard runs a package's tests, or acts as a guard when the test binary is started as one.
+// RunTestsOrActAsGuard runs a package's tests, or acts as a guard when the test binary is started
+// as one.
 func RunTestsOrActAsGuard(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		if err := guard.Main(context.Background(), os.Args[2], slog.New(slog.DiscardHandler)); err != nil {

@@ -85,8 +85,8 @@ func StartGuestWithSetup(ctx context.Context, binary string, files lab.GuestBoot
 	return g, g.WaitForHTTPAndDialQMP(ctx, monitor)
 }
 
-// WaitForHTTPAndDialQMP waits until the guest responds over HTTP and then dials the QMP socket that is reserved
-// for the benchmark. The guest need not have been started by vmctl.
+// WaitForHTTPAndDialQMP waits until the guest responds over HTTP and then dials the QMP socket that
+// is reserved for the benchmark. The guest need not have been started by vmctl.
 func (g *BenchmarkGuest) WaitForHTTPAndDialQMP(ctx context.Context, qmpSocket string) (err error) {
 	g.http = &http.Client{Transport: &http.Transport{DialContext: g.dial, DisableKeepAlives: true}}
 	err = lab.Eventually(ctx, waitTimeout, func() error {

@@ -22,8 +22,8 @@ func (g *BenchmarkGuest) MeasureSaveVMKeepingSnapshot(ctx context.Context) (down
 	return g.MeasureInternalSnapshot(ctx, func() error { return g.RunHMP(ctx, "savevm bench") })
 }
 
-// MeasureInternalSnapshot is like MeasureSaveVMKeepingSnapshot, but calls save to trigger the snapshot, for
-// example through libvirt.
+// MeasureInternalSnapshot is like MeasureSaveVMKeepingSnapshot, but calls save to trigger the
+// snapshot, for example through libvirt.
 func (g *BenchmarkGuest) MeasureInternalSnapshot(ctx context.Context, save func() error) (downtimeMillis float64, stateBytes int64, err error) {
 	events, cancel := g.Monitor.Events()
 	defer cancel()

@@ -59,7 +59,7 @@ func StartGuestProber(ctx context.Context, netns, guestIP string) (*GuestProber,
 	return c, nil
 }
 
-// Stop stops probing and waits for the Prober's goroutines to exit.
+// Stop stops probing and waits for the GuestProber's goroutines to exit.
 func (c *GuestProber) Stop() {
 	c.stop()
 	_ = c.conn.Close()
