@@ -465,7 +465,7 @@ func TestRepeatedPromote(t *testing.T) {
 				}
 			}
 			if want := (map[uint64][]ReplyCode{5: {c.first}, 6: {OK}}); !reflect.DeepEqual(got, want) {
-				t.Errorf("replies %q, want %q", got, want)
+				t.Errorf("replies %v, want %v", got, want)
 			}
 		})
 	}
