@@ -32,10 +32,17 @@ const (
 	// stepResultPrefix starts the line with which the test inside the emulated host reports the
 	// result of a step.
 	stepResultPrefix = "@step "
+	// bootStep is reported before the test binary starts in the emulated host, once a timer has
+	// fired on each of its CPUs.
+	bootStep = "boot"
+	maxBoots = 3
 
 	buildTimeout = 15 * time.Minute // includes downloading the packages
 	hostTimeout  = 15 * time.Minute // in the emulated host's slowed time
+	bootTimeout  = 40 * time.Second // in the emulated host's slowed time
 )
+
+var errHostDidNotBoot = errors.New("the emulated host did not boot")
 
 // slowdown is the number of real seconds per second in the emulated host. A slower test machine
 // needs a higher value.
@@ -90,14 +97,23 @@ type hostResult struct {
 }
 
 // runHost runs the steps in an emulated host, and adds the end of the host's console to the result.
+//
+// In rare boots, an emulated CPU loses its local APIC timer when the kernel switches to one-shot
+// ticks, and the boot stalls. No code of vmctl has run by then, so only that failure is retried.
 func runHost(t *testing.T, host, work string) (result hostResult, err error) {
 	console := filepath.Join(work, "console")
-	if result, err = bootAndReadSteps(t.Context(), host, work, console); err != nil {
-		return result, err
+	for boots := 1; ; boots++ {
+		result, err = bootAndReadSteps(t.Context(), host, work, console)
+		text, readErr := os.ReadFile(console)
+		result.console = string(lab.LastLines(text, 90))
+		if errors.Is(err, errHostDidNotBoot) {
+			t.Logf("boot %d of %d: %v; its console:\n%s", boots, maxBoots, err, result.console)
+			if boots < maxBoots {
+				continue
+			}
+		}
+		return result, errors.Join(err, readErr)
 	}
-	text, err := os.ReadFile(console)
-	result.console = string(lab.LastLines(text, 90))
-	return result, err
 }
 
 // bootAndReadSteps boots the emulated host and collects the result of each step until one fails.
@@ -110,6 +126,10 @@ func bootAndReadSteps(ctx context.Context, host, work, console string) (result h
 		return result, err
 	}
 	defer func() { cancel(); _ = wait() }()
+	watchdog := time.AfterFunc(bootTimeout*time.Duration(*slowdown), cancel)
+	if log, booted := readStep(output, bootStep); !watchdog.Stop() || !booted {
+		return result, fmt.Errorf("%w: %s", errHostDidNotBoot, log)
+	}
 	for _, s := range selectedSteps() {
 		began := time.Now()
 		log, passed := readStep(output, s.name)
@@ -189,7 +209,8 @@ func createWorkDisk(ctx context.Context, root, dir string) error {
 	// No guest may run on the emulated host's CPU 0. Whenever any emulated CPU restores its FPU
 	// state, QEMU rewrites the flags of CPU 0 without a lock (cpu_clear_ignne). That can undo the
 	// change of CPU 0's global interrupt flag at a VM exit, and the host's kernel panics.
-	run := "#!/bin/bash\ncd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.steps=%q\n", *wantPowerCuts, *suite, *stepFilter)
+	run := "#!/bin/bash\nfor cpu in 0 1 2; do taskset -c $cpu sleep 0.05; done\necho " + stepResultPrefix + bootStep + " passed\n" +
+		"cd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.steps=%q\n", *wantPowerCuts, *suite, *stepFilter)
 	if err := os.WriteFile(filepath.Join(files, "run"), []byte(run), 0o755); err != nil {
 		return err
 	}
