@@ -158,7 +158,7 @@ func (s *segment) syncLocked() error {
 // was lost.
 func (s *segment) failSync(err error) error {
 	s.damage = fmt.Errorf("%w: sync failed: %w", ErrDamaged, err)
-	return fmt.Errorf("sync the hold log: %w", err)
+	return fmt.Errorf("sync the undo log: %w", err)
 }
 
 // VerifyPreResyncContent reads the whole pre-resync undo log, and returns an error if the

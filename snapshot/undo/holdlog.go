@@ -48,7 +48,7 @@ func (d *Disk) resumeHold(s *segment) error {
 	}
 	if end < s.end {
 		if err := s.file.Truncate(end); err != nil {
-			return fmt.Errorf("truncate the torn tail of the hold log: %w", err)
+			return fmt.Errorf("truncate the torn tail of the undo log: %w", err)
 		}
 		s.end = end
 	}
@@ -102,7 +102,7 @@ func (d *Disk) checkTornTail(s *segment, end int64, buf []byte) error {
 	for from := end; from < s.end; from += int64(len(window)) {
 		n, err := s.file.ReadAt(window, from)
 		if err != nil && !errors.Is(err, io.EOF) {
-			return fmt.Errorf("read the hold log: %w", err)
+			return fmt.Errorf("read the undo log: %w", err)
 		}
 		for at := 0; at+4 <= n; at += headerSize { // record lengths are multiples of headerSize
 			if word := window[at : at+4]; !bytes.Equal(word, magic) && !bytes.Equal(word, zeroMagic) {
@@ -113,7 +113,7 @@ func (d *Disk) checkTornTail(s *segment, end int64, buf []byte) error {
 				continue
 			}
 			if _, err := s.readContent(r, buf); err == nil {
-				return fmt.Errorf("%w: the hold log is readable up to offset %d, but was durable up to %d", ErrDamaged, end, r.stamp)
+				return fmt.Errorf("%w: the undo log is readable up to offset %d, but was durable up to %d", ErrDamaged, end, r.stamp)
 			}
 		}
 	}
@@ -124,7 +124,7 @@ func (d *Disk) checkTornTail(s *segment, end int64, buf []byte) error {
 func (s *segment) recordAt(diskSize, at int64) (record, error) {
 	var head [headerSize]byte
 	if _, err := s.file.ReadAt(head[:], at); err != nil {
-		return record{}, fmt.Errorf("read the hold log: %w", err)
+		return record{}, fmt.Errorf("read the undo log: %w", err)
 	}
 	return parseHeader(head[:], binary.LittleEndian.Uint64(head[24:]), diskSize, at)
 }
