@@ -38,6 +38,15 @@ func (f MissingDataReport) IsClean() bool {
 	return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0
 }
 
+// asError describes the findings as an ErrMissing.
+func (f MissingDataReport) asError() error {
+	var ids []string
+	for _, e := range slices.Concat(f.Missing, f.Incomplete) {
+		ids = append(ids, e.ID)
+	}
+	return fmt.Errorf("%w: snapshots [%s], and %d bytes without a record", ErrMissing, strings.Join(ids, " "), f.Orphaned)
+}
+
 // MissingSnapshots returns the snapshots that the catalog knows but whose record files are gone
 // without a recorded removal, oldest first. It also returns the time of the last audit. It reads no
 // packs.
@@ -303,11 +312,7 @@ func (r *Repository) auditBeforePrune(ctx context.Context) (catalog, error) {
 		return catalog{}, err
 	}
 	if !f.IsClean() {
-		var ids []string
-		for _, e := range slices.Concat(f.Missing, f.Incomplete) {
-			ids = append(ids, e.ID)
-		}
-		return catalog{}, fmt.Errorf("%w: snapshots [%s], and %d bytes without a record", ErrMissing, strings.Join(ids, " "), f.Orphaned)
+		return catalog{}, f.asError()
 	}
 	if err := r.AcknowledgeMissingData(ctx, f); err != nil {
 		return catalog{}, err

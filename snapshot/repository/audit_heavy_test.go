@@ -3,6 +3,7 @@
 package repository
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"math/rand/v2"
@@ -17,11 +18,26 @@ func TestUnfinishedCopy(t *testing.T) {
 	t.Parallel()
 	for _, catalog := range []bool{true, false} {
 		r, backend := newRepository(t, Options{Key: withCatalog.Key, Catalog: catalog})
-		list, disks := createHistory(t, r)
+		disks := historyDisks()
+		var list []Snapshot
+		var files []string // in the order of creation, because their names are random
+		for _, disk := range disks {
+			list = append(list, storeSnapshot(t, r, nil, disk, nil))
+			for _, directory := range []string{catalogDir, indexDir, packsDir, snapshotsDir} {
+				sizes := map[string]int64{}
+				must(t, backend.List(t.Context(), directory, func(name string, size int64) error {
+					if !slices.Contains(files, name) {
+						sizes[name] = size
+					}
+					return nil
+				}))
+				files = append(files, slices.SortedFunc(maps.Keys(sizes), func(a, b string) int { return cmp.Compare(sizes[a], sizes[b]) })...)
+			}
+		}
 		random := rand.New(rand.NewPCG(26, 3))
 		for round := range 25 {
 			share := random.Float64()
-			absent := slices.DeleteFunc(filesOf(t, backend, catalogDir, indexDir, packsDir, snapshotsDir), func(string) bool { return random.Float64() > share })
+			absent := slices.DeleteFunc(slices.Clone(files), func(string) bool { return random.Float64() > share })
 			other, copied := copyWithout(t, backend, absent...)
 			got(other.Check(t.Context(), false))(t)
 			if _, err := other.Prune(t.Context()); err != nil && !errors.Is(err, ErrMissing) {

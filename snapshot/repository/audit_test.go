@@ -52,16 +52,35 @@ func checkAuditClean(t *testing.T, r *Repository) {
 	}
 }
 
-// createHistory creates four snapshots: a full one, a small change, no change, and unrelated
-// content.
-func createHistory(t *testing.T, r *Repository) (list []Snapshot, disks [][]byte) {
+// historyDisks returns the contents of four snapshots: a full one, a small change, no change, and
+// unrelated content.
+func historyDisks() [][]byte {
 	changed := noise(1, 1<<20)
 	changed[0]++
-	disks = [][]byte{noise(1, 1<<20), changed, changed, noise(2, 1<<18)}
+	return [][]byte{noise(1, 1<<20), changed, changed, noise(2, 1<<18)}
+}
+
+// createHistory stores a snapshot of each of historyDisks.
+func createHistory(t *testing.T, r *Repository) (list []Snapshot, disks [][]byte) {
+	disks = historyDisks()
 	for _, disk := range disks {
 		list = append(list, storeSnapshot(t, r, nil, disk, nil))
 	}
 	return list, disks
+}
+
+// TestCopyWithOnlyAnUnchangedSnapshot checks a partial copy that holds only the record and the
+// catalog file of a snapshot that added no pack. Catalog and packs then agree, and only the
+// snapshot's hash tree shows that files are missing.
+func TestCopyWithOnlyAnUnchangedSnapshot(t *testing.T) {
+	t.Parallel()
+	r, backend := newRepository(t, withCatalog)
+	disk := noise(1, 1<<20)
+	storeSnapshot(t, r, nil, disk, nil)
+	first := filesOf(t, backend, catalogDir, indexDir, packsDir, snapshotsDir)
+	storeSnapshot(t, r, nil, disk, nil)
+	other, copied := copyWithout(t, backend, first...)
+	checkPruneRefused(t, other, copied)
 }
 
 func TestAnyMissingRecordIsNoticed(t *testing.T) {

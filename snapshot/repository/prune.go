@@ -90,7 +90,7 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	r.mu.RUnlock()
 	p.need, p.visited = make([]byte, p.blockCount), map[string]bool{}
 	if _, err = p.markLive(ctx); err != nil {
-		return err
+		return p.explainUnreadableTree(ctx, err)
 	}
 	dead, toRewrite := p.classify()
 	if err := p.remove(ctx, dead); err != nil { // delete first, because rewriting may need the space
@@ -112,6 +112,20 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		return err
 	}
 	return p.compactIndex(ctx)
+}
+
+// explainUnreadableTree returns ErrMissing instead of err if a hash tree is unreadable because its
+// pack is absent. The audit before the prune misses that case if the catalog file that lists the
+// pack is absent too. Such a snapshot needs the rest of the copy, and must not be removed.
+func (p *pruner) explainUnreadableTree(ctx context.Context, err error) error {
+	if !p.r.options.Catalog || !errors.Is(err, ErrDamaged) {
+		return err
+	}
+	f, auditErr := p.r.FindMissingData(ctx, true)
+	if auditErr != nil || len(f.Incomplete) == 0 {
+		return errors.Join(err, auditErr)
+	}
+	return f.asError()
 }
 
 // markLive marks the blocks of the snapshots that it has not visited yet, and returns the packs
