@@ -50,8 +50,8 @@ func (s Spec) cpuArgument(h Host) string {
 	return host.LimitPhysBits(s.CPU, h.PhysBits)
 }
 
-// CheckHostsSupportCPUModel returns a *SpecError if a host that may run the guest lacks features of its CPU
-// level. QEMU would only warn, and boot the guest without them.
+// CheckHostsSupportCPUModel returns a *SpecError if a host that may run the guest lacks features of
+// its CPU level. QEMU would only warn, and boot the guest without them.
 func (s Spec) CheckHostsSupportCPUModel(h Host) error {
 	var f problemList
 	check := func(support host.CPUSupport, where string) {
@@ -66,9 +66,9 @@ func (s Spec) CheckHostsSupportCPUModel(h Host) error {
 	return f.err(s.Name)
 }
 
-// CPUModelWarning returns a warning about the CPU model that the guest gets, or "" if there is none. It
-// covers invtsc without a fixed frequency, a node whose CPU is unknown, and nodes with different
-// CPU vendors.
+// CPUModelWarning returns a warning about the CPU model that the guest gets, or "" if there is
+// none. It covers invtsc without a fixed frequency, a node whose CPU is unknown, and nodes with
+// different CPU vendors.
 func (s Spec) CPUModelWarning(h Host) string {
 	t := h.cpuTarget(s.Accel)
 	switch model := t.ExpandModel(s.CPU); {
@@ -85,9 +85,9 @@ func (s Spec) CPUModelWarning(h Host) string {
 	return ""
 }
 
-// CheckAutoCPUModelResolvable returns a *SpecError if the spec asks for CPU "auto", the best level that both
-// hosts support, while a host's CPU is unknown. Falling back to the baseline level could prevent an
-// existing guest from booting.
+// CheckAutoCPUModelResolvable returns a *SpecError if the spec asks for CPU "auto", the best level
+// that both hosts support, while a host's CPU is unknown. Falling back to the baseline level could
+// prevent an existing guest from booting.
 func (s Spec) CheckAutoCPUModelResolvable(h Host) error {
 	var f problemList
 	if host.IsAutoCPUModel(s.CPU) && !h.cpuTarget(s.Accel).AllFeaturesKnown() {

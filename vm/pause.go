@@ -24,10 +24,10 @@ func (m *Machine) StopCPUs(ctx context.Context) error { return qmp.Stop(ctx, m.m
 // Continue resumes a paused guest. Unlike Unpause, it does not take the run state lock.
 func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
 
-// BeginPause notifies the guard that the guest is about to be paused. The guard resumes the guest
+// AnnouncePause notifies the guard that the guest is about to be paused. The guard resumes the guest
 // itself unless EndPause is called with the same pauseID within timeout.
-func (m *Machine) BeginPause(ctx context.Context, pauseID uint64, timeout time.Duration) error {
-	return m.guard.BeginPause(ctx, pauseID, timeout)
+func (m *Machine) AnnouncePause(ctx context.Context, pauseID uint64, timeout time.Duration) error {
+	return m.guard.AnnouncePause(ctx, pauseID, timeout)
 }
 
 // EndPause notifies the guard that the pause is over. expired reports whether the guard had already

@@ -32,7 +32,7 @@ type Guard interface {
 	RenewLease(ctx context.Context, epoch uint64, deadline int64) error
 	SetLeaseExpiryPolicy(ctx context.Context, i guard.LeaseExpiryPolicy) error
 
-	BeginPause(ctx context.Context, id uint64, bound time.Duration) error
+	AnnouncePause(ctx context.Context, id uint64, bound time.Duration) error
 	EndPause(ctx context.Context, id uint64) (ended bool, err error)
 
 	CreateUserfaultFD(ctx context.Context, mode uffd.WriteFaultMode) error

@@ -129,7 +129,7 @@ func TestServesMirrorsBeforeQMP(t *testing.T) {
 				return map[string]any{"status": "paused", "running": false}, conn.Close()
 			})
 			if pausedByAgent {
-				if err := client.BeginPause(t.Context(), 1, time.Minute); err != nil {
+				if err := client.AnnouncePause(t.Context(), 1, time.Minute); err != nil {
 					t.Fatal(err)
 				}
 			}

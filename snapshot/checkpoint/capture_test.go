@@ -105,7 +105,7 @@ func (g *fakeGuest) SaveDevices(ctx context.Context) ([]byte, error) {
 	return []byte("devices"), nil
 }
 
-func (g *fakeGuest) BeginPause(context.Context, uint64, time.Duration) error {
+func (g *fakeGuest) AnnouncePause(context.Context, uint64, time.Duration) error {
 	g.commands = append(g.commands, "begin")
 	return nil
 }
@@ -243,14 +243,14 @@ func writeUntracked(t testing.TB, path string, offset int64) {
 	must(t, errors.Join(err, file.Close()))
 }
 
-// lateGuard simulates a guard that answers BeginPause too late (late), or a QEMU that hangs in
+// lateGuard simulates a guard that answers AnnouncePause too late (late), or a QEMU that hangs in
 // Continue (hangs).
 type lateGuard struct {
 	*fakeGuest
 	late, open, hangs bool
 }
 
-func (g *lateGuard) BeginPause(context.Context, uint64, time.Duration) error {
+func (g *lateGuard) AnnouncePause(context.Context, uint64, time.Duration) error {
 	switch {
 	case g.open:
 		return errors.New("a pause is still under way")
@@ -299,7 +299,7 @@ func TestPauseIsClosedThoughQEMUHangs(t *testing.T) {
 	}
 }
 
-// TestPauseIsClosedAfterLateGuardReply checks that a BeginPause which a stalled guard answers late
+// TestPauseIsClosedAfterLateGuardReply checks that a AnnouncePause which a stalled guard answers late
 // does not block all later pauses.
 func TestPauseIsClosedAfterLateGuardReply(t *testing.T) {
 	g := newFakeGuest(t, 1<<20, nil)

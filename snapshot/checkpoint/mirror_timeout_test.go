@@ -37,12 +37,12 @@ func (h shortReconnectQEMU) Execute(ctx context.Context, command string, args, r
 	return h.RealQEMU.Execute(ctx, command, args, reply)
 }
 
-func (g *orphanedGuest) QueryStatus(context.Context) (string, error)             { return "paused", nil }
-func (g *orphanedGuest) StopCPUs(context.Context) error                          { return nil }
-func (g *orphanedGuest) Continue(context.Context) error                          { return nil }
-func (g *orphanedGuest) SaveDevices(context.Context) ([]byte, error)             { return []byte("devices"), nil }
-func (g *orphanedGuest) BeginPause(context.Context, uint64, time.Duration) error { return nil }
-func (g *orphanedGuest) EndPause(context.Context, uint64) (bool, error)          { return false, nil }
+func (g *orphanedGuest) QueryStatus(context.Context) (string, error)                { return "paused", nil }
+func (g *orphanedGuest) StopCPUs(context.Context) error                             { return nil }
+func (g *orphanedGuest) Continue(context.Context) error                             { return nil }
+func (g *orphanedGuest) SaveDevices(context.Context) ([]byte, error)                { return []byte("devices"), nil }
+func (g *orphanedGuest) AnnouncePause(context.Context, uint64, time.Duration) error { return nil }
+func (g *orphanedGuest) EndPause(context.Context, uint64) (bool, error)             { return false, nil }
 func (g *orphanedGuest) WithRunStateLock(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }

@@ -107,7 +107,7 @@ func (p *Protector) whilePaused(ctx context.Context, f func(context.Context) err
 			return err
 		}
 		if state == "running" {
-			if err := m.BeginPause(ctx, pause.Sequence, pauseTimeout); err != nil {
+			if err := m.AnnouncePause(ctx, pause.Sequence, pauseTimeout); err != nil {
 				p.abortPause(ctx, pause.Sequence)
 				return err
 			}
@@ -154,7 +154,7 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	// The guard must not resume a guest that the user has paused, so the guard is notified only for
 	// a running guest.
 	if running {
-		if err := m.BeginPause(ctx, captured.Sequence, timeout); err != nil {
+		if err := m.AnnouncePause(ctx, captured.Sequence, timeout); err != nil {
 			p.abortPause(ctx, captured.Sequence)
 			return err
 		}
@@ -171,7 +171,7 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	return nil
 }
 
-// abortPause calls EndPause after BeginPause has failed. If only the guard's reply was late, the
+// abortPause calls EndPause after AnnouncePause has failed. If only the guard's reply was late, the
 // guard considers the pause begun and would refuse all further pauses until this agent exits.
 func (p *Protector) abortPause(ctx context.Context, id uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortPauseTimeout)

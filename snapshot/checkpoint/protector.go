@@ -25,9 +25,9 @@ type Machine interface {
 	Continue(ctx context.Context) error
 	// SaveDevices returns the device state of the paused guest.
 	SaveDevices(ctx context.Context) ([]byte, error)
-	// BeginPause notifies the guard that the guest is about to be paused for a checkpoint. The
+	// AnnouncePause notifies the guard that the guest is about to be paused for a checkpoint. The
 	// guard resumes the guest itself after timeout.
-	BeginPause(ctx context.Context, id uint64, timeout time.Duration) error
+	AnnouncePause(ctx context.Context, id uint64, timeout time.Duration) error
 	// EndPause notifies the guard that the pause is over. expired reports whether the guard had
 	// already resumed the guest.
 	EndPause(ctx context.Context, id uint64) (expired bool, err error)

@@ -192,7 +192,7 @@ func (g *syntheticGuest) StopCPUs(ctx context.Context) error {
 func (g *syntheticGuest) SaveDevices(context.Context) ([]byte, error) {
 	return fmt.Appendf(nil, "devices %d", g.pause), nil
 }
-func (g *syntheticGuest) BeginPause(_ context.Context, id uint64, _ time.Duration) error {
+func (g *syntheticGuest) AnnouncePause(_ context.Context, id uint64, _ time.Duration) error {
 	g.pause = id
 	return nil
 }

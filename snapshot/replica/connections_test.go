@@ -2,8 +2,9 @@ package replica
 
 import "testing"
 
-// TestConnections checks that Promote returns the connections that were open at the checkpoint and
-// those reported separately, and that nothing is sent to an older peer.
+// TestConnections checks that Promote returns both the guest's TCP connections that the checkpoint
+// lists and those that the owner has reported between checkpoints. The owner sends no such report to
+// a peer that does not support it.
 func TestConnections(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))

@@ -1,9 +1,10 @@
 // Package undo stores a replica's disk image with an undo log, so that the image can be rolled back
 // exactly to an earlier marker.
 //
-// The image at PATH is raw and sparse. The directory PATH.undo holds one segment per marker.
-// Segment N contains the old content of the blocks first overwritten between marker N and the next
-// marker. Nothing is logged while there is no marker, as during a replica's initial sync.
+// A marker is a numbered rollback point. The image at PATH is raw and sparse. The directory
+// PATH.undo holds one segment per marker. Segment N contains the old content of the blocks first
+// overwritten between marker N and the next marker. Nothing is logged while there is no marker, as
+// during a replica's initial sync.
 //
 // The package deals in bytes, blocks and markers. It must not depend on guests, epochs, links or
 // the purpose of a marker.
@@ -18,9 +19,9 @@
 //     records are undone newest first.
 //   - Records hold contents, not deltas. Undoing is therefore idempotent, and an interrupted
 //     rollback is simply repeated.
-//   - MergeMarkers merges the records of abandoned markers into the segment of the retained marker, and
-//     removes their segments once the merge is durable. Meanwhile a block may be in two segments;
-//     the older record is undone last and has the older content.
+//   - MergeMarkers gives up rollback points. It moves their records into the segment of an older
+//     marker, and removes their segments once the merge is durable. Meanwhile a block may be in two
+//     segments; the older record is undone last and has the older content.
 //   - The pre-resync content (see Disk.PreservePreResyncContent) has its own undo log, which is made
 //     durable before a block is overwritten. Unlike a marker, that content survives a power loss.
 //   - A PointInTimeView shows the content at a marker while writes continue and markers are

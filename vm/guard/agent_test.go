@@ -24,7 +24,7 @@ func fakeAgent() error {
 		return err
 	}
 	if os.Getenv("AGENT_PAUSE") != "" {
-		if err := c.BeginPause(ctx, 1, time.Minute); err != nil {
+		if err := c.AnnouncePause(ctx, 1, time.Minute); err != nil {
 			return err
 		}
 	}

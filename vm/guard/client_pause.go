@@ -10,14 +10,14 @@ import (
 // after an aborted pause.
 const resumePollInterval = 20 * time.Millisecond
 
-// BeginPause announces that the guest is about to be stopped for a checkpoint. If EndPause does not
-// follow within timeout (at most 10 minutes), or this client disconnects, the guard aborts the
+// AnnouncePause announces that the guest is about to be stopped for a checkpoint. If EndPause does
+// not follow within timeout (at most 10 minutes), or this client disconnects, the guard aborts the
 // pause and resumes the guest. IDs start at 1 and must increase. Never begin a pause for a guest
 // that the user paused.
 //
-// BeginPause fails with errPauseUsed, ErrGone or errPauseBusy. Retry after errPauseBusy: another
+// AnnouncePause fails with errPauseUsed, ErrGone or errPauseBusy. Retry after errPauseBusy: another
 // pause is open, or the guard is still resuming the guest.
-func (c *Client) BeginPause(ctx context.Context, pauseID uint64, timeout time.Duration) error {
+func (c *Client) AnnouncePause(ctx context.Context, pauseID uint64, timeout time.Duration) error {
 	_, err := c.call(ctx, verbPauseBegin, pauseID, uint64(max(timeout, 0)))
 	return err
 }

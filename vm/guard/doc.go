@@ -24,7 +24,7 @@
 // If the agent does not finish a checkpoint pause in time, the guard aborts the pause and resumes
 // the guest through its own QMP socket. The agent must follow this sequence:
 //
-//	BeginPause(id, timeout); QMP stop; save; copy; QMP cont; aborted = EndPause(id)
+//	AnnouncePause(id, timeout); QMP stop; save; copy; QMP cont; aborted = EndPause(id)
 //
 // The checkpoint is valid only if aborted is false: the guard marks the pause as aborted before it
 // resumes the guest. Begin a pause only for a running guest, never for one that the user paused. To

@@ -11,17 +11,17 @@ func TestPauseEndedInTime(t *testing.T) {
 	t.Parallel()
 	b := startFixture(t)
 	ctx := t.Context()
-	if err := b.client.BeginPause(ctx, 1, time.Minute); err != nil {
+	if err := b.client.AnnouncePause(ctx, 1, time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.client.BeginPause(ctx, 2, time.Minute); !errors.Is(err, errPauseBusy) {
+	if err := b.client.AnnouncePause(ctx, 2, time.Minute); !errors.Is(err, errPauseBusy) {
 		t.Errorf("second pause: %v", err)
 	}
 	stopGuest(t, b.launch.QMPSocket)
 	if aborted, err := b.client.EndPause(ctx, 1); aborted || err != nil {
 		t.Errorf("ended %v, %v", aborted, err)
 	}
-	if err := b.client.BeginPause(ctx, 1, time.Minute); !errors.Is(err, errPauseUsed) {
+	if err := b.client.AnnouncePause(ctx, 1, time.Minute); !errors.Is(err, errPauseUsed) {
 		t.Errorf("used id: %v", err)
 	}
 	if _, err := b.client.EndPause(ctx, 9); !errors.Is(err, errPauseUnknown) {
@@ -41,7 +41,7 @@ func TestPauseAbortedByGuard(t *testing.T) {
 		t.Parallel()
 		b := startFixture(t)
 		ctx := t.Context()
-		if err := b.client.BeginPause(ctx, 1, 50*time.Millisecond); err != nil {
+		if err := b.client.AnnouncePause(ctx, 1, 50*time.Millisecond); err != nil {
 			t.Fatal(err)
 		}
 		stopGuest(t, b.launch.QMPSocket)
@@ -59,7 +59,7 @@ func TestPauseAbortedByGuard(t *testing.T) {
 		if aborted, err := b.client.EndPause(ctx, 1); !aborted || err != nil {
 			t.Errorf("repeated EndPause: aborted %v, %v", aborted, err)
 		}
-		if err := b.client.BeginPause(ctx, 2, time.Minute); err != nil {
+		if err := b.client.AnnouncePause(ctx, 2, time.Minute); err != nil {
 			t.Errorf("next pause: %v", err)
 		}
 	})
@@ -86,11 +86,11 @@ func TestHungMonitor(t *testing.T) {
 	t.Parallel()
 	b := startFixture(t)
 	ctx := t.Context()
-	// Stop the guest before BeginPause, which does not use the monitor. Afterwards the pause could
+	// Stop the guest before AnnouncePause, which does not use the monitor. Afterwards the pause could
 	// time out before this process gets to run again.
 	stopGuest(t, b.launch.QMPSocket)
 	b.shared.Hang.Store(1)
-	if err := b.client.BeginPause(ctx, 1, 30*time.Millisecond); err != nil {
+	if err := b.client.AnnouncePause(ctx, 1, 30*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
 	b.waitUntil("pause ended", func() bool { return b.status().PauseEnded })
@@ -102,7 +102,7 @@ func TestHungMonitor(t *testing.T) {
 	if aborted, err := b.client.EndPause(short, 1); !aborted || !errors.Is(err, errPauseBusy) {
 		t.Errorf("ended %v, %v", aborted, err)
 	}
-	if err := b.client.BeginPause(ctx, 2, time.Minute); !errors.Is(err, errPauseBusy) {
+	if err := b.client.AnnouncePause(ctx, 2, time.Minute); !errors.Is(err, errPauseBusy) {
 		t.Errorf("pause while a cont is in flight: %v", err)
 	}
 	b.expireIn(200 * time.Millisecond)
@@ -112,7 +112,7 @@ func TestHungMonitor(t *testing.T) {
 	b.shared.Hang.Store(0)
 	b.waitForTicks()
 	b.waitUntil("settled", func() bool { return !b.status().Resuming })
-	if err := b.client.BeginPause(ctx, 2, time.Minute); err != nil {
+	if err := b.client.AnnouncePause(ctx, 2, time.Minute); err != nil {
 		t.Errorf("pause after the cont completed: %v", err)
 	}
 }
@@ -123,14 +123,14 @@ func TestIOErrorStopIsNotResumed(t *testing.T) {
 	b := startFixture(t)
 	b.shared.Status.Store(2) // io-error
 	b.shared.Paused.Store(1)
-	if err := b.client.BeginPause(t.Context(), 1, 10*time.Millisecond); err != nil {
+	if err := b.client.AnnouncePause(t.Context(), 1, 10*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
 	if aborted, err := b.client.EndPause(t.Context(), 1); err != nil {
 		t.Fatal(aborted, err)
 	}
 	second := b.attach()
-	if err := second.BeginPause(t.Context(), 2, time.Minute); err != nil {
+	if err := second.AnnouncePause(t.Context(), 2, time.Minute); err != nil {
 		t.Fatal(err)
 	}
 	_ = second.Close()

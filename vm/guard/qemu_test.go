@@ -46,7 +46,7 @@ func TestRealQEMU(t *testing.T) {
 	do("cont", nil)
 
 	// The agent never finishes a pause.
-	if err := b.client.BeginPause(t.Context(), 1, 50*time.Millisecond); err != nil {
+	if err := b.client.AnnouncePause(t.Context(), 1, 50*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
 	do("stop", nil)
@@ -107,7 +107,7 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := b.client.BeginPause(t.Context(), 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
+	if err := b.client.AnnouncePause(t.Context(), 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
 		t.Errorf("pause: %v", err)
 	}
 	if err := b.client.RenewLease(t.Context(), 7, Forever); !errors.Is(err, errUnclaimed) {
@@ -120,7 +120,7 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 	if err := b.client.ActivateStandbyWithLease(t.Context(), 8, Forever); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.client.BeginPause(t.Context(), 1, time.Millisecond); err != nil {
+	if err := b.client.AnnouncePause(t.Context(), 1, time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
 	b.waitUntil("QEMU continued by the guard", func() bool { return is("running") })

@@ -128,7 +128,7 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	if err := b.client.RenewLease(ctx, 7, Forever); !errors.Is(err, errUnclaimed) {
 		t.Errorf("renewal before the claim: %v", err)
 	}
-	if err := b.client.BeginPause(ctx, 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
+	if err := b.client.AnnouncePause(ctx, 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
 		t.Errorf("pause before the claim: %v", err)
 	}
 	for { // retry if this process is delayed past the deadline

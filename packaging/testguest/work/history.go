@@ -18,9 +18,10 @@ type DiskLogSummary struct {
 	Last    DiskLogRecord // newest; zero in an empty log
 }
 
-// ValidateDiskLog validates a complete log from the disk of a stopped guest. Every record must be valid
-// and follow its predecessor, with no gaps and nothing after the last record. The only tolerated
-// damage is an append torn by a crash, because its two sectors may reach the disk in either order.
+// ValidateDiskLog validates a complete log from the disk of a stopped guest. Every record must be
+// valid and follow its predecessor, with no gaps and nothing after the last record. The only
+// tolerated damage is an append torn by a crash, because its two sectors may reach the disk in
+// either order.
 func ValidateDiskLog(log []byte) (DiskLogSummary, error) {
 	slots := uint64(len(log) / RecordSize)
 	records := make([]*DiskLogRecord, slots)

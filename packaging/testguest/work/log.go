@@ -12,8 +12,8 @@ type DirectIOFile interface {
 	io.WriterAt
 }
 
-// SelfCheckingDiskLog appends records to a DirectIOFile. Before each append it verifies that the file still
-// matches the state in the guest's memory.
+// SelfCheckingDiskLog appends records to a DirectIOFile. Before each append it verifies that the
+// file still matches the state in the guest's memory.
 type SelfCheckingDiskLog struct {
 	name     string
 	file     DirectIOFile
@@ -23,8 +23,8 @@ type SelfCheckingDiskLog struct {
 	buffer   []byte        // page-aligned buffer for direct I/O of up to three sectors
 }
 
-// OpenSelfCheckingDiskLog reads and validates the log in file. The caller supplies one page-aligned page,
-// which the log uses as the buffer for all later I/O.
+// OpenSelfCheckingDiskLog reads and validates the log in file. The caller supplies one page-aligned
+// page, which the log uses as the buffer for all later I/O.
 func OpenSelfCheckingDiskLog(name string, file DirectIOFile, slots int, alignedPage []byte) (*SelfCheckingDiskLog, DiskLogSummary, error) {
 	content := PageAlignedBuffer(slots * RecordSize)
 	if _, err := file.ReadAt(content, 0); err != nil {

@@ -53,8 +53,8 @@ func (m *SelfCheckingMemory) VerifyPages(n int) error {
 	return nil
 }
 
-// SampleForHashChain returns the excerpt of memory that the next step adds to the hash chain. previous,
-// the chain's current value, selects the excerpt.
+// SampleForHashChain returns the excerpt of memory that the next step adds to the hash chain.
+// previous, the chain's current value, selects the excerpt.
 func (m *SelfCheckingMemory) SampleForHashChain(previous ChainHash) MemorySample {
 	page, offset := samplePosition(previous, m.pages)
 	return MemorySample(m.page(page)[offset:])

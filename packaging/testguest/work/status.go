@@ -4,22 +4,22 @@ import "time"
 
 // GuestStatus is the JSON document that the guest serves over HTTP and on UDP port 7.
 type GuestStatus struct {
-	Token   string        `json:"token"`
-	Counter uint64        `json:"counter"`
-	Chain   string        `json:"chain"`
-	Boots   uint32        `json:"boots"`          // boots since the disk was empty, including this one
-	Uptime  float64       `json:"uptime_seconds"` // by the guest's clock
-	Broken  bool          `json:"broken"`
-	Reason  string        `json:"reason,omitempty"`
-	Memory  MemoryStatus  `json:"memory"`
-	Disk    DiskLogStatus `json:"disk"`
-	Clock   time.Time     `json:"clock"`
+	Token   string               `json:"token"`
+	Counter uint64               `json:"counter"`
+	Chain   string               `json:"chain"`
+	Boots   uint32               `json:"boots"`          // boots since the disk was empty, including this one
+	Uptime  float64              `json:"uptime_seconds"` // by the guest's clock
+	Broken  bool                 `json:"broken"`
+	Reason  string               `json:"reason,omitempty"`
+	Memory  MemoryWorkloadStatus `json:"memory"`
+	Disk    DiskLogStatus        `json:"disk"`
+	Clock   time.Time            `json:"clock"`
 	// Sizes maps disk names to their sizes in bytes, as the guest's kernel sees them.
 	Sizes map[string]int64 `json:"sizes"`
 }
 
-// MemoryStatus reports the size of the workload's memory and the number of pages rewritten.
-type MemoryStatus struct {
+// MemoryWorkloadStatus reports the size of the workload's memory and the number of pages rewritten.
+type MemoryWorkloadStatus struct {
 	Pages   uint64 `json:"pages"`
 	Written uint64 `json:"written"`
 }

@@ -14,9 +14,9 @@ type SelfCheckingWorkload struct {
 	reason  error
 }
 
-// NewSelfCheckingWorkload returns the worker for a new boot of the guest. The worker continues the given on-disk
-// logs, of which there may be none. All logs must have the same history; otherwise the worker
-// starts out broken and only increments its step counter.
+// NewSelfCheckingWorkload returns the worker for a new boot of the guest. The worker continues the
+// given on-disk logs, of which there may be none. All logs must have the same history; otherwise
+// the worker starts out broken and only increments its step counter.
 func NewSelfCheckingWorkload(token BootID, memory *SelfCheckingMemory, stepsPerRecord int, logs []*SelfCheckingDiskLog) *SelfCheckingWorkload {
 	w := &SelfCheckingWorkload{token: token, memory: memory, every: uint64(stepsPerRecord), logs: logs, boot: 1}
 	var last DiskLogRecord
@@ -102,7 +102,7 @@ func (w *SelfCheckingWorkload) Err() error { return w.reason }
 func (w *SelfCheckingWorkload) Status() GuestStatus {
 	s := GuestStatus{
 		Token: w.token.String(), Counter: w.counter, Chain: w.chain.String(), Boots: w.boot,
-		Memory: MemoryStatus{Pages: w.memory.pages, Written: w.memory.written},
+		Memory: MemoryWorkloadStatus{Pages: w.memory.pages, Written: w.memory.written},
 		Disk:   DiskLogStatus{Disks: len(w.logs)},
 	}
 	if w.reason != nil {

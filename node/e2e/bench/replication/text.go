@@ -17,9 +17,9 @@ and ratios compare samples from the same round.
 - *not replicated*: the disk alone.
 - *local mirror*: QEMU's write-blocking mirror to a second local file, without a network. This is the cost of a second write.
 - *QEMU's mirror*: the same mirror to qemu-storage-daemon (NBD over unencrypted TCP), which has no undo log and cannot roll back to a checkpoint.
-- *QEMU's mirror through a proxy*: the same, through a proxy that only forwards bytes. This is the cost of an extra process in the data path, which
-  vmctl needs too, without encryption, undo log or timeouts.
-- *vmctl*: the mirror to vmctl's replicator, and mutual TLS from there to the peer. The peer keeps the undo log and commits two markers per second.
+- *QEMU's mirror through a proxy*: the same, through a proxy that only forwards bytes. The proxy has no encryption, undo log or timeouts, so it shows
+  the cost of an extra process in the data path, which vmctl also has.
+- *vmctl*: the mirror to vmctl's replicator, and mutual TLS from there to the peer. The peer keeps the undo log and commits two rollback points per second.
 
 No method forwards a guest's flush to the secondary. See [replication-notes.md](replication-notes.md) for CPU profiles.
 `
