@@ -152,9 +152,7 @@ func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
 	}
 	s.ages.observe(status.Time, guard.BoottimeNS())
 	rebooted := now.LocalState().BootID != vm.HostBootID()
-	if memoryLost := rebooted && !status.Complete; memoryLost != now.ReplicaMemoryLost() {
-		s.guest.SetReplicaMemoryLost(memoryLost)
-	}
+	s.guest.SetReplicaMemoryLost(rebooted && !status.Complete)
 	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Complete {
 		// Without a checkpoint, the guest would boot from the replica's disks. That applies to
 		// protection level restart, and to any level after a reboot of this host, which loses the

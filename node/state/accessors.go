@@ -129,7 +129,12 @@ func (s State) ReplicaMemoryBytes() int64 { return s.imageSize }
 
 // ReplicaMemoryLost reports whether a host reboot lost the replica's memory, so the guest can only
 // boot.
-func (s State) ReplicaMemoryLost() bool { return s.memoryLost }
+//
+// The stored flag is polled, and a switchover can follow the first new checkpoint within one poll
+// interval. The replica is therefore asked whether such a checkpoint has arrived.
+func (s State) ReplicaMemoryLost() bool {
+	return s.memoryLost && (s.replica == nil || !s.replica.HasCommittedSinceOpen())
+}
 
 // StandbyStatus returns the status of the standby, the QEMU process on this node that waits to take
 // the guest over.

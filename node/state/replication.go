@@ -102,8 +102,13 @@ func (g *Guest) SetReplicaCheckpoint(sequence uint64, memoryBytes int64) {
 	g.updateQuietly(func(s *State) { s.sequence, s.imageSize = sequence, memoryBytes })
 }
 
-// SetReplicaMemoryLost stores whether a host reboot lost the replica's memory.
-func (g *Guest) SetReplicaMemoryLost(lost bool) { g.update(func(s *State) { s.memoryLost = lost }) }
+// SetReplicaMemoryLost stores whether a host reboot lost the replica's memory. It wakes
+// waiters only if the value changes.
+func (g *Guest) SetReplicaMemoryLost(lost bool) {
+	if g.State().memoryLost != lost {
+		g.update(func(s *State) { s.memoryLost = lost })
+	}
+}
 
 // SetStandbyStatus stores the status of the standby QEMU process.
 func (g *Guest) SetStandbyStatus(status records.StandbyStatus) {

@@ -186,6 +186,9 @@ func (r *Replica) DiskConsistency() mirror.ReplicaConsistency {
 // Status returns the state of the replica's checkpoint.
 func (r *Replica) Status(ctx context.Context) (replica.Status, error) { return r.replica.Status(ctx) }
 
+// HasCommittedSinceOpen reports, without blocking, whether this Replica has committed a checkpoint.
+func (r *Replica) HasCommittedSinceOpen() bool { return r.replica.HasCommittedSinceOpen() }
+
 // Promote ends replication and returns the checkpoint to resume; see replica.Replica.Promote. No
 // further disk writes are applied.
 func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (replica.Checkpoint, error) {

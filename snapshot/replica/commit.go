@@ -194,6 +194,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, commit
 	}
 	old := r.rec
 	r.rec, s.keepFile = &next, true
+	r.committed.Store(true)
 	r.raiseFloor(s.begin.Epoch)
 	if volatile {
 		committed()

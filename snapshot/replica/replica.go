@@ -72,6 +72,8 @@ type Replica struct {
 	flock *os.File
 	floor atomic.Uint64 // lowest accepted epoch; raised before taking the lock, so frames waiting for the lock are refused too
 
+	committed atomic.Bool // a checkpoint has been committed since Open
+
 	lock           chan struct{} // the commit lock; holds one token
 	rec            *record
 	highestStarted beginMessage // highest (epoch, sequence) started
