@@ -13,7 +13,10 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/node/transport"
+	"vmctl/snapshot/ledger"
 )
 
 // The replication methods, called arms as in an experiment. The values are stored in Sample.Arm.
@@ -26,8 +29,11 @@ const (
 	armOtherBuild  = "vmctl, another build"
 )
 
-// diskSize returns the size in bytes of the disk for the block-layer measurement.
-func diskSize() int64 { return *size << 20 }
+// dataSize returns how many bytes of data the disk of a block-layer measurement holds.
+func dataSize() int64 { return *size << 20 }
+
+// diskSize returns the size of that disk, which ends in a hole for writes to cold extents.
+func diskSize() int64 { return dataSize() + coldExtents*ledger.ExtentSize }
 
 // build is a build of this program together with its running secondary process.
 type build struct {
@@ -61,8 +67,14 @@ func newBlockRig(ctx context.Context, dir string) (_ rig, err error) {
 			return nil, err
 		}
 	}
-	if err := writeIdenticalFiles(diskSize(), b.path("near/disk"), b.path("near/second"), b.path("far/disk"), b.path("peer/disk"), b.path("peer/other")); err != nil {
+	images := []string{b.path("near/disk"), b.path("near/second"), b.path("far/disk"), b.path("peer/disk"), b.path("peer/other")}
+	if err := writeIdenticalFiles(dataSize(), images...); err != nil {
 		return nil, err
+	}
+	for _, image := range images {
+		if err := os.Truncate(image, diskSize()); err != nil {
+			return nil, err
+		}
 	}
 	if b.local, err = startDaemon(ctx, b.path("near"), b.path("near/disk")); err != nil {
 		return nil, err
@@ -131,16 +143,18 @@ func writeIdenticalFiles(size int64, paths ...string) error {
 	return nil
 }
 
-func (b *blockRig) arms() []string {
-	if *otherBuild == "" {
-		return blockArms
+// buildFor returns the build that replicates for a method, or nil if the method does not use vmctl.
+func (b *blockRig) buildFor(arm string) *build {
+	if arm == armWithLog || arm == armWithoutLog {
+		arm = armVmctl
 	}
-	return append(slices.Clone(blockArms), armOtherBuild)
+	return b.builds[arm]
 }
 
-func (b *blockRig) loads() []load { return blockLoads }
-
 func (b *blockRig) start(ctx context.Context, arm string) (err error) {
+	if err := b.flushImages(); err != nil {
+		return err
+	}
 	near, socket := blockGraph{b.local.monitor}, b.path("near/nbd")
 	switch arm {
 	case armLocalMirror:
@@ -154,15 +168,15 @@ func (b *blockRig) start(ctx context.Context, arm string) (err error) {
 		}
 		err = near.mirror(ctx, 0, object{"driver": "nbd", "export": "far", "discard": "unmap", "detect-zeroes": "unmap",
 			"server": object{"type": "unix", "path": b.path("near/copy")}})
-	case armVmctl, armOtherBuild:
-		ours := b.builds[arm]
-		b.primary, err = startChild(ctx, ours.program, roleOwner, primaryConfig{Monitor: b.local.spareMonitor, Target: b.path("near/mirror"), Export: socket,
+	case armVmctl, armOtherBuild, armWithLog, armWithoutLog:
+		ours := b.buildFor(arm)
+		b.primary, err = startChild(ctx, ours.program, roleOwner, primaryConfig{Arm: arm, Image: b.path("near/disk"), Monitor: b.local.spareMonitor, Target: b.path("near/mirror"), Export: socket,
 			Size: diskSize(), Identity: b.identity, Peer: ours.addr, Profile: *profile}, new(string))
 	}
 	if err != nil {
 		return err
 	}
-	if b.builds[arm] == nil { // for vmctl's replication, the mirror has already started the NBD server
+	if b.buildFor(arm) == nil { // for vmctl's replication, the mirror has already started the NBD server
 		if err := near.serve(ctx, object{"type": "unix", "data": object{"path": socket}}); err != nil {
 			return err
 		}
@@ -178,6 +192,16 @@ func (b *blockRig) start(ctx context.Context, arm string) (err error) {
 	}
 	b.load, err = dialWriter(socket, "load")
 	return err
+}
+
+// flushImages writes back what earlier methods left in the page cache, so that the next method does
+// not compete with that writeback.
+func (b *blockRig) flushImages() error {
+	dir, err := os.Open(b.dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Syncfs(int(dir.Fd())), dir.Close())
 }
 
 // freePort returns an unused loopback port. QEMU cannot pick one itself, because it does not report
@@ -209,7 +233,7 @@ func (b *blockRig) processes() []process {
 func (b *blockRig) stop(ctx context.Context, arm string) error {
 	near := blockGraph{b.local.monitor}
 	err := b.load.close()
-	if b.builds[arm] != nil {
+	if b.buildFor(arm) != nil {
 		err = errors.Join(err, b.primary.stop())
 		b.primary = nil
 		return err

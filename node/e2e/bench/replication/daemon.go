@@ -34,7 +34,8 @@ func startDaemon(ctx context.Context, dir, image string) (_ *daemon, err error) 
 	d.cmd = exec.Command("qemu-storage-daemon", append(args,
 		"--blockdev", "driver=file,node-name=f0,filename="+image+",aio=threads,cache.direct=off,cache.no-flush=off,discard=unmap",
 		"--blockdev", "driver=raw,node-name=d0,file=f0,cache.direct=off,cache.no-flush=off,discard=unmap,detect-zeroes=unmap",
-		"--blockdev", "driver=raw,node-name=top0,file=d0,cache.direct=off,cache.no-flush=off,discard=unmap")...)
+		"--blockdev", "driver=raw,node-name=low0,file=d0,cache.direct=off,cache.no-flush=off,discard=unmap",
+		"--blockdev", "driver=raw,node-name=top0,file=low0,cache.direct=off,cache.no-flush=off,discard=unmap")...)
 	d.cmd.Stderr = os.Stderr
 	d.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := d.cmd.Start(); err != nil {

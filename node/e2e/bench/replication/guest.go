@@ -45,7 +45,7 @@ func newGuestRig(ctx context.Context, work string) (_ rig, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Setenv("TMPDIR", *dir); err != nil { // labs are created under TMPDIR
+	if err := os.Setenv("TMPDIR", filepath.Dir(filepath.Dir(work))); err != nil { // labs are created under TMPDIR
 		return nil, err
 	}
 	second := filepath.Join(work, "second")
@@ -73,9 +73,6 @@ func newGuestRig(ctx context.Context, work string) (_ rig, err error) {
 	}
 	return g, nil
 }
-
-func (g *guestRig) arms() []string { return guestArms }
-func (g *guestRig) loads() []load  { return guestLoads }
 
 func (g *guestRig) start(ctx context.Context, arm string) error {
 	switch arm {
@@ -113,7 +110,7 @@ func (g *guestRig) run(ctx context.Context, l load, duration time.Duration) (res
 		path = "/write"
 		query.Set("size", strconv.Itoa(l.size))
 		query.Set("depth", strconv.Itoa(l.depth))
-		query.Set("random", strconv.FormatBool(l.random))
+		query.Set("random", strconv.FormatBool(l.pattern == patternRandom))
 	}
 	began := time.Now()
 	took, err := g.RunLoad(ctx, path, query)

@@ -42,7 +42,10 @@ func TestInterrupted(t *testing.T) {
 		// Send the signal once the replication method has finished its first write pattern and is
 		// running the next. If the variable when is empty, send the signal during startup.
 		lines := bufio.NewScanner(out)
-		for when != "" && lines.Scan() && !strings.Contains(lines.Text(), ", "+when+", ") {
+		for when != "" && !strings.Contains(lines.Text(), ", "+when+", ") {
+			if !lines.Scan() {
+				t.Fatalf("the benchmark ended before it measured %q: %v\n%s", when, cmd.Wait(), &stderr)
+			}
 		}
 		sig := []syscall.Signal{syscall.SIGTERM, syscall.SIGINT}[i%2]
 		if err := cmd.Process.Signal(sig); err != nil {
@@ -67,6 +70,22 @@ func TestInterrupted(t *testing.T) {
 		}
 		if left, err := filepath.Glob(filepath.Join(dir, "bench-replication-*")); err != nil || len(left) > 0 {
 			t.Errorf("in %q: leftovers %q, %v", when, left, err)
+		}
+	}
+}
+
+// TestMeasuresActivityLog proves that the benchmark runs every load with and without the log.
+func TestMeasuresActivityLog(t *testing.T) {
+	dir := t.TempDir()
+	cmd := exec.Command(os.Args[0], "-part", "activity-log", "-size", "8", "-rounds", "1", "-turn", "20ms", "-drive-dir", dir, "-out", filepath.Join(dir, "page"))
+	cmd.Env = append(os.Environ(), benchVariable+"="+dir)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for _, arm := range []string{armWithoutLog, armWithLog} {
+		if row := "| " + coldRandom.name + " | " + arm + " | 1 |"; !strings.Contains(string(out), row) {
+			t.Errorf("the report lacks the row %q:\n%s", row, out)
 		}
 	}
 }

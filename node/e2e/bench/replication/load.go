@@ -9,28 +9,54 @@ import (
 	"math/rand/v2"
 	"net"
 	"time"
+
+	"vmctl/snapshot/ledger"
 )
 
 // load is a write pattern.
 type load struct {
-	name   string
-	size   int // bytes per write
-	depth  int // queue depth
-	random bool
+	name    string
+	size    int // bytes per write
+	depth   int // queue depth
+	pattern pattern
+}
+
+// pattern determines the offsets of a load's writes.
+type pattern int
+
+const (
+	patternSequential   pattern = iota // through the disk's data, repeatedly
+	patternRandom                      // anywhere in the disk's data
+	patternOnePass                     // through the disk's data, once
+	patternOnePerExtent                // once into each extent of the hole after the data
+)
+
+// offset returns the offset of the load's nth write, or false if the load has no more writes.
+func (l load) offset(n int64) (int64, bool) {
+	size := int64(l.size)
+	switch writes := dataSize() / size; l.pattern {
+	case patternRandom:
+		return rand.Int64N(writes) * size, true
+	case patternOnePass:
+		return n * size, n < writes
+	case patternOnePerExtent: // a write to the start of an extent would be taken for a sequential one
+		return dataSize() + n*ledger.ExtentSize + ledger.ExtentSize/2, n < coldExtents
+	default:
+		return n % writes * size, true
+	}
 }
 
 // The write patterns that are measured.
 var (
-	random1          = load{"4 KiB random, depth 1", 4 << 10, 1, true}
-	random16         = load{"4 KiB random, depth 16", 4 << 10, 16, true}
-	sequential       = load{"1 MiB sequential, depth 1", 1 << 20, 1, false}
-	sequentialDepth4 = load{"1 MiB sequential, depth 4", 1 << 20, 4, false}
+	random1          = load{"4 KiB random, depth 1", 4 << 10, 1, patternRandom}
+	random16         = load{"4 KiB random, depth 16", 4 << 10, 16, patternRandom}
+	sequential       = load{"1 MiB sequential, depth 1", 1 << 20, 1, patternSequential}
+	sequentialDepth4 = load{"1 MiB sequential, depth 4", 1 << 20, 4, patternSequential}
 )
 
 // writer is a minimal NBD client for writing. The product's NBD client can only read.
 type writer struct {
 	conn net.Conn
-	size int64
 }
 
 // dialWriter connects to an export using the simple NBD_OPT_EXPORT_NAME handshake.
@@ -57,14 +83,13 @@ func dialWriter(socket, export string) (_ *writer, err error) {
 	if _, err := io.ReadFull(w.conn, exportInfo[:]); err != nil {
 		return nil, fmt.Errorf("open NBD export %s: %w", export, err)
 	}
-	w.size = int64(binary.BigEndian.Uint64(exportInfo[:]))
 	return w, nil
 }
 
 func (w *writer) close() error { return w.conn.Close() }
 
-// write keeps l.depth write requests in flight for the given duration and returns their latency
-// statistics.
+// write keeps l.depth write requests in flight and returns their latency statistics. A load
+// that writes each range once runs to its end, and any other load for the given duration.
 func (w *writer) write(ctx context.Context, l load, duration time.Duration) (result, error) {
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
 	defer stop()
@@ -74,18 +99,20 @@ func (w *writer) write(ctx context.Context, l load, duration time.Duration) (res
 	}
 	begun := make([]time.Time, l.depth)
 	var took []time.Duration
-	began, next := time.Now(), int64(0)
+	began, sent, inFlight := time.Now(), int64(0), 0
 	send := func(slot int) error {
+		next, more := l.offset(sent)
+		if endless := l.pattern == patternSequential || l.pattern == patternRandom; !more || endless && time.Since(began) >= duration {
+			return nil
+		}
+		sent++
+		inFlight++
 		binary.BigEndian.PutUint32(raw, 0x25609513)
 		binary.BigEndian.PutUint16(raw[6:], 1) // NBD_CMD_WRITE
 		binary.BigEndian.PutUint64(raw[8:], uint64(slot))
-		if l.random {
-			next = rand.Int64N(w.size/int64(l.size)) * int64(l.size)
-		}
 		binary.BigEndian.PutUint64(raw[16:], uint64(next))
 		binary.BigEndian.PutUint32(raw[24:], uint32(l.size))
 		binary.LittleEndian.PutUint64(raw[28:], rand.Uint64())
-		next = (next + int64(l.size)) % (w.size / int64(l.size) * int64(l.size))
 		begun[slot] = time.Now()
 		_, err := w.conn.Write(raw)
 		return err
@@ -96,18 +123,16 @@ func (w *writer) write(ctx context.Context, l load, duration time.Duration) (res
 		}
 	}
 	var reply [16]byte
-	for inFlight := l.depth; inFlight > 0; {
+	for ; inFlight > 0; inFlight-- {
 		if _, err := io.ReadFull(w.conn, reply[:]); err != nil {
 			return result{}, err
 		}
 		if errno := binary.BigEndian.Uint32(reply[4:]); errno != 0 {
 			return result{}, fmt.Errorf("a write failed with error %d", errno)
 		}
-		now, slot := time.Now(), int(binary.BigEndian.Uint64(reply[8:]))
-		took = append(took, now.Sub(begun[slot]))
-		if now.Sub(began) >= duration {
-			inFlight--
-		} else if err := send(slot); err != nil {
+		slot := int(binary.BigEndian.Uint64(reply[8:]))
+		took = append(took, time.Since(begun[slot]))
+		if err := send(slot); err != nil {
 			return result{}, err
 		}
 	}

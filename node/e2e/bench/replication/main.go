@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/node/e2e/bench/samples"
@@ -19,9 +20,10 @@ var (
 	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
 	loadDuration  = flag.Duration("turn", time.Second, "duration of each load")
-	size          = flag.Int64("size", 256, "disk size in MiB for the block-layer measurement")
-	dir           = flag.String("dir", "/dev/shm", "directory for the disks; tmpfs shows the highest relative cost of replication")
-	part          = flag.String("part", "", "measure only at the block layer (blocks) or only inside a guest (guest)")
+	size          = flag.Int64("size", 256, "MiB of data on the disk of a block-layer measurement")
+	dir           = flag.String("dir", "/dev/shm", "directory on tmpfs, where the relative cost of replication is highest")
+	driveDir      = flag.String("drive-dir", "/var/tmp", "directory on a drive, for the parts that measure a real file system")
+	onlyParts     = flag.String("part", "", "measure only these parts, separated by commas: blocks, guest, blocks-drive, guest-drive, activity-log")
 	out           = flag.String("out", "docs/benchmarks/replication", "path of the report, without .md")
 	otherBuild    = flag.String("against", "", "another build of this program, whose primary and secondary are measured too")
 	armPattern    = flag.String("ways", "", "measure only these replication methods (a regular expression)")
@@ -49,21 +51,13 @@ func measureAll(ctx context.Context) error {
 
 // measure runs rounds until there are enough samples or the time budget is spent. Every replication
 // method runs in each round, so that background load on the machine affects all methods.
-func measure(ctx context.Context, samplesPath string) (err error) {
-	work, err := os.MkdirTemp(*dir, "bench-replication-")
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
+func measure(ctx context.Context, samplesPath string) error {
 	began := time.Now()
-	for _, p := range []struct {
-		name string
-		open func(context.Context, string) (rig, error)
-	}{{partBlocks, newBlockRig}, {partGuest, newGuestRig}} {
-		if *part != "" && *part != p.name {
+	for _, p := range parts {
+		if *onlyParts != "" && !slices.Contains(strings.Split(*onlyParts, ","), p.name) {
 			continue
 		}
-		if err := measurePart(ctx, samplesPath, p.name, began, func() (rig, error) { return p.open(ctx, filepath.Join(work, p.name)) }); err != nil {
+		if err := measurePart(ctx, samplesPath, p, began); err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
@@ -72,8 +66,6 @@ func measure(ctx context.Context, samplesPath string) (err error) {
 
 // rig is a test setup that runs loads under different replication methods (arms).
 type rig interface {
-	arms() []string
-	loads() []load
 	// start enables the replication method named arm, and stop disables it.
 	start(ctx context.Context, arm string) error
 	stop(ctx context.Context, arm string) error
@@ -84,30 +76,36 @@ type rig interface {
 	close() error
 }
 
-func measurePart(ctx context.Context, samplesPath, name string, began time.Time, open func() (rig, error)) (err error) {
+func measurePart(ctx context.Context, samplesPath string, p part, began time.Time) (err error) {
 	done, err := samples.ReadFile[writeSample](samplesPath)
 	if err != nil {
 		return err
 	}
 	round := 0
 	for _, s := range done {
-		if s.Part == name {
+		if s.Part == p.name {
 			round = max(round, s.Round+1)
 		}
 	}
 	if round >= *rounds {
 		return nil
 	}
-	r, err := open()
+	work, err := os.MkdirTemp(*p.dir, "bench-replication-")
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
+	r, err := p.open(ctx, filepath.Join(work, "rig"))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
 	for ; round < *rounds && time.Since(began) < *timeBudget; round++ {
-		arms := matching(r.arms(), *armPattern, func(arm string) string { return arm })
+		arms := matching(p.arms, *armPattern, func(arm string) string { return arm })
+		arms = slices.DeleteFunc(arms, func(arm string) bool { return arm == armOtherBuild && *otherBuild == "" })
 		for i := range arms {
 			arm := arms[(i+round)%len(arms)] // rotate the order to avoid bias
-			if err := measureArm(ctx, r, samplesPath, writeSample{Run: began.UTC().Format(time.RFC3339), Part: name, Round: round, Arm: arm}); err != nil {
+			if err := measureArm(ctx, r, p.loads, samplesPath, writeSample{Run: began.UTC().Format(time.RFC3339), Part: p.name, Round: round, Arm: arm}); err != nil {
 				return fmt.Errorf("%s: %w", arm, err)
 			}
 		}
@@ -124,7 +122,7 @@ func matching[T any](all []T, pattern string, name func(T) string) []T {
 // stopTimeout limits the time to disable a replication method.
 const stopTimeout = 30 * time.Second
 
-func measureArm(ctx context.Context, r rig, samplesPath string, s writeSample) (err error) {
+func measureArm(ctx context.Context, r rig, loads []load, samplesPath string, s writeSample) (err error) {
 	if err := r.start(ctx, s.Arm); err != nil {
 		return err
 	}
@@ -133,7 +131,7 @@ func measureArm(ctx context.Context, r rig, samplesPath string, s writeSample) (
 		defer cancel()
 		err = errors.Join(err, r.stop(stopCtx, s.Arm))
 	}()
-	for _, l := range matching(r.loads(), *loadPattern, func(l load) string { return l.name }) {
+	for _, l := range matching(loads, *loadPattern, func(l load) string { return l.name }) {
 		before, err := readCPUUsage(r.processes())
 		if err != nil {
 			return err
@@ -146,14 +144,14 @@ func measureArm(ctx context.Context, r rig, samplesPath string, s writeSample) (
 		if err != nil {
 			return err
 		}
-		parts, all := after.since(before)
+		byProcess, all := after.since(before)
 		done.CPU = float64(all.Microseconds()) / float64(max(done.Ops, 1))
 		s.Time, s.Load, s.result = time.Now(), l.name, done
 		if err := samples.AppendToFile(samplesPath, s); err != nil {
 			return err
 		}
 		fmt.Printf("%s round %d, %s, %s: %.0f ops/s, median %.0f us; CPU us per write: %s\n", s.Part, s.Round, s.Arm, s.Load, s.rate(), s.Median,
-			after.format(parts, done.Ops))
+			after.format(byProcess, done.Ops))
 	}
 	return nil
 }

@@ -28,6 +28,7 @@ const markerInterval = 500 * time.Millisecond
 
 // primaryConfig configures the primary process.
 type primaryConfig struct {
+	Arm, Image              string
 	Monitor, Target, Export string
 	Size                    int64
 	Identity                transport.Credentials
@@ -52,7 +53,10 @@ func runPrimary(ctx context.Context) (err error) {
 		return err
 	}
 	defer monitor.Close()
-	qemuMirror := &vm.DiskMirror{Monitor: monitor, Disks: []string{diskName}, TargetSocket: config.Target, NBDSocket: config.Export}
+	qemuMirror := &vm.DiskMirror{Monitor: monitor, Disks: []string{diskName}, Numbers: []int{0}, TargetSocket: config.Target, NBDSocket: config.Export}
+	if config.Arm == armWithLog || config.Arm == armWithoutLog {
+		return runProtector(ctx, runCtx, qemuMirror, config)
+	}
 	r, err := mirror.New(mirror.Options{
 		Guest: guestName, Epoch: 1, Outdated: true,
 		Disks: []mirror.Disk{{Name: diskName, Size: config.Size, Socket: config.Target,
@@ -79,15 +83,11 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	if err := qemuMirror.Start(ctx); err != nil {
 		return err
 	}
-	identity, err := transport.ParseTLSIdentity(config.Identity)
+	conn, err := dialSecondary(ctx, config)
 	if err != nil {
 		return err
 	}
-	conn, err := identity.Dial(ctx, config.Peer, connPurpose, "", wire.Options{WriteTimeout: 10 * time.Second})
-	if err != nil {
-		return err
-	}
-	go func() { detached <- r.AttachStream(serving, conn, mirror.ReplicaInfo{}) }()
+	go func() { detached <- r.AttachStream(serving, conn, mirror.ReplicaInfo{SupportsHoles: true}) }()
 	err = lab.Eventually(ctx, time.Minute, func() error {
 		if r.State().Phase != mirror.InSync {
 			return errors.New("the replica is not in sync yet")
@@ -104,6 +104,14 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	cancel()
 	<-detached // the error on this channel only reports the cancellation
 	return errors.Join(err, <-served)
+}
+
+func dialSecondary(ctx context.Context, config primaryConfig) (*wire.Conn, error) {
+	identity, err := transport.ParseTLSIdentity(config.Identity)
+	if err != nil {
+		return nil, err
+	}
+	return identity.Dial(ctx, config.Peer, connPurpose, "", wire.Options{WriteTimeout: 10 * time.Second})
 }
 
 // sendMarkers inserts a checkpoint marker every markerInterval until ctx is cancelled.

@@ -12,22 +12,19 @@ import (
 func report(all []writeSample) string {
 	var page strings.Builder
 	page.WriteString(head)
-	for _, p := range []struct {
-		name, title, text string
-		loads             []load
-		arms              []string
-	}{
-		{partBlocks, "At the block layer", blocksText, blockLoads, append(slices.Clone(blockArms), armOtherBuild)},
-		{partGuest, "In a guest", guestText, guestLoads, guestArms},
-	} {
+	for _, p := range parts {
 		list := filterSamples(all, func(s writeSample) bool { return s.Part == p.name })
 		if len(list) == 0 {
 			continue
 		}
-		fmt.Fprintf(&page, "\n## %s\n\n%s\n| load | method | rounds | writes/s | MB/s | latency, median, µs | latency, p99, µs | CPU time, µs | time relative to no replication | time relative to QEMU's mirror |\n|---|---|---|---|---|---|---|---|---|---|\n", p.title, p.text)
+		fmt.Fprintf(&page, "\n## %s\n\n%s\n| load | method | rounds | writes/s | MB/s | latency, median, µs | latency, p99, µs | CPU time, µs |", p.title, p.text)
+		for _, b := range p.baselines {
+			fmt.Fprintf(&page, " time relative to %s |", b.heading)
+		}
+		fmt.Fprintf(&page, "\n|%s\n", strings.Repeat("---|", 8+len(p.baselines)))
 		for _, l := range p.loads {
 			for _, arm := range p.arms {
-				page.WriteString(row(list, l, arm))
+				page.WriteString(row(list, l, arm, p.baselines))
 			}
 		}
 	}
@@ -36,7 +33,7 @@ func report(all []writeSample) string {
 
 // row renders the table row for one write pattern and one replication method (arm). Ratios compare
 // samples from the same round.
-func row(list []writeSample, l load, arm string) string {
+func row(list []writeSample, l load, arm string, baselines []baseline) string {
 	selected := filterSamples(list, func(s writeSample) bool { return s.Load == l.name && s.Arm == arm })
 	if len(selected) == 0 {
 		return ""
@@ -46,9 +43,13 @@ func row(list []writeSample, l load, arm string) string {
 	if l.size > 0 {
 		megabytes = fmt.Sprintf("%.1f", rate*float64(l.size)/1e6)
 	}
-	return fmt.Sprintf("| %s | %s | %d | %.0f | %s | %.0f | %.0f | %s | %.2f | %.2f |\n", l.name, arm, len(selected), rate, megabytes,
+	text := fmt.Sprintf("| %s | %s | %d | %.0f | %s | %.0f | %.0f | %s |", l.name, arm, len(selected), rate, megabytes,
 		medianOf(selected, func(r result) float64 { return r.Median }), medianOf(selected, func(r result) float64 { return r.P99 }),
-		cpuPerOp(selected), slowdown(list, l, arm, armNone), slowdown(list, l, arm, armQEMUMirror))
+		cpuPerOp(selected))
+	for _, b := range baselines {
+		text += fmt.Sprintf(" %.2f |", slowdown(list, l, arm, b.arm))
+	}
+	return text + "\n"
 }
 
 // cpuPerOp formats the median CPU time per operation, or returns "-" if no sample has one.

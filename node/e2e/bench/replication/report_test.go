@@ -13,14 +13,11 @@ import (
 func testSamples(vmctlSlowdown float64) (list []writeSample) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for round, slow := range []float64{1, 3, 2} { // the machine's speed varies by round
-		for _, p := range []struct {
-			name  string
-			arms  []string
-			loads []load
-		}{{partBlocks, blockArms, blockLoads}, {partGuest, guestArms, guestLoads}} {
+		for _, p := range parts {
 			for _, arm := range p.arms {
 				for _, l := range p.loads {
-					us := slow * 100 * map[string]float64{armNone: 1, armLocalMirror: 2, armQEMUMirror: 4, armProxied: 5, armVmctl: vmctlSlowdown, armRestart: 3, armResume: vmctlSlowdown}[arm]
+					us := slow * 100 * map[string]float64{armNone: 1, armLocalMirror: 2, armQEMUMirror: 4, armProxied: 5, armVmctl: vmctlSlowdown, armRestart: 3, armResume: vmctlSlowdown,
+						armOtherBuild: 6, armWithoutLog: 2, armWithLog: 2.1}[arm]
 					list = append(list, writeSample{Run: "r", Round: round, Time: at, Part: p.name, Arm: arm, Load: l.name,
 						result: result{Ops: 1000, Seconds: us / 1000, Median: us, P99: 2 * us, CPU: map[string]float64{partBlocks: 3 * us}[p.name]}})
 				}

@@ -5,12 +5,6 @@ import (
 	"time"
 )
 
-// Values of Sample.Part: the block-layer and the in-guest measurement.
-const (
-	partBlocks = "blocks"
-	partGuest  = "guest"
-)
-
 // writeSample is the result of running one write pattern under one replication method.
 type writeSample struct {
 	Run   string    `json:"run"` // start time of the benchmark invocation
