@@ -48,9 +48,10 @@ func runProtector(ctx, runCtx context.Context, qemuMirror *vm.DiskMirror, config
 	settings := checkpoint.ProtectorConfig{
 		UUID: guestName, Epoch: 1, Outdated: true, Disks: []checkpoint.MirroredDisk{{Name: diskName, Size: config.Size}},
 		Mirror: qemuMirror, TargetSocket: config.Target, NBDSocket: config.Export, Machine: storageDaemon{},
-		Degrade: func(context.Context) error { return nil },
-		Synced:  func(context.Context) error { synced.Store(true); return nil },
-		Log:     slog.New(slog.DiscardHandler),
+		CounterPath: filepath.Join(dir, "sequence"),
+		Degrade:     func(context.Context) error { return nil },
+		Synced:      func(context.Context) error { synced.Store(true); return nil },
+		Log:         slog.New(slog.DiscardHandler),
 	}
 	if config.Arm == armWithLog {
 		if settings.Activity, err = activityLogConfig(dir, qemuMirror.Monitor, config); err != nil {
