@@ -26,8 +26,9 @@ func withCurrentFlagName(flags []cli.Flag, arg string) string {
 	return arg
 }
 
-// completeWithoutAliases offers a command's flags and subcommands, but not the subcommands' former
-// names. The manual page is built from these completions, and must describe each command once.
+// completeWithoutAliases prints the shell completions for a command: its flags and subcommands,
+// without the aliases of the subcommands. The manual page is built from these completions, and must
+// describe each command only once.
 func completeWithoutAliases(c *cli.Context) {
 	offered := &cli.Command{Flags: c.Command.Flags}
 	for _, command := range c.Command.VisibleCommands() {

@@ -57,7 +57,7 @@ type argSorter struct {
 	names      []string // command names and their flags
 	path       []string // command names only
 	arguments  []string
-	incomplete []string // if a flag lacks its value, the command line for which the parser reports that
+	incomplete []string // set if the last flag lacks its value: a command line that makes the parser report this error
 	seenFlags  []string // primary names of the single-value command flags seen
 }
 
@@ -73,8 +73,9 @@ func (s *argSorter) checkDuplicates() error {
 	return nil
 }
 
-// consumeFlag consumes the flag at the start of args and returns the remaining args. It returns nil
-// if the flag's value is missing, because reordering would then turn an argument into the value.
+// consumeFlag takes the first flag and its value from args, and returns the remaining args. It
+// returns nil if the value is missing. The caller must then stop, because reordering would put a
+// positional argument where the parser expects that value.
 func (s *argSorter) consumeFlag(args []string) []string {
 	target, length := &s.names, 1 // unknown flags, --help and --version are left to the parser
 	if flag := findFlag(s.command, args[0]); flag != nil {
@@ -118,7 +119,7 @@ func normalizeFlagValue(args []string, flag cli.Flag) {
 			return
 		}
 		normalized = duration.String()
-	case *cli.Float64Flag: // a percentage or a number of seconds
+	case *cli.Float64Flag: // a float flag holds either a percentage or a number of seconds
 		if strings.Contains(flag.Usage, "`PERCENT`") {
 			normalized = strings.TrimSuffix(value, "%")
 			break

@@ -14,7 +14,7 @@ const unnamedProfile = ""
 func parseAWSProfiles(text string, isConfig bool) map[string]awsProfile {
 	profiles := map[string]awsProfile{}
 	name, isProfile := unnamedProfile, !isConfig
-	nestedBelow := -1 // indentation of a line such as "s3 =", whose nested settings are skipped
+	nestedBelow := -1 // indentation of the last key without a value, such as "s3 ="; lines indented further are skipped
 	for raw := range strings.Lines(text) {
 		line := strings.TrimSpace(raw)
 		indent := len(raw) - len(strings.TrimLeft(raw, " \t"))

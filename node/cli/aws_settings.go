@@ -38,7 +38,7 @@ func resolveAWSSettings(o awsOptions) (awsSettings, error) {
 	}
 	fromEnv := o.File == "" && o.Profile == "" && env.hasKey()
 	name, credentials, config, err := o.loadProfile()
-	if err != nil && !fromEnv { // a key in the environment does not need ~/.aws
+	if err != nil && !fromEnv { // errors in ~/.aws do not matter if the access key comes from the environment
 		return awsSettings{}, err
 	}
 	key, source := credentials, fmt.Sprintf("profile %q", name)
@@ -66,8 +66,8 @@ func resolveAWSSettings(o awsOptions) (awsSettings, error) {
 	}
 	complete := s.AccessKey != "" && s.SecretKey != ""
 	for _, method := range []string{"role_arn", "sso_session", "sso_start_url", "credential_process"} {
-		// vmctl cannot assume a role. If the profile names one, the profile's own key does not
-		// help, because that key serves only to assume the role.
+		// vmctl cannot assume an IAM role. A profile with role_arn is refused even if it has an
+		// access key, because that key serves only to assume the role.
 		if !fromEnv && setting(method) != "" && (!complete || method == "role_arn" && (o.File == "" || credentials[method] != "")) {
 			return awsSettings{}, fmt.Errorf("%s gets its access key by %s, which vmctl does not support: use a key that does not expire, "+
 				"or pass the output of `aws configure export-credentials --format env` with --credentials FILE", source, method)

@@ -13,7 +13,6 @@ import (
 	"vmctl/node/api"
 )
 
-// backupCommand returns the `vmctl backup` command group.
 func backupCommand() *cli.Command {
 	return commandGroup("backup", "back up and restore guests",
 		targetAddCommand("init", "add a backup target (alias of 'vmctl backup target add')"), backupTargetCommand(), backupRunCommand(), backupListCommand(),
@@ -105,7 +104,7 @@ func backupRun(c *cli.Context) error {
 	return failed
 }
 
-// shortID abbreviates a backup or origin ID for display.
+// shortID abbreviates the ID of a backup, or of the cluster that wrote it, for display.
 func shortID(id string) string { return id[:min(len(id), 8)] }
 
 func backupListCommand() *cli.Command {
@@ -146,8 +145,8 @@ func backupList(c *cli.Context) error {
 	})
 }
 
-// originText formats the origin of a backup. Another cluster is shown with its ID, because cluster
-// names are not unique.
+// originText names the cluster or standalone node that wrote a backup. Another cluster is shown
+// with its ID, because cluster names are not unique.
 func originText(b api.Backup) string {
 	switch {
 	case !b.Foreign:

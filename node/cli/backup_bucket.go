@@ -15,15 +15,16 @@ import (
 	"vmctl/vm/parse"
 )
 
-// addBucketSettings adds everything needed to open a bucket to the request. The agents of both
-// nodes connect to the S3 server, and they cannot see this user's environment or files.
+// addBucketSettings adds the access key, region, endpoint and CA of an S3 bucket to options. The
+// command must look them up, because the agents that connect to the bucket cannot see this user's
+// environment or files.
 func addBucketSettings(c *cli.Context, options *api.BackupPlaceOptions) error {
 	s, err := resolveAWSSettings(awsOptions{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv})
 	if err != nil {
 		return usageErrorf(c, "%v", err)
 	}
 	options.AccessKey, options.SecretKey, options.SessionToken, options.Region = s.AccessKey, s.SecretKey, s.SessionToken, s.Region
-	if path, ok := strings.CutPrefix(options.URL, "s3://"); ok { // AWS CLI syntax, without an endpoint
+	if path, ok := strings.CutPrefix(options.URL, "s3://"); ok { // s3://BUCKET, as in the AWS CLI, names no endpoint, so add one
 		options.URL = "s3:" + strings.TrimRight(cmp.Or(s.Endpoint, awsEndpoint(s.Region)), "/") + "/" + path
 	}
 	if s.CAFile != "" && !strings.HasPrefix(options.URL, "s3:http://") {
@@ -44,8 +45,8 @@ func awsEndpoint(region string) string {
 	return "https://s3." + region + ".amazonaws.com"
 }
 
-// readCA returns the certificates in a PEM file and drops any private keys. If the file is too
-// large to send, readCA also drops the certificates that this host already trusts.
+// readCA returns the certificates in a PEM file and drops any private keys. If the file exceeds the
+// API's size limit, readCA also drops the certificates that this host already trusts.
 func readCA(path string) (string, error) {
 	data, err := parse.ReadTextFile(path)
 	if err != nil {

@@ -27,8 +27,8 @@ func backupTargetCommand() *cli.Command {
 	return command
 }
 
-// targetAddCommand returns the command that adds a backup target. It is registered under two names,
-// because other backup tools call this step "init".
+// targetAddCommand returns the command that adds a backup target. It is registered both as `backup
+// target add` and as `backup init`, the name that other backup tools use.
 func targetAddCommand(name, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: "NAME dir:PATH|s3:URL",
@@ -68,7 +68,7 @@ func targetAdd(c *cli.Context) error {
 		}
 		options.LimitBytes = int64(limit)
 	}
-	if path, ok := strings.CutPrefix(options.URL, "dir:"); ok && !filepath.IsAbs(path) { // the agent has a different working directory
+	if path, ok := strings.CutPrefix(options.URL, "dir:"); ok && !filepath.IsAbs(path) { // make the path absolute, because the agent has a different working directory
 		if path, err = filepath.Abs(path); err != nil {
 			return usageErrorf(c, "%v", err)
 		}

@@ -12,7 +12,6 @@ import (
 	"vmctl/vm/parse"
 )
 
-// balanceCommand returns `vmctl balance`.
 func balanceCommand() *cli.Command {
 	command := commandGroup("balance", "suggest migrations that even out host load; load-balance services across guests", serviceCommand())
 	command.Flags = []cli.Flag{&cli.StringFlag{Name: "auto", Usage: "run the suggested migrations automatically: `on` or off", DefaultText: "unchanged"}}

@@ -61,9 +61,9 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		HideHelpCommand:        true,
 		UseShortOptionHandling: false,
 		EnableBashCompletion:   true,
-		// Flag values may contain commas.
+		// Do not split the values of repeatable flags at commas, as in --nic bridge=br0,vlan=20.
 		DisableSliceFlagSeparator: true,
-		ExitErrHandler:            func(*cli.Context, error) {}, // reportError handles errors
+		ExitErrHandler:            func(*cli.Context, error) {}, // do not let the parser exit: Main prints the error and returns the exit code
 		OnUsageError:              onUsageError,
 		CommandNotFound:           nil,
 		Action:                    unknownCommand,

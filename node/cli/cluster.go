@@ -101,7 +101,7 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, ifElse(x.Reachable, "yes", "NO"), formatAgo(x.SeenAgo))
 	case cluster.Mode == "none":
 		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic failover (see `vmctl witness add --help`)")
-	default: // instead of a witness, a fencing device or a preferred node breaks ties
+	default: // the cluster has no witness; a fencing device or a preferred node breaks ties
 		fmt.Fprintln(w, "\n"+modeText(cluster))
 	}
 }
@@ -130,7 +130,8 @@ func cpuOvercommitWarnings(cluster *api.Cluster) (warnings []string) {
 	return warnings
 }
 
-// reachabilityText formats whether a member is reachable, and the state that the member announced.
+// reachabilityText formats whether a cluster member is reachable, and whether it is in maintenance
+// or was shut down.
 func reachabilityText(m api.Member) string {
 	text := ifElse(m.Reachable, "yes", "NO")
 	switch m.State {

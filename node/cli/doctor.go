@@ -26,8 +26,8 @@ const (
 	configurationSubject = "configuration"
 )
 
-// checkConfigFile validates a config file in the same way as the agent, and checks its fence agent
-// and listen address.
+// checkConfigFile validates a config file as the vmctl agent does at startup. It also checks that
+// the configured fence agent is installed and that the peer can reach the listen address.
 func checkConfigFile(file string) doctor.Finding {
 	listen, missing := "", ""
 	err := node.CheckConfigFile(file, func(config *node.Config) {
@@ -58,9 +58,9 @@ func checkConfigFile(file string) doctor.Finding {
 // resolveTimeout limits the lookup of a host name.
 const resolveTimeout = 3 * time.Second
 
-// resolveListenAddr replaces a host name in listen with its address, as the agent does when it
-// listens. Many hosts resolve their own name to an address that no other host can reach. problem
-// describes a failed lookup.
+// resolveListenAddr resolves the host name in a listen address, as the agent does when it listens.
+// If the lookup fails, problem describes the failure. Doctor checks the result because many hosts
+// resolve their own name to a loopback address, which the peer cannot reach.
 func resolveListenAddr(listen string) (resolved, problem string) {
 	host, port, _ := net.SplitHostPort(listen)
 	if _, err := netip.ParseAddr(host); err == nil || host == "" {
@@ -119,7 +119,8 @@ func checkCPUOvercommit(c *cli.Context) (findings []doctor.Finding) {
 	return findings
 }
 
-// checkWatchdogLease checks that the cluster's lease is long enough for this node's watchdog.
+// checkWatchdogLease checks that the lease lasts long enough for the hardware watchdog to reset
+// this host before the peer takes over its guests.
 func checkWatchdogLease(c *cli.Context) []doctor.Finding {
 	ctx, cancel := context.WithTimeout(c.Context, agentQueryTimeout)
 	defer cancel()

@@ -82,7 +82,7 @@ func (cur *eventCursor) readNew(ctx context.Context, follow bool, each func(api.
 // ends.
 func (cur *eventCursor) followWithRetry(ctx context.Context, each func(api.Event) error) {
 	for ctx.Err() == nil {
-		_ = cur.readNew(ctx, true, each) // the node is unreachable; the retry fetches the missed events
+		_ = cur.readNew(ctx, true, each) // ignore errors: the next attempt fetches the events that were missed
 		select {
 		case <-time.After(peerRetryInterval):
 		case <-ctx.Done():

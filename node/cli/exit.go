@@ -40,7 +40,7 @@ func reportError(err error, stderr io.Writer) int {
 	if message == "" {
 		message = "the command failed, and the agent gave no reason"
 	}
-	if !strings.HasPrefix(message, "vmctl ") && !strings.HasPrefix(message, "vmctl:") { // usage errors already start with the command
+	if !strings.HasPrefix(message, "vmctl ") && !strings.HasPrefix(message, "vmctl:") { // usage errors already start with the command's name
 		message = "vmctl: " + message
 	}
 	stderr = sanitizeOutput(stderr)

@@ -13,7 +13,6 @@ import (
 	"vmctl/node/api"
 )
 
-// exportCommand returns `vmctl export`.
 func exportCommand() *cli.Command {
 	return &cli.Command{
 		Name: "export", Usage: "export a guest to a file, for another site or hypervisor, or to a physical disk", ArgsUsage: "VM [FILE]",

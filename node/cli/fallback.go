@@ -7,8 +7,8 @@ import (
 	"vmctl/node/api"
 )
 
-// fallbackText describes the earlier state from which the guest would start if its out-of-sync
-// replica were promoted.
+// fallbackText describes the older state from which a guest would start if the user forced a
+// failover to its out-of-sync replica with `vmctl ha promote`.
 func fallbackText(f api.Fallback) string {
 	what := map[string]string{
 		api.FallbackCheckpoint: "its last checkpoint",

@@ -63,7 +63,7 @@ func haCommand() *cli.Command {
 	)
 }
 
-// maxFenceDelay is the longest fencing delay that the lease core accepts.
+// maxFenceDelay is the longest fencing delay that the lease protocol accepts.
 const maxFenceDelay = time.Hour
 
 func haMode(c *cli.Context) error {
@@ -129,7 +129,7 @@ func haTiming(c *cli.Context) error {
 
 func timingText(cluster api.Cluster) string {
 	text := fmt.Sprintf("a lease lasts %g s; guests fail over when their node is unreachable for %.1f s", cluster.LeaseSeconds, cluster.TakeoverSeconds)
-	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // the failover time still reflects an earlier, longer lease
+	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // the lease was just shortened, and the old, longer leases have not expired yet
 		text += fmt.Sprintf(", and sooner once the earlier, longer leases have expired, in at most %.0f s", math.Ceil(cluster.TakeoverSeconds))
 	}
 	return text

@@ -14,7 +14,6 @@ import (
 	"vmctl/vm/redact"
 )
 
-// imageCommand returns the `vmctl image` command group.
 func imageCommand() *cli.Command {
 	return commandGroup("image", "list and remove downloaded guest images",
 		&cli.Command{Name: "ls", Usage: "list the images stored on this node", Action: imageList},

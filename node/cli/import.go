@@ -15,7 +15,6 @@ import (
 	"vmctl/vm"
 )
 
-// importCommand returns `vmctl import`.
 func importCommand() *cli.Command {
 	return &cli.Command{
 		Name: "import", Usage: "import a guest from an export file, another hypervisor or a running machine", ArgsUsage: "FILE|DIR|URL|ssh://root@HOST",

@@ -6,8 +6,8 @@ import (
 	"vmctl/vm/convert"
 )
 
-// senderCommand returns the hidden command that serves `vmctl import ssh://...` on the source
-// machine.
+// senderCommand returns the hidden command that `vmctl import ssh://...` runs on the machine being
+// imported, to read that machine's disks.
 func senderCommand() *cli.Command {
 	return &cli.Command{
 		Name: "sender", Hidden: true,

@@ -15,8 +15,8 @@ import (
 // operation continues while the prompt is open. SIGTERM, a second Ctrl-C, or Ctrl-C without a
 // terminal cancels immediately.
 //
-// Print progress through the returned function show. It skips its write callback while the prompt
-// is open, because a progress line would erase the prompt.
+// The caller must wrap its progress output in the returned function show. show skips the output
+// while the prompt is open, because a progress line would erase the prompt.
 func confirmInterrupt(c *cli.Context, question string) (ctx context.Context, show func(write func()), done func()) {
 	if !isTerminal(c.App.ErrWriter) || !isTerminal(c.App.Reader) {
 		return c.Context, func(write func()) { write() }, func() {}

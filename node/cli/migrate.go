@@ -125,7 +125,7 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 		}
 		*into = duration.Seconds()
 	}
-	switch { // if only one of --downtime and --max-downtime is set, the other's default yields to it
+	switch { // keep downtime <= max-downtime by adjusting the flag that the user did not set
 	case !c.IsSet("max-downtime"):
 		options.MaxDowntimeSeconds = max(options.MaxDowntimeSeconds, options.DowntimeSeconds)
 	case !c.IsSet("downtime"):

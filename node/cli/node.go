@@ -107,7 +107,8 @@ func nodeRun(c *cli.Context) error {
 	return node.Run(c.Context, config, ready)
 }
 
-// feedSystemdWatchdog sends keep-alives to systemd as long as the agent's lease core responds.
+// feedSystemdWatchdog sends keep-alives to systemd's service watchdog as long as the agent's lease
+// protocol responds.
 func feedSystemdWatchdog(c *cli.Context, n *node.Node) {
 	interval, err := daemon.SdWatchdogEnabled(false)
 	if err != nil || interval == 0 {

@@ -22,7 +22,7 @@ import (
 func agentClient(c *cli.Context) *api.Client {
 	client := api.NewClient(c.String("socket"))
 	client.Caller.SudoUser = cmp.Or(os.Getenv("SUDO_USER"), os.Getenv("DOAS_USER"))
-	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // tells the peer who the caller is, in case the local agent is too old to look that up
+	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // send the user name too, because an older agent does not look it up before it forwards a request to the peer
 		client.Caller.User = u.Username
 	}
 	return client

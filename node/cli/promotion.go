@@ -8,8 +8,7 @@ import (
 )
 
 // printPromotionAdvice explains how to fail guests over manually and what each guest would lose.
-// The reader may just have been paged, so the text is limited to one question, the commands and one
-// warning.
+// The text is kept short, because an operator reads it during an outage.
 func printPromotionAdvice(w io.Writer, promotions ...api.Promotion) {
 	if len(promotions) == 0 {
 		return

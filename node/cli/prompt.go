@@ -22,7 +22,7 @@ func readConfirmation(in io.Reader) bool {
 // promptPassword asks twice for a password on a terminal, without echo. It writes the prompts to
 // out, and returns context.Canceled after Ctrl-C.
 func promptPassword(terminal *os.File, out io.Writer) (string, error) {
-	oldState, err := term.MakeRaw(int(terminal.Fd())) // raw mode lets Ctrl-C end the prompt with the terminal restored
+	oldState, err := term.MakeRaw(int(terminal.Fd())) // in raw mode Ctrl-C raises no signal, so the terminal is always restored
 	if err != nil {
 		return "", err
 	}

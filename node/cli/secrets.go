@@ -33,8 +33,9 @@ func secretsIn(args []string) (secrets []string) {
 		}
 		if _, rest, ok := strings.Cut(arg, "://"); ok && strings.Contains(rest, "@") {
 			if _, password, ok := strings.Cut(rest[:strings.LastIndex(rest, "@")], ":"); ok && strings.ContainsAny(password, ", \t") {
-				// redact.Text masks most passwords in URLs, but not one with a comma or white
-				// space. Options are split at commas, so each part of the password is masked too.
+				// redact.Text masks most passwords in URLs, but not one that contains a comma or
+				// white space. vmctl splits option lists at commas, so an error may quote only a
+				// part of such a password. Mask each part too.
 				secrets = append(secrets, password)
 				secrets = append(secrets, strings.Split(password, ",")...)
 			}
@@ -43,6 +44,7 @@ func secretsIn(args []string) (secrets []string) {
 	return secrets
 }
 
-// minSecretLength is the length of the shortest password or token that is masked. Masking a
-// password such as "web" would also mask a guest of that name, and so reveal the password.
+// minSecretLength is the length of the shortest password or token that is masked in error messages.
+// If the password "web" were masked, the name of a guest called "web" would be masked too, which
+// would reveal the password.
 const minSecretLength = 6

@@ -11,7 +11,6 @@ import (
 	"vmctl/node/api"
 )
 
-// snapshotCommand returns the `vmctl snapshot` command group.
 func snapshotCommand() *cli.Command {
 	return commandGroup("snapshot", "create, restore and manage snapshots of guests",
 		snapshotCreateCommand(), snapshotListCommand(), snapshotShowCommand(), snapshotRestoreCommand(),

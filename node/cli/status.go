@@ -94,7 +94,8 @@ func alarmText(a api.Alarm) string {
 	return a.VM + ": " + a.Text
 }
 
-// peerText formats whether the peer is reachable, and the state that the peer announced.
+// peerText formats whether the peer is reachable, and whether it is in maintenance or was shut
+// down.
 func peerText(m api.Member) string {
 	switch m.State {
 	case api.MemberMaintenance:

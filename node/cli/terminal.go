@@ -10,8 +10,8 @@ import (
 	"golang.org/x/term"
 )
 
-// terminalFile returns the unfiltered file behind stream if stream is a terminal, and nil otherwise.
-// It asks the kernel, because character devices such as /dev/null are not terminals.
+// terminalFile returns the underlying file if stream is a terminal, and nil otherwise. Writes to
+// that file bypass the escape sequence filter that filterTerminal adds.
 func terminalFile(stream any) *os.File {
 	if t, ok := stream.(*filteredTerminal); ok {
 		return t.file

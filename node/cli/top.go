@@ -17,7 +17,6 @@ import (
 	"vmctl/node/api"
 )
 
-// topCommand returns `vmctl top`.
 func topCommand() *cli.Command {
 	return &cli.Command{
 		Name: "top", Usage: "show the current or past resource usage of hosts and guests",

@@ -76,8 +76,8 @@ func printLoadHistory(w *tabwriter.Writer, mean loadView, points []api.LoadPoint
 func bucketByColumn(points []api.LoadPoint, since, now time.Time, valueOf func(api.LoadPoint) float64) []float64 {
 	out := slices.Repeat([]float64{noSample}, graphColumns)
 	for _, p := range points {
-		// A point covers at most the duration of a column and belongs to the column in which it
-		// ends.
+		// Each point is an average over at most one column's duration, and p.Time is the end of
+		// that period. The point is drawn in the column that contains its last second.
 		column := int(float64(graphColumns) * float64(p.Time.Sub(since)-time.Second) / float64(now.Sub(since)))
 		column = min(max(column, 0), graphColumns-1)
 		out[column] = max(out[column], valueOf(p))

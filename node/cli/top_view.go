@@ -13,8 +13,8 @@ type loadView struct {
 	peerUnreachable bool // the peer did not respond
 }
 
-// guestSortOrders maps each --sort column to its comparison. The first letter of the column is its
-// key in the live display.
+// guestSortOrders maps each --sort column to its comparison function. In the live display, the user
+// selects a column by typing its first letter.
 var guestSortOrders = map[string]func(a, b api.GuestLoad) int{
 	"cpu":     func(a, b api.GuestLoad) int { return cmp.Compare(b.CPU, a.CPU) },
 	"memory":  func(a, b api.GuestLoad) int { return cmp.Compare(b.Memory, a.Memory) },

@@ -26,7 +26,7 @@ func setUsageHandlers(commands []*cli.Command) []*cli.Command {
 
 // onUsageError rewrites an error from the flag parser in vmctl's style.
 func onUsageError(c *cli.Context, err error, _ bool) error {
-	text := strings.Replace(err.Error(), " for -", " for flag -", 1) // boolean flags use different wording
+	text := strings.Replace(err.Error(), " for -", " for flag -", 1) // the parser omits the word "flag" in errors about boolean flags
 	if name, ok := strings.CutPrefix(text, "flag provided but not defined: -"); ok {
 		return usageErrorf(c, "unknown flag %s%s", strings.Repeat("-", min(2, len(name)))+name, suggestFlag(c, name))
 	}

@@ -18,7 +18,7 @@ func antiAffinityWarnings(ctx context.Context, agent *api.Client, v api.VM) (war
 		return nil
 	}
 	guests, err := agent.VMs(ctx)
-	if err != nil { // the command itself has already succeeded
+	if err != nil { // ignore the error: the guest has already been created or changed
 		return nil
 	}
 	for _, name := range names {

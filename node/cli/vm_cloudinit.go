@@ -86,8 +86,8 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 	return fields, nil
 }
 
-// readPublicKeys returns the SSH public keys in the file named by from. If from is itself a public
-// key, readPublicKeys returns that key.
+// readPublicKeys returns the SSH public keys for one --ssh-key value, which is either the name of a
+// file with keys or a public key itself.
 func readPublicKeys(from string) (keys []string, err error) {
 	if cloudinit.CheckSSHKey(from) == nil {
 		return []string{from}, nil

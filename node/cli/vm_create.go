@@ -65,12 +65,13 @@ func vmCreate(c *cli.Context) error {
 		}
 		v.Warnings = slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(created.Warnings, text) })
 		printWarnings(c, v.Warnings...)
-		v.Warnings = append(created.Warnings, v.Warnings...) // JSON output includes the warnings of both calls
+		v.Warnings = append(created.Warnings, v.Warnings...) // JSON output lists the warnings from both creating and starting
 	}
 	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
 }
 
-// withCreatedHint adds a hint to a start error that the guest was nevertheless created.
+// withCreatedHint extends the error from a failed `vm create --start` with a hint that the guest
+// was created although it did not start.
 func withCreatedHint(name string, err error) error {
 	e := *api.AsError(err)
 	e.Hint = strings.TrimSpace(e.Hint + fmt.Sprintf(" The guest %s was created: `vmctl vm start %s` tries to start it again, `vmctl vm rm %s` removes it.", name, name, name))
@@ -102,12 +103,12 @@ func requestedSpec(c *cli.Context) ([]byte, error) {
 	return extractSpec(data), err
 }
 
-// showTablePrefix matches the start of the table that `vm show` prints. A spec has a colon after
-// "name" and does not match.
+// showTablePrefix matches the start of the table that `vm show` prints. It does not match a YAML
+// spec, which has a colon after "name".
 var showTablePrefix = regexp.MustCompile(`^name {2,}\S`)
 
-// extractSpec returns the spec embedded in the table or JSON output of `vm show`. Any other data is
-// returned unchanged; a plain spec matches neither form.
+// extractSpec returns the guest spec that is embedded in the table or JSON output of `vm show`. It
+// returns any other data, such as a plain spec, unchanged.
 func extractSpec(data []byte) []byte {
 	if showTablePrefix.Match(data) {
 		_, spec, _ := bytes.Cut(data, []byte("\n\n"))

@@ -91,7 +91,7 @@ func deviceAction(argument string, do func(c *cli.Context, agent api.Fitting, na
 }
 
 // limitFlags returns the flags for a guest's hotplug maximums and resource limits. A value of 0
-// means none.
+// means no limit. change is set for `vm set`, where an omitted flag leaves its setting unchanged.
 func limitFlags(change bool) []cli.Flag {
 	none := ifElse(change, "unchanged", "none")
 	return []cli.Flag{

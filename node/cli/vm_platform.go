@@ -73,8 +73,8 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 	return nil
 }
 
-// fetchSpec gets a guest's current spec from the agent, for commands that change part of a list in
-// the spec.
+// fetchSpec gets a guest's current spec from the agent. A command that changes one disk or CD drive
+// needs the spec, because it must send the whole list back.
 func fetchSpec(c *cli.Context, guest string) (spec vm.Spec, err error) {
 	agent := agentClient(c)
 	defer agent.Close()

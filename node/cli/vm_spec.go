@@ -20,8 +20,8 @@ func specFlags(change bool) []cli.Flag {
 		}
 		return text
 	}
-	// A guest's files cannot be changed with `vmctl vm set`. It still accepts their flags, hidden,
-	// so that the agent can explain what to do instead.
+	// `vmctl vm set` cannot change a guest's image, disks, kernel or initrd. It still accepts these
+	// flags, hidden from its help, so that the agent can explain what to do instead.
 	return slices.Concat([]cli.Flag{
 		&cli.IntFlag{Name: "cpus", Usage: "`NUMBER` of virtual CPUs", DefaultText: defaultText("1")},
 		&cli.StringFlag{Name: "memory", Usage: "memory `SIZE`, such as 512M or 2GiB", DefaultText: defaultText("512M")},
@@ -198,9 +198,9 @@ func recoveryFields(c *cli.Context) map[string]any {
 	return fields
 }
 
-// checkSpecFlags rejects empty and zero flag values. An unset variable in a script, or a 0 that
-// the spec reads as unset, must not silently select the default. Sizes are parsed here so that an
-// error names the flag rather than the spec field.
+// checkSpecFlags rejects empty and zero flag values, because the spec would treat them as unset and
+// silently use the default. An empty value often comes from an unset variable in a script.
+// checkSpecFlags also parses sizes, so that an error names the flag rather than the spec field.
 func checkSpecFlags(c *cli.Context) error {
 	for _, flag := range specFlags(false) {
 		name := flag.Names()[0]

@@ -11,7 +11,6 @@ import (
 	"vmctl/node/api"
 )
 
-// vmSSHCommand returns `vmctl vm ssh`.
 func vmSSHCommand() *cli.Command {
 	return &cli.Command{
 		Name: "ssh", Usage: "log in to a guest over SSH, or run a command in it", ArgsUsage: "[USER@]NAME [-- COMMAND]",

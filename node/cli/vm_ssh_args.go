@@ -20,8 +20,8 @@ func sshCommandLine(v api.VM, localNode, user, identity string, command []string
 	if user == "" {
 		return nil, api.Errorf(api.Usage, "log in to %s: no user name is known", v.Name).WithHint("Use `vmctl vm ssh USER@%s`.", v.Name)
 	}
-	// The alias ties the host key to the guest's UUID, so the key stays valid on any node and at
-	// any address.
+	// HostKeyAlias files the guest's SSH host key under its UUID in known_hosts, so the entry stays
+	// valid when the guest changes its node or address.
 	argv := []string{"ssh", "-o", "HostKeyAlias=vmctl-" + v.UUID, "-o", "StrictHostKeyChecking=accept-new", "-o", "CheckHostIP=no"}
 	if identity != "" {
 		argv = append(argv, "-i", identity)

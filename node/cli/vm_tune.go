@@ -17,7 +17,6 @@ import (
 	"vmctl/vm/convert"
 )
 
-// vmTuneCommand returns `vmctl vm tune`.
 func vmTuneCommand() *cli.Command {
 	return &cli.Command{
 		Name: "tune", Usage: "adapt an imported Linux guest to KVM: drivers, fstab, interface names, clock, guest agent", ArgsUsage: "[USER@]NAME",

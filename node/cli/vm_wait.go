@@ -14,7 +14,8 @@ import (
 	"vmctl/node/api"
 )
 
-// replicaSynced is the only --state value that refers to the replica rather than to a run state.
+// replicaSynced is the `vm wait --state` value that waits for the guest's replica to be in sync.
+// All other values are states of the guest itself.
 const replicaSynced = "synced"
 
 // guestStates lists the possible states of a guest: QEMU's run states, plus "stopped" (no QEMU

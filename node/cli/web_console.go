@@ -68,8 +68,9 @@ func webConsoleDisable(c *cli.Context, gate api.Gate) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "the console of this node is off") })
 }
 
-// parseRole converts --role to the role's name in the API, and accepts that name as well. Without
-// the flag it returns "", so that an existing user keeps their role.
+// parseRole converts the --role flag (viewer, operator or admin) to the API's name for that role.
+// The flag may also give the API's name directly. Without the flag parseRole returns "", so that an
+// existing user keeps their role.
 func parseRole(c *cli.Context) (api.Role, error) {
 	given := c.String("role")
 	if given == "" {

@@ -97,7 +97,7 @@ func populateStage(ctx context.Context, o BuildOptions, stage string, date time.
 		return err
 	}
 	var compressed bytes.Buffer
-	z, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression) // the gzip header has no name or timestamp
+	z, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression) // the gzip header has no name or timestamp, so the output is reproducible
 	_, _ = z.Write(page)
 	_ = z.Close()
 	if err := os.WriteFile(filepath.Join(stage, "vmctl.8.gz"), compressed.Bytes(), 0o644); err != nil {
@@ -113,7 +113,7 @@ func populateStage(ctx context.Context, o BuildOptions, stage string, date time.
 	return nil
 }
 
-// targetEnv makes go build and go list use the packages' target platform.
+// targetEnv makes go build and go list use the platform of the .deb and .rpm, linux/amd64.
 var targetEnv = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64=v1", "GOFLAGS="}
 
 // noDWARFFlag turns off debug information, as the Makefile does, because the linker would strip it

@@ -19,10 +19,10 @@ const diskSize = 64 << 20
 // blockSize is the block size of the disk's file system.
 const blockSize = 4096
 
-// createDisk creates the disk image: an ext4 file system with a preallocated, zeroed log file,
-// which saves every guest from writing the log at boot. mkfs.ext4 does not allocate zero blocks of
-// the files that it copies, so createDisk fills the log with a pattern and zeroes those blocks in
-// the image afterwards.
+// createDisk creates the test guest's disk image: an ext4 file system with a preallocated, zeroed
+// log file, so that the workload need not write that file at boot. mkfs.ext4 would turn a file of
+// zeroes into a sparse file. createDisk therefore fills the file with a pattern, and zeroes those
+// blocks in the image afterwards.
 func createDisk(ctx context.Context, dir, disk string) error {
 	pattern := bytes.Repeat([]byte("a block of log! "), blockSize/16)
 	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, LogName), bytes.Repeat(pattern, work.LogSize/blockSize), 0o644),

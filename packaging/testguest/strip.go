@@ -89,8 +89,8 @@ func requiredSegments(in *elf.File) (progs []*elf.Prog, err error) {
 // data.
 var signatureMagic = []byte("~Module signature appended~\n")
 
-// stripModule removes a module's signature and hides its BTF section. With a signature, the guest
-// would hash the module only to find that it lacks the key.
+// stripModule removes a kernel module's signature and hides its BTF section, to shorten the boot.
+// The guest would hash a signed module only to find that it lacks the key to verify the signature.
 func stripModule(module []byte) ([]byte, error) {
 	const info = 12 // size of struct module_signature, which ends with the signature length
 	if rest, ok := bytes.CutSuffix(module, signatureMagic); ok && len(rest) > info {
@@ -109,7 +109,7 @@ func stripModule(module []byte) ([]byte, error) {
 		if s.Type != elf.SHT_STRTAB || s.Name != ".shstrtab" {
 			continue
 		}
-		// The kernel finds the section by name, so renaming it is enough.
+		// The kernel finds the BTF section by name, so renaming the section hides it.
 		names := module[s.Offset : s.Offset+s.Size]
 		if at := bytes.Index(names, []byte("\x00"+btfSection+"\x00")); at >= 0 {
 			names[at+1] = '-'

@@ -2,10 +2,12 @@ package network
 
 import "time"
 
-// Timing of the breakDetector.
+// These intervals govern the search for TCP connections that broke when a guest resumed from a
+// checkpoint.
 const (
-	// minProbeInterval is the initial wait for the answer to a probe. Linux answers such probes at
-	// most twice a second per connection.
+	// minProbeInterval is the initial wait for the answer to a probe, a TCP segment that makes its
+	// receiver report its sequence numbers. Linux answers such segments at most twice a second per
+	// connection.
 	minProbeInterval = 600 * time.Millisecond
 	// maxProbeInterval caps the exponential backoff of probes.
 	maxProbeInterval = 10 * time.Second
@@ -17,13 +19,14 @@ const (
 	nudgeInterval = 100 * time.Millisecond
 )
 
-// maxCheckedConns limits the connections that a breakDetector tracks, including those first seen
-// after the resume.
+// maxCheckedConns limits the TCP connections that are checked after a guest resumes from a
+// checkpoint. It leaves room for connections that the checkpoint does not list.
 const maxCheckedConns = 2 * maxTrackedConns
 
-// maxSeqLead is the distance from which one TCP sequence number counts as behind another rather
-// than ahead of it. It is more than the usual half of the number space. A number lags by at most
-// one TCP window (1 GiB), but a fast guest may have lost more than that in a rollback.
+// maxSeqLead is how far, modulo 2^32, a TCP sequence number can be ahead of another; beyond that it
+// counts as behind. The limit is 3 GiB instead of the usual 2 GiB. A number is never behind by more
+// than one TCP window (1 GiB), but a client can be far ahead of a fast guest that was rolled back
+// to a checkpoint.
 const maxSeqLead = 1<<32 - 1<<30
 
 // seqLead returns how far sequence number a is ahead of b, or 0 if a is not ahead.
@@ -47,17 +50,18 @@ func seqLead(a, b uint32) uint32 {
 //     acknowledged the missing data after the checkpoint. Output buffering rules this case out.
 type breakDetector struct {
 	conns          map[flow]*checkedConn
-	outputBuffered bool // see ConnResetAfterResume.OutputBuffered
+	outputBuffered bool // the guest's output was buffered, so its clients still have all data that it is missing
 	resets         int  // number of connections reset
 }
 
-// checkedConn is the breakDetector's state for one connection.
+// checkedConn records what is known about one TCP connection while it is checked for damage from a
+// rollback to a checkpoint.
 type checkedConn struct {
 	flow
 	macPair
 	verdict       connVerdict
 	probedAt      time.Time     // time of the last probe; zero if none was sent
-	probeInterval time.Duration // how long to wait for its answer
+	probeInterval time.Duration // how long to wait for the answer to the last probe
 
 	answers       int    // number of probes that the guest has answered; if 0, guestSendNext and guestRcvNext are unknown
 	guestSendNext uint32 // the guest's SND.NXT
@@ -65,7 +69,7 @@ type checkedConn struct {
 
 	clientSeen bool      // a segment from the client was seen
 	clientAck  uint32    // highest ACK number from the client
-	gapSince   time.Time // when the client was first seen beyond guestRcvNext; zero if no gap
+	gapSince   time.Time // when the client first sent data beyond guestRcvNext; zero if the guest is missing nothing
 	nudgedAt   time.Time
 }
 
@@ -125,8 +129,9 @@ func (s *checkedConn) clientLead() uint32 {
 	return seqLead(s.clientAck, s.guestSendNext)
 }
 
-// isAmbiguous reports whether the guest must be probed again. A keepalive from the guest carries a
-// sequence number that is one too low, and may have been mistaken for the answer.
+// isAmbiguous reports whether the guest must be probed a second time, because the client is exactly
+// one byte ahead of the guest's only answer. That answer may really have been a TCP keepalive,
+// whose sequence number is one too low.
 func (s *checkedConn) isAmbiguous() bool { return s.clientLead() == 1 && s.answers == 1 }
 
 // onCaptureLoss is called when the packet socket has dropped segments that the detector should have
@@ -159,13 +164,13 @@ func (d *breakDetector) observe(now time.Time, seg segment) []frame {
 	s.macPair = seg.macPair
 	switch {
 	case seg.has(flagSYN) && (!seg.has(flagACK) || s.probedAt.IsZero()):
-		*s = checkedConn{flow: s.flow, macPair: s.macPair, verdict: connIntact} // opened after the resume
+		*s = checkedConn{flow: s.flow, macPair: s.macPair, verdict: connIntact} // a connection opened after the guest resumed cannot be broken
 	case s.verdict == connIntact:
 	case s.verdict == connBroken:
 		return s.resetAgain(seg)
 	case seg.has(flagSYN|flagRST) && seg.fromGuest && s.answers == 0:
-		// The guest does not know the connection. Probe the client: the guest will answer the
-		// client's reply with a reset.
+		// The guest has no such connection. Make the client send a segment, which the guest itself
+		// will answer with a reset.
 		s.verdict = connIntact
 		return []frame{buildSegment(s.flow, s.macPair, false, flagACK, seg.seq, seg.ack)}
 	case seg.has(flagRST):
@@ -198,7 +203,7 @@ func (d *breakDetector) onGuestSegment(now time.Time, s *checkedConn, seg segmen
 		if s.probedAt.IsZero() {
 			return []frame{s.probe(now)}
 		}
-		if !seg.isPureACK() { // may be a retransmission of old data
+		if !seg.isPureACK() { // a segment with data may be a retransmission, so it does not reveal the guest's SND.NXT
 			return nil
 		}
 		s.answers++

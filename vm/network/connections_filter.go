@@ -5,8 +5,8 @@ import "golang.org/x/sys/unix"
 // snapLen is the number of bytes captured per frame, enough for the headers of a TCP segment.
 const snapLen = 256
 
-// sampleRate sets how many mid-connection segments are captured while no breakDetector runs: one in
-// sampleRate. Sampling finds connections whose handshake was not captured. The value must be a
+// sampleRate makes the packet filter capture one in sampleRate of the TCP segments without SYN, FIN
+// or RST. The samples reveal connections whose handshake was not captured. The value must be a
 // power of two.
 const sampleRate = 32
 

@@ -78,9 +78,9 @@ func buildSegment(f flow, l macPair, toGuest bool, flags uint8, seq, ack uint32)
 	return frame{toGuest, data}
 }
 
-// buildUnreachable builds the ICMP destination-unreachable message that a router would send to the
-// client for segment seq. If seq is the client's oldest unacknowledged segment, the client reverts
-// its retransmission backoff (RFC 6069).
+// buildUnreachable builds an ICMP destination-unreachable message to the client about its TCP
+// segment seq. The message makes the client retransmit sooner: if seq is its oldest unacknowledged
+// segment, the client reverts its retransmission backoff (RFC 6069).
 func buildUnreachable(f flow, l macPair, seq uint32) frame {
 	const quotedBytes = 8 // quoted TCP bytes: ports and sequence number
 	protocol, kind, code := uint8(1), uint8(3), uint8(1)

@@ -16,7 +16,7 @@ type vlanTag struct{ protocol, id uint16 }
 
 type mac [6]byte
 
-// macPair holds the MAC addresses by which the two ends reach each other on the NIC's network.
+// macPair holds the MAC addresses in the frames of a TCP connection between a guest and a client.
 type macPair struct{ guestMAC, clientMAC mac }
 
 // segment holds the fields of a TCP segment that connection tracking needs.
@@ -125,7 +125,7 @@ func parseIPv4(packet []byte, size int) (from, to netip.Addr, head []byte, lengt
 	if total == 0 { // too long for the length field (GSO)
 		total = size
 	}
-	const fragmentMask = 0x3fff // fragment bits; TCP does not fragment
+	const fragmentMask = 0x3fff // the More Fragments flag and the fragment offset; fragments are ignored
 	if offset < headerIPv4 || offset > len(packet) || total < offset || binary.BigEndian.Uint16(packet[6:])&fragmentMask != 0 {
 		return from, to, nil, 0, false
 	}
@@ -151,7 +151,7 @@ func parseIPv6(packet []byte, size int) (from, to netip.Addr, head []byte, lengt
 		case 0, 43, 60, 135, 139, 140: // options, routing, mobility, HIP, shim6
 		case 51: // AH counts its length in 4-byte units
 			skip = 4 * (int(head[1]) + 2)
-		default: // includes fragments; TCP does not fragment
+		default: // any other header, including a fragment header, is not parsed
 			return from, to, nil, 0, false
 		}
 		if skip > len(head) {

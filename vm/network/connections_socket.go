@@ -80,7 +80,7 @@ func (s *packetSocket) next(deadline time.Time) (seg segment, ok bool, err error
 		n, extra, _, from, recvErr = unix.Recvmsg(int(fd), s.buffer[tagBytes:], s.auxiliary[:], 0)
 		return !errors.Is(recvErr, unix.EAGAIN)
 	})
-	if errors.Is(recvErr, unix.ENETDOWN) { // reported once; capture resumes when the tap is up again
+	if errors.Is(recvErr, unix.ENETDOWN) { // the tap went down; capture resumes by itself when the tap is up again
 		return seg, false, nil
 	}
 	if err = errors.Join(err, recvErr); err != nil {
@@ -112,7 +112,7 @@ func (s *packetSocket) restoreTag(n int, aux *unix.TpacketAuxdata) []byte {
 
 // parseAuxdata returns the PACKET_AUXDATA control message in data, or nil.
 func parseAuxdata(data []byte) *unix.TpacketAuxdata {
-	head, aux, _, err := unix.ParseOneSocketControlMessage(data) // no other message was requested
+	head, aux, _, err := unix.ParseOneSocketControlMessage(data) // the socket enables only this one control message
 	if err != nil || head.Level != unix.SOL_PACKET || head.Type != unix.PACKET_AUXDATA || len(aux) < int(unsafe.Sizeof(unix.TpacketAuxdata{})) {
 		return nil
 	}

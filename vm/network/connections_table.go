@@ -39,7 +39,7 @@ func (t *connTable) observe(s segment) {
 		t.drop(e)
 		return
 	case s.has(flagSYN) && !s.has(flagACK):
-		t.drop(e) // the ports are being reused
+		t.drop(e) // a new connection is reusing the ports of an old one
 		return
 	case e == nil && (s.has(flagFIN) || !s.fromGuest && !s.has(flagSYN)):
 		return // an unknown connection that is closing, or a frame that the bridge flooded to all ports
@@ -88,7 +88,7 @@ func (t *connTable) list() []connInfo {
 	return all
 }
 
-// restore adds the connections that list returned on another host.
+// restore adds the connections that the guest's previous host sent with a checkpoint.
 func (t *connTable) restore(all []connInfo) {
 	for i := len(all) - 1; i >= 0; i-- {
 		t.observe(segment{flow: all[i].flow, macPair: all[i].macPair, fromGuest: true, flags: flagACK})
@@ -98,9 +98,9 @@ func (t *connTable) restore(all []connInfo) {
 // errConnList means that the connection list of a checkpoint cannot be decoded.
 var errConnList = errors.New("the guest's TCP connection list is corrupt")
 
-// encodedIPv6 marks an IPv6 connection in an encoded list. Each entry holds the NIC index, a byte
-// with this bit and the number of VLAN tags, the tags, both MAC addresses, and the IP address and
-// port of each end.
+// encodedIPv6 is the flag for an IPv6 connection in the encoded connection list. An entry of that
+// list holds, in order: the NIC index; one byte with this flag and the number of VLAN tags; the
+// tags; both MAC addresses; and the IP address and port of each end.
 const encodedIPv6 = 0x80
 
 // appendConns appends the encoded connections of one NIC to data.

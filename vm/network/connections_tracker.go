@@ -19,24 +19,26 @@ type ConnTrackerConfig struct {
 	Log     *slog.Logger
 }
 
-// ConnResetAfterResume describes the resume of a guest from a checkpoint.
+// ConnResetAfterResume holds what a ConnTracker needs to find and reset the TCP connections that
+// broke when the guest resumed from a checkpoint.
 type ConnResetAfterResume struct {
 	// Connections lists the guest's open TCP connections, as EncodedConnections returned them at
 	// the checkpoint or later. It is empty if nothing is known.
 	Connections []byte
-	// OutputBuffered means that the guest's output was buffered until each checkpoint, so no client
-	// has received an ACK for data that the guest has lost. Clients will retransmit whatever the
-	// guest expects, even if that takes a minute.
+	// OutputBuffered means that the guest's network output was held back until each checkpoint. No
+	// client has then received an ACK for data that the guest lost in the rollback, so clients will
+	// retransmit that data, and a gap is no reason to reset a connection.
 	OutputBuffered bool
-	// WaitRunning blocks until the guest runs. A guest that its user has paused answers no probes.
+	// WaitRunning blocks until the guest runs. The check of its connections must wait for that,
+	// because a paused guest cannot answer TCP probes.
 	WaitRunning func(ctx context.Context) error
 	// OnReset is called with the number of connections that had to be reset.
 	OnReset func(number int)
 }
 
-// detectionPeriod is how long after a resume the breakDetector sees every segment. A connection
-// that the checkpoint does not list is checked only when its client sends. The client's
-// retransmission backoff can delay that by as long as the guest was down.
+// detectionPeriod is how long every TCP segment is captured after a guest resumes, to find broken
+// connections. A connection that the checkpoint does not list is noticed only when its client
+// sends. The client's retransmission backoff can delay that by as long as the guest was down.
 const detectionPeriod = 20 * time.Second
 
 // reportDelays are the times after a resume at which the number of reset connections is reported.
@@ -145,7 +147,8 @@ func (w *ConnTracker) report() {
 	}
 }
 
-// trackNIC captures on one NIC until ctx is done.
+// trackNIC records the open TCP connections of one NIC until ctx is done. If the guest was resumed
+// from a checkpoint, trackNIC first resets the connections that broke.
 func (w *ConnTracker) trackNIC(ctx context.Context, c *trackedNIC, open []connInfo) error {
 	socket, err := w.open(c.tap, w.config.Resumed != nil)
 	if err != nil {
@@ -174,7 +177,8 @@ func (w *ConnTracker) trackNIC(ctx context.Context, c *trackedNIC, open []connIn
 	}
 }
 
-// detectBreaks runs the detector on one NIC for detectionPeriod.
+// detectBreaks passes one NIC's TCP segments to the detector for detectionPeriod, and injects the
+// probes and resets that the detector returns.
 func (w *ConnTracker) detectBreaks(c *trackedNIC, socket *packetSocket, detector *breakDetector) error {
 	send := func(frames []frame) {
 		for _, f := range frames {

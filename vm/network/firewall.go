@@ -80,7 +80,7 @@ func BridgesBlockedByFirewall() ([]string, error) {
 
 // forwardFilter is a rule set whose forward policy is drop.
 type forwardFilter interface {
-	// mayAllow reports whether a rule might accept a new connection across the bridge.
+	// mayAllow reports whether a firewall rule might accept a new connection across the bridge.
 	mayAllow(bridge *netlink.LinkAttrs) (bool, error)
 }
 
@@ -201,7 +201,7 @@ func (c nftChain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bo
 	return false, nil
 }
 
-// registerContent classifies the value that a rule has loaded into a register.
+// registerContent classifies the value that an nftables rule has loaded into a register.
 type registerContent int
 
 const (
@@ -333,7 +333,8 @@ func matchesOnlyExisting(a nlAttrs) bool {
 	return conntrackOnlyExisting(revision, a[unix.NFTA_MATCH_INFO])
 }
 
-// conntrackOnlyExisting is matchesOnlyExisting for the raw struct xt_conntrack_mtinfo3.
+// conntrackOnlyExisting reports whether an iptables conntrack match selects only existing
+// connections. info is the match's raw struct xt_conntrack_mtinfo3.
 func conntrackOnlyExisting(revision uint32, info []byte) bool {
 	const flags, inverted, states, byState = 146, 148, 150, 1
 	if revision < 2 || len(info) < states+2 {

@@ -40,10 +40,11 @@ func legacyForwardFilter() (forwardFilter, error) {
 	return t, nil
 }
 
-// legacyTable holds the rules of all chains back to back. A chain is identified by its offset.
+// legacyTable holds an iptables-legacy table as the kernel returns it: the rules of all chains back
+// to back. A chain is identified by its byte offset.
 type legacyTable struct {
 	rules       []byte
-	first, last uint32 // offsets of the FORWARD rules; last is the policy
+	first, last uint32 // offsets of the FORWARD chain's first and last rule; the last rule is the chain's policy
 }
 
 // Kernel structures from linux/netfilter_ipv4/ip_tables.h.
@@ -65,7 +66,7 @@ type (
 		_                    uint32
 		Packets, Bytes       uint64
 	}
-	// xtHeader starts a match or a target; extension-specific data follows it.
+	// xtHeader is the header of an iptables match or target. The extension's own data follows it.
 	xtHeader struct {
 		Size     uint16
 		Name     [29]byte
@@ -122,7 +123,7 @@ type legacyRule struct {
 	ruleHead
 	matches []byte
 	target  string // empty for the standard target, which uses verdict
-	verdict int32  // jump offset if >= 0, else -(netfilter verdict)-1
+	verdict int32  // if >= 0, the offset of the rule to jump to; otherwise -v-1 for the netfilter verdict v
 	next    uint32
 }
 
@@ -164,7 +165,7 @@ func (t *legacyTable) mayAccept(at uint32, bridge string, seen map[uint32]bool) 
 		}
 		applies := r.mayMatch(bridge)
 		switch {
-		case r.target == "ERROR": // start of the next chain
+		case r.target == "ERROR": // iptables marks the start of the next chain with an ERROR rule
 			return false, nil
 		case applies && (r.target == "NFQUEUE" || r.target == "" && (r.verdict == -verdictAccept-1 || r.verdict == -verdictQueue-1)):
 			return true, nil

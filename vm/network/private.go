@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Name prefixes of the bridge and the trunk port of a private network. A private network is a
-// bridge for guests only, on which the host neither sends nor receives. The trunk port links it to
-// the bridge of the same name on the other host.
+// privatePrefix and trunkPrefix start the names of a private network's bridge and trunk port. A
+// private network is a bridge for guests only, on which the host neither sends nor receives. The
+// trunk port links it to the bridge of the same name on the other host.
 const privatePrefix, trunkPrefix = "vmn-", "vmt-"
 
 var privateNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)

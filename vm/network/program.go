@@ -10,10 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tc actions (TC_ACT_UNSPEC and TC_ACT_SHOT). A frame that passes continues to the next filter.
+// tcPass and tcDrop are the tc actions TC_ACT_UNSPEC and TC_ACT_SHOT. A frame that passes continues
+// to the next filter.
 const tcPass, tcDrop = -1, 2
 
-// Offsets in struct __sk_buff, which holds the outer VLAN tag separately from the frame.
+// These are the offsets of mark, vlan_present and vlan_tci in struct __sk_buff. The kernel keeps
+// the outer VLAN tag there, not in the frame.
 const atMark, atTagged, atTag = 8, 20, 24
 
 // Offsets in an Ethernet frame.
@@ -44,8 +46,9 @@ func (p *program) read(at int) {
 		asm.FnSkbLoadBytes.Call(), asm.JNE.Imm(asm.R0, 0, "drop"), asm.LoadMem(asm.R0, asm.RFP, -4, asm.Word), asm.HostTo(asm.BE, asm.R0, asm.Word))
 }
 
-// want emits code that compares the frame, at offset at, with the first bits bits of bytes. If they
-// differ, the code jumps to the label named by the parameter otherwise.
+// want emits eBPF code that checks whether the frame contains the given bytes at the given offset.
+// Only as many leading bits as the bits argument says are compared. On a mismatch, the code jumps
+// to the label passed as the last argument.
 func (p *program) want(at int, bytes []byte, bits int, otherwise string) {
 	bytes = append(bytes[:len(bytes):len(bytes)], 0, 0, 0)
 	for i := 0; i == 0 || i*8 < bits; i += 4 {
@@ -86,7 +89,7 @@ func (r NICRules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.In
 		return constantProgram(tcPass)
 	}
 	p := newProgram()
-	if r.VLAN != 0 { // a second tag would allow VLAN hopping
+	if r.VLAN != 0 { // drop frames that the guest tagged itself, because a double tag allows VLAN hopping
 		p.add(asm.LoadMem(asm.R0, asm.R6, atTagged, asm.Word), asm.JNE.Imm(asm.R0, 0, "drop"))
 	}
 	if r.filtersSource() {
@@ -102,7 +105,7 @@ func (r NICRules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.In
 	if len(sources) > 0 {
 		p.wantNumber(atType, unix.ETH_P_IP, "ip6")
 		p.allow(atIP4, 32, sources)
-		p.want(atProtocol, []byte{unix.IPPROTO_UDP}, 8, "drop") // DHCP from a guest that has no address yet
+		p.want(atProtocol, []byte{unix.IPPROTO_UDP}, 8, "drop") // also allow DHCP requests from a guest that has no address yet
 		p.wantNumber(atPort, 67, "drop")
 		p.allow(atIP4, 32, nil, "0.0.0.0/32")
 		p.label("ip6")

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ifbName returns the name of the IFB device that shapes a tap's ingress. A qdisc can queue only
-// egress traffic.
+// ifbName returns the name of the IFB device that limits the rate of a tap's ingress traffic. That
+// traffic is redirected through an IFB device because a qdisc can queue only egress traffic.
 func ifbName(tap string) string { return "vmq" + strings.TrimPrefix(tap, tapPrefix) }
 
 // SetTapRateLimit limits a tap to bytesPerSecond in each direction. Zero removes the limit.

@@ -82,7 +82,8 @@ func (r NICRules) PrepareTap(tap string, ownerUID int) error {
 			return err // a tap without an owner can be opened by anyone
 		}
 	}
-	// Ignore EINVAL: in a container the user may not exist, and QEMU then runs without a sandbox.
+	// Ignore EINVAL: in a container, ownerUID may not be a valid user. QEMU then runs without a
+	// sandbox and does not need to own the tap.
 	if err := withExistingTap(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, ownerUID) }); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("make QEMU the owner of tap %s: %w", tap, err)
 	}

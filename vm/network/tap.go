@@ -37,10 +37,11 @@ func TapName(guestUUID string, nicIndex int) string {
 	return tapPrefix + guestUUID[:min(8, len(guestUUID))] + "n" + strconv.Itoa(nicIndex)
 }
 
-// AttachTap creates a tap and attaches it to the bridge. The tap's MAC address is guestMAC with the
-// first byte set to fe. A bridge adopts the lowest address among its ports, and this one is higher
-// than any physical NIC's. QEMU must open the tap as multiqueue if and only if queues is greater
-// than one.
+// AttachTap creates a tap and attaches it to the bridge. QEMU must open the tap as multiqueue if
+// and only if queues is greater than one.
+//
+// The tap's MAC address is guestMAC with the first byte set to 0xfe. A bridge adopts the lowest
+// address among its ports, so this high address keeps the bridge on that of its physical NIC.
 func AttachTap(tap, bridge, guestMAC string, queues int) (err error) {
 	defer func() {
 		if err != nil {
@@ -131,7 +132,7 @@ func joinBridge(tap string, master netlink.Link, mac net.HardwareAddr) error {
 }
 
 func enslave(link, master netlink.Link) error {
-	// A bridge takes the smallest MTU of its ports.
+	// Give the port the bridge's MTU first, because a bridge takes the smallest MTU of its ports.
 	if err := netlink.LinkSetMTU(link, master.Attrs().MTU); err != nil {
 		return fmt.Errorf("set the MTU: %w", err)
 	}
@@ -175,7 +176,7 @@ type TapLinkState int
 // States of a tap as a bridge port.
 const (
 	LinkDown  TapLinkState = iota
-	LinkReady              // up for the bridge, but frames for the guest are dropped
+	LinkReady              // the bridge port is up, but frames for the guest are dropped
 	LinkUp
 )
 
@@ -301,7 +302,7 @@ func withExistingTap(name string, do func(fd int) error) error {
 	}
 	tap, _ := link.(*netlink.Tuntap)
 	multiqueue := tap != nil && tap.Flags&netlink.TUNTAP_MULTI_QUEUE != 0
-	if multiqueue && tap.Queues+tap.DisabledQueues > 0 { // opening would succeed and add a queue
+	if multiqueue && tap.Queues+tap.DisabledQueues > 0 { // opening a multiqueue tap that is in use would not fail, but add a queue
 		return ErrTapInUse
 	}
 	return withTap(name, multiqueue, do)
@@ -310,7 +311,8 @@ func withExistingTap(name string, do func(fd int) error) error {
 // withTap opens a tap, creating it if necessary, while do runs. IFF_VNET_HDR is what virtio-net
 // needs for checksum and segmentation offload.
 func withTap(name string, multiqueue bool, do func(fd int) error) error {
-	// A child forked meanwhile would hold the tap open until it execs.
+	// Block forks while the tap is open, because a child process would hold the tap open until it
+	// execs.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)

@@ -17,26 +17,27 @@ var serviceMACPrefix = []byte{0x52, 0x56}
 
 func isServiceMAC(mac net.HardwareAddr) bool { return bytes.HasPrefix(mac, serviceMACPrefix) }
 
-// probeResult is what one round of ARP probing observed.
+// probeResult is what one round of ARP probes for a virtual IP (VIP) observed.
 type probeResult struct {
 	holder  net.HardwareAddr // another machine that holds the VIP
 	rival   net.HardwareAddr // another host that is probing for the VIP
 	stalled bool             // this process stalled and may have missed replies
 }
 
-// vipClaim decides whether this host holds the VIP. Between two hosts, the lower MAC address wins.
+// vipClaim decides whether this host holds a service's virtual IP (VIP). If both hosts claim the
+// VIP, the one with the lower MAC address wins.
 type vipClaim struct {
 	mac           net.HardwareAddr
 	held          bool
 	silentRounds  int  // consecutive ARP probe rounds in which nobody answered for the VIP
-	announceRound int  // rounds since clients may last have learned another MAC address for the VIP
+	announceRound int  // position in the schedule of gratuitous ARP, in probe rounds; 0 starts a new burst
 	rivalSeen     bool // another host was probing for the VIP in the last round
 }
 
 func (c *vipClaim) step(h probeResult) {
 	outranks := func(other net.HardwareAddr) bool { return other != nil && bytes.Compare(other, c.mac) < 0 }
 	if c.announceRound++; !c.held || h.holder != nil || h.rival != nil && !c.rivalSeen {
-		c.announceRound = 0 // announce again: a host that reappears may have held the VIP during a partition
+		c.announceRound = 0 // send gratuitous ARP again, because clients may have cached the other host's MAC address for the VIP
 	}
 	c.rivalSeen = h.rival != nil
 	switch {

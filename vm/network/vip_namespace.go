@@ -30,7 +30,7 @@ type serviceNamespace struct {
 	eth0   netlink.Link
 	mac    net.HardwareAddr
 	arp    *os.File
-	seen   map[netip.AddrPort]bool // instances that have answered at least once
+	seen   map[netip.AddrPort]bool // backends that have passed a health check at least once
 }
 
 // onLockedThread runs f on a locked OS thread that f may move to another network namespace, and
@@ -50,7 +50,7 @@ func onLockedThread(f func() error) error {
 		defer original.Close()
 		err = f()
 		if restoreErr := netns.Set(original); restoreErr != nil {
-			return restoreErr // stay locked, so the thread exits with its goroutine
+			return restoreErr // leave the thread locked, so that Go discards it instead of reusing it in the wrong namespace
 		}
 	}
 	runtime.UnlockOSThread()
@@ -98,7 +98,7 @@ func openServiceNamespace(node string, vip VIP) (_ *serviceNamespace, err error)
 }
 
 func (s *serviceNamespace) close() {
-	_ = netlink.LinkDel(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: s.port}}) // on failure, it is removed with the namespace
+	_ = netlink.LinkDel(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: s.port}}) // if this fails, the kernel removes the veth with the namespace
 	_, _ = s.arp.Close(), s.handle.Close()
 }
 
@@ -110,7 +110,7 @@ func (s *serviceNamespace) probe(announce bool) (h probeResult, err error) {
 	}
 	address := s.Address.Addr().AsSlice()
 	request := func(from []byte) {
-		// A frame that the bridge drops is treated like an unanswered probe.
+		// Ignore write errors: an ARP probe that cannot be sent counts as unanswered.
 		_, _ = s.arp.Write(slices.Concat(bytes.Repeat([]byte{0xff}, 6), s.mac, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 1}, s.mac, from, make([]byte, 6), address))
 	}
 	if request(make([]byte, 4)); announce {
@@ -150,9 +150,9 @@ func (s *serviceNamespace) setHeld(held bool) error {
 	})
 }
 
-// route atomically replaces the nftables rules, so that new connections go to the instances
-// round-robin. Connections are masqueraded behind the VIP, so that replies return through this
-// namespace.
+// route atomically replaces the nftables rules, so that new connections to the virtual IP go to the
+// backend instances round-robin. Connections are masqueraded, so that the backends' replies return
+// through this namespace.
 func (s *serviceNamespace) route(instances []netip.AddrPort) error {
 	c := &nftables.Conn{}
 	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "vmctl"})
@@ -160,7 +160,7 @@ func (s *serviceNamespace) route(instances []netip.AddrPort) error {
 	out := c.AddChain(&nftables.Chain{Name: "out", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource})
 	c.FlushTable(table)
 	c.AddRule(&nftables.Rule{Table: table, Chain: out, Exprs: []expr.Any{&expr.Masq{}}})
-	c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{ // do not act as a router
+	c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{ // drop packets for any address but the virtual IP, so that the namespace is not a router
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: s.Address.Addr().AsSlice()},
 		&expr.Verdict{Kind: expr.VerdictDrop},
 	}})
@@ -177,7 +177,7 @@ func (s *serviceNamespace) route(instances []netip.AddrPort) error {
 		}})
 		remaining[instance.Port()]--
 	}
-	if len(instances) == 0 { // drop, because clients retry on silence but give up on a reset
+	if len(instances) == 0 { // with no healthy backend, drop TCP packets: clients retry after silence but give up after a reset
 		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}}, &expr.Verdict{Kind: expr.VerdictDrop},
 		}})

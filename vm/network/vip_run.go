@@ -14,8 +14,8 @@ import (
 
 const (
 	arpProbeInterval   = time.Second / 2 // length of one ARP probe round
-	maxCheckFailures   = 3               // consecutive failed checks that mark an instance down
-	healthCheckTimeout = time.Second     // for one health check
+	maxCheckFailures   = 3               // consecutive failed health checks after which a backend counts as down
+	healthCheckTimeout = time.Second     // time limit for one health check
 )
 
 // VIPServiceState is the state of a load-balanced virtual IP on this host. Here is true if this host
@@ -26,10 +26,10 @@ type VIPServiceState struct {
 	Problem string
 }
 
-// RunVIPService competes with the other host for a service's virtual IP (VIP), and balances the
-// service's connections, until ctx is done. In each round of ARP probing it calls currentConfig,
-// and passes the resulting state to report. Established connections survive any change that leaves
-// the VIP settings the same.
+// RunVIPService runs a load-balanced service until ctx is done. It claims the service's virtual IP
+// (VIP) unless the other host holds it, and spreads connections to the VIP across the healthy
+// backends. About twice a second it rereads currentConfig and passes the service's state to report.
+// Established connections survive a configuration change unless the VIP settings change.
 func RunVIPService(ctx context.Context, nodeName string, currentConfig func() *VIPService, report func(VIPServiceState)) {
 	for ctx.Err() == nil {
 		if err := runServiceOnce(ctx, nodeName, currentConfig, report); err != nil {

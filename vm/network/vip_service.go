@@ -18,7 +18,8 @@ type VIP struct {
 	Gateway netip.Addr // zero if there is no gateway
 }
 
-// VIPService is a virtual IP and the instances across which its TCP connections are balanced.
+// VIPService is a virtual IP and the backend instances across which its TCP connections are
+// balanced.
 type VIPService struct {
 	VIP
 	Instances []netip.AddrPort

@@ -23,7 +23,7 @@ mount -t overlay -o "lowerdir=$tree,upperdir=$state/upper,workdir=$state/work" o
 exec systemd-nspawn -q --register=no --keep-unit -D "$state/root" -M "$name" --boot --network-namespace-path="/run/netns/$name" \
 	--capability=all --resolv-conf=off --timezone=off --console=pipe --bind=/dev/net/tun "$@"`
 
-// Host is a lab host that runs as a container with its own root file system.
+// Host is a simulated test host that runs as a container with its own root file system.
 type Host struct {
 	*lab.Host
 	RootFS string   // read-only lower layer; see BuildRootFS
@@ -34,7 +34,7 @@ type Host struct {
 // it only before Boot.
 func (h *Host) OverlayUpperDir() string { return filepath.Join(h.StateDir(), "upper") }
 
-// Boot connects the host to the lab's switch and starts its systemd.
+// Boot connects the host to the test network and starts its systemd.
 func (h *Host) Boot(ctx context.Context) error {
 	ns := h.NetNamespace()
 	args := []string{"--net=/run/netns/" + ns, "unshare", "--mount", "--propagation", "slave",

@@ -14,7 +14,8 @@ import (
 )
 
 // BuildQEMUHostRootFS returns the root file system of a minimal virtualization host with systemd
-// and the package's dependencies. It also has needrestart, which Ubuntu runs after every upgrade.
+// and the dependencies of the vmctl package. It also has needrestart, which Ubuntu runs after every
+// upgrade.
 func BuildQEMUHostRootFS(ctx context.Context, cacheDir, debianSuite string) (dir string, err error) {
 	return BuildRootFS(ctx, cacheDir, debianSuite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "ca-certificates", "needrestart")
 }
@@ -23,7 +24,7 @@ func BuildQEMUHostRootFS(ctx context.Context, cacheDir, debianSuite string) (dir
 const bootTimeout = 2 * time.Minute
 
 // BootAndInstallVmctl boots the host, installs the given vmctl package, and starts the agent as a
-// systemd service. The agent's socket is at the same path as on any other lab host.
+// systemd service. Tests reach the agent at h.APISocket(), as on a host that is not a container.
 func (h *Host) BootAndInstallVmctl(ctx context.Context, debPath string) error {
 	runtime := filepath.Dir(h.APISocket())
 	h.Binds = append(h.Binds, runtime+":/run/vmctl")

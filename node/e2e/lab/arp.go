@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ARPProbe continuously sends ARP requests for one IP address on the switch and records who
-// replies.
+// ARPProbe continuously sends ARP requests for one IP address on the test network and records the
+// MAC addresses that reply.
 type ARPProbe struct {
 	socket *os.File
 	done   chan struct{}

@@ -13,8 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// GuestStatus is the test guest's report of its own state. Token identifies one boot and Counter
-// counts steps of work. See packaging/testguest.
+// GuestStatus is the test guest's report of its own state. Token is a random ID that changes with
+// every boot. Counter is the number of steps that the guest's workload has run since it booted. See
+// packaging/testguest.
 type GuestStatus struct {
 	Token   string `json:"token"`
 	Counter uint64 `json:"counter"`
@@ -24,7 +25,7 @@ type GuestStatus struct {
 	Reason  string `json:"reason"`
 }
 
-// inSwitch runs f on a thread in the switch's network namespace.
+// inSwitch runs f on a thread in the network namespace of the bridge that connects the test hosts.
 func (l *Lab) inSwitch(f func() error) error {
 	return inNamespace(l.switchNS(), f)
 }
@@ -32,8 +33,8 @@ func (l *Lab) inSwitch(f func() error) error {
 // RunInNetNamespace runs f on a thread in the named network namespace.
 func RunInNetNamespace(name string, f func() error) error { return inNamespace(name, f) }
 
-// SwitchNetNamespace returns the name of the switch's network namespace, where the clients of guests
-// run.
+// SwitchNetNamespace returns the name of the network namespace that holds the bridge between the
+// test hosts. Tests connect to guests from this namespace.
 func (l *Lab) SwitchNetNamespace() string { return l.switchNS() }
 
 func inNamespace(name string, f func() error) error {
@@ -41,13 +42,14 @@ func inNamespace(name string, f func() error) error {
 	go func() {
 		runtime.LockOSThread()
 		if unix.Gettid() == unix.Getpid() {
-			// The main thread represents the whole process in /proc, so it must stay in its
-			// namespace. While it is locked here, the next goroutine gets another thread.
+			// The main thread must not change its network namespace, because /proc/PID shows that
+			// namespace for the whole process. While it is locked here, a new goroutine gets
+			// another thread.
 			defer runtime.UnlockOSThread()
 			done <- inNamespace(name, f)
 			return
 		}
-		// The thread is never unlocked, so it exits with the goroutine.
+		// The thread is never unlocked, so Go discards it instead of reusing it in this namespace.
 		ns, err := netns.GetFromName(name)
 		if err == nil {
 			err = netns.Set(ns)
@@ -61,7 +63,7 @@ func inNamespace(name string, f func() error) error {
 	return <-done
 }
 
-// QueryGuestStatus fetches the test guest's status over HTTP, as a client on the switch.
+// QueryGuestStatus fetches the test guest's status over HTTP, as a client on the test network.
 func (l *Lab) QueryGuestStatus(ctx context.Context) (GuestStatus, error) {
 	return queryStatus(ctx, l.switchNS(), GuestAddr)
 }

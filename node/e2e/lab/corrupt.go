@@ -41,7 +41,7 @@ func (h *Host) CorruptCheckpoint(guestUUID string) (sequence uint64, err error) 
 	if err != nil {
 		return 0, err
 	}
-	copy(blob[64:], bytes.Repeat([]byte{0xee}, len(blob))) // partial damage might hit only device memory, which still loads
+	copy(blob[64:], bytes.Repeat([]byte{0xee}, len(blob))) // overwrite nearly everything, because QEMU still loads a state in which only device memory is damaged
 	sum := sha256.Sum256(blob)
 	end["blob_sum"] = sum[:]
 	body, err := msgpack.Marshal(record)

@@ -72,8 +72,8 @@ func DropPageCache(path string) error {
 	return errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
 }
 
-// BytesReadByPID maps the PID of each process in a lab to the bytes it has read from files and
-// sockets.
+// BytesReadByPID maps the PID of each process on the test hosts to the bytes it has read from files
+// and sockets.
 type BytesReadByPID map[int]processReads
 
 type processReads struct {
@@ -109,7 +109,8 @@ func (r BytesReadByPID) TotalSince(before BytesReadByPID) (sum int64) {
 		sum += now.bytes
 	}
 	for pid, previous := range before {
-		// The kernel adds the counter of an exited process to its parent's counter.
+		// Subtract what the process had already read, unless those bytes are no longer in the sum.
+		// When a process exits, the kernel adds its counter to that of its parent.
 		for ancestor := pid; ancestor != 0; ancestor = before[ancestor].parent {
 			if _, alive := r[ancestor]; alive {
 				sum -= previous.bytes

@@ -20,8 +20,8 @@ func (h *Host) diskDir(uuid string) string {
 	return filepath.Join(h.StateDir(), "guests", uuid, "disks")
 }
 
-// VerifyStoppedGuestDisks checks the disks of a guest that is not running on this host. See
-// checkDisks.
+// VerifyStoppedGuestDisks checks this host's copy of the test guest's disks for corruption. The
+// guest must not be running on this host.
 func (h *Host) VerifyStoppedGuestDisks(ctx context.Context, guestUUID string) (summary string, err error) {
 	return h.verify(ctx, func(dir string) error { return h.copyDisks(ctx, guestUUID, dir) })
 }
@@ -92,7 +92,7 @@ func checkDisks(ctx context.Context, dir string) (summary string, err error) {
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		if e.IsDir() {
-			continue // undo logs
+			continue // a subdirectory holds replication's undo logs, not a disk
 		}
 		if filepath.Ext(path) == ".qcow2" {
 			raw, result, err := checkQcow2(ctx, path)
@@ -146,8 +146,9 @@ func checkQcow2(ctx context.Context, path string) (raw, summary string, err erro
 	return raw, fmt.Sprintf("qemu-img check: sound, %d clusters leaked of %d", report.Leaks, report.Allocated), nil
 }
 
-// CopyDiskWithRandomData copies the guest's disk into dir and adds a file of random data to the copy,
-// because a resync has to compare data but can skip holes. It returns the path of the copy.
+// CopyDiskWithRandomData copies the guest's disk into dir, adds a file of random data to the copy,
+// and returns the copy's path. The data makes a resync take time, because a resync skips the holes
+// of a sparse disk.
 func (f GuestBootFiles) CopyDiskWithRandomData(ctx context.Context, dir string, dataBytes int64) (path string, err error) {
 	disk, load := filepath.Join(dir, "laden.raw"), filepath.Join(dir, "load")
 	data := make([]byte, dataBytes)

@@ -24,11 +24,11 @@ import (
 type busyQEMU struct {
 	*watchedHost
 	pid        int
-	onlyExited bool // killed while stopped by a signal, so it used the CPU time only to exit
+	onlyExited bool // the QEMU was killed while under SIGSTOP, so it used the CPU time only to exit
 }
 
-// hasExecuted reports whether the QEMU counts as having executed the guest by the given time, and
-// why.
+// hasExecuted reports whether the QEMU may have run guest code by the given time, and explains the
+// verdict in why.
 func (q busyQEMU) hasExecuted(at time.Time) (why string, executed bool) {
 	if q.onlyExited {
 		return "it was killed while it stood still", false
@@ -67,9 +67,9 @@ func firstRun(trace string) (time.Time, error) {
 	return time.Time{}, nil
 }
 
-// checkOverlap examines QEMUs whose vCPU threads used CPU time in the same sampling interval. It
-// records split brain if all of them had executed guest code by then, and a benign overlap
-// otherwise.
+// checkOverlap is called when the vCPU threads on both hosts used CPU time in the same sampling
+// interval. It records split brain if both QEMUs had run guest code by then. Otherwise it records
+// the overlap as harmless.
 func (r *SplitBrainDetector) checkOverlap(at time.Time, both []busyQEMU) {
 	text, executions := at.Format(time.StampMilli)+": vCPUs ran on both hosts", 0
 	for _, q := range both {

@@ -18,10 +18,10 @@ func (h *Host) setLink(ctx context.Context, state string) error {
 	return runScript(ctx, []string{"ip -n " + h.lab.switchNS() + " link set p" + h.Name + " " + state})
 }
 
-// UnplugNetwork disconnects the host from the switch.
+// UnplugNetwork disconnects the host from the test network, as if its cable were pulled.
 func (h *Host) UnplugNetwork(ctx context.Context) error { return h.setLink(ctx, "down") }
 
-// PlugNetwork reconnects the host to the switch.
+// PlugNetwork reconnects the host to the test network.
 func (h *Host) PlugNetwork(ctx context.Context) error { return h.setLink(ctx, "up") }
 
 // dropFrom drops all packets that arrive from another host.
@@ -91,9 +91,9 @@ func (p Process) IsKind(kind string) bool {
 	return len(p.Args) > 1 && p.Args[1] == kind
 }
 
-// SignalProcess sends s to a single process. It fails for the PID 0, which QEMUPID returns if there
-// is no QEMU and which kill(2) takes to mean the test's own process group. It also fails for init,
-// which ParentPID returns for a QEMU whose guard has exited.
+// SignalProcess sends s to a single process. It refuses PIDs 0 and 1, which result from failed
+// lookups: QEMUPID returns 0 if there is no QEMU, and ParentPID returns 1 if a QEMU's guard has
+// exited. kill(2) with PID 0 would signal the test's own process group.
 func SignalProcess(pid int, s syscall.Signal) error {
 	if pid <= 1 {
 		return fmt.Errorf("send signal %d: the process was not found (PID %d)", s, pid)
@@ -125,17 +125,16 @@ func (h *Host) Processes(context.Context) (list []Process, err error) {
 	pids, err := h.pids(nil)
 	for _, pid := range pids {
 		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if err == nil && len(line) > 0 { // neither exited nor a zombie
+		if err == nil && len(line) > 0 { // skip processes that have exited or are zombies
 			list = append(list, Process{PID: pid, Args: strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")})
 		}
 	}
 	return list, err
 }
 
-// pids returns the processes in the host's network namespace. foreign, which may be nil, caches the
-// PIDs of other namespaces: pids skips those and adds any new ones. It reads /proc directly,
-// because the recorder calls it so often that running a command each time would cost more CPU than
-// the guest.
+// pids returns the processes in the host's network namespace. foreign is an optional cache of PIDs
+// in other namespaces, which pids skips and extends. pids reads /proc instead of running `ip netns
+// pids`, because the SplitBrainDetector calls it very often.
 func (h *Host) pids(foreign map[int]bool) ([]int, error) {
 	var own, other unix.Stat_t
 	if err := unix.Stat(filepath.Join("/run/netns", h.ns), &own); err != nil {

@@ -34,8 +34,8 @@ status) if [ -z "$(pids)" ]; then echo "Status: OFF"; exit 2; fi; echo "Status: 
 esac
 `
 
-// ConfigureFencing adds a fencing device to the config of both nodes, so that each can fence the
-// other. ConfigureWebhook resets the config to one without fencing.
+// ConfigureFencing adds a fencing device to the config files of both nodes, so that each can fence
+// the other. A later call of ConfigureWebhook overwrites these files and so removes the device.
 func (l *Lab) ConfigureFencing() error {
 	agent := filepath.Join(l.Dir, "fence_lab")
 	if err := os.WriteFile(agent, fmt.Appendf(nil, fenceAgent, l.ID, l.FenceLogPath()), 0o755); err != nil {

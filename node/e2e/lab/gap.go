@@ -8,13 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// GuestStatusUDPAddr returns the UDP address to which a test guest sends a status record after each
-// step of its workload.
+// GuestStatusUDPAddr returns the UDP address to which a test guest reports its progress several
+// times a second.
 func GuestStatusUDPAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
 
-// MeasureGuestResumeTime calls interruptGuest, which must interrupt and resume the guest on h. It
-// watches the guest's UDP status records meanwhile, and returns the arrival time of the record that
-// followed the longest silence.
+// MeasureGuestResumeTime calls interruptGuest, which must interrupt and resume the guest on h, and
+// returns when the guest resumed. The guest sends UDP status datagrams continuously, so the result
+// is the arrival time of the datagram that ends the longest silence.
 func (l *Lab) MeasureGuestResumeTime(ctx context.Context, h *Host, timeout time.Duration, interruptGuest func() error) (resumedAt time.Time, err error) {
 	fd, err := l.sniff("p" + h.Name)
 	if err != nil {

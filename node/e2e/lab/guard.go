@@ -33,8 +33,9 @@ func (h *Host) guardStatus(ctx context.Context, uuid string) (guard.Status, erro
 	return client.Status(ctx)
 }
 
-// WaitForStandbyActivation waits until a failover has assigned the standby QEMU on this host to the
-// new owner's epoch, which happens before the guest resumes. It polls the guard without sleeping.
+// WaitForStandbyActivation waits until a failover has turned the standby QEMU on this host into the
+// guest's active QEMU, which happens just before the guest resumes. It polls the guard without
+// sleeping.
 func (h *Host) WaitForStandbyActivation(ctx context.Context, guestUUID string) error {
 	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.APISocket()), h.ram, guestUUID).GuardConfigPath())
 	if err != nil {

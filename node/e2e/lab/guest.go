@@ -25,16 +25,15 @@ type GuestBootFiles struct {
 // GuestName is the name of the test guest, the only guest in most scenarios.
 const GuestName = "shop"
 
-// Steps of work that the test guest does per second. Tests use the lower rate, because more steps
-// cost CPU time without showing more. Benchmarks use the higher rate.
+// These are the rates at which the test guest runs its workload; each step dirties memory and
+// writes to disk. Tests use the lower rate to save CPU time, and benchmarks use the higher rate.
 const (
 	StepsPerSecond      = 10
 	BenchStepsPerSecond = 20
 )
 
-// GuestKernelCmdline returns the test guest's kernel command line, which sets the guest's IP address,
-// the destination of its UDP status records and its workload. One step of the workload is the same
-// amount of work in tests and benchmarks.
+// GuestKernelCmdline returns the test guest's kernel command line. It sets the guest's IP address,
+// the address to which the guest sends UDP status datagrams, and the size and rate of its workload.
 func GuestKernelCmdline() string { return kernelCmdline(StepsPerSecond) + " guest.memory=8M" }
 
 // BenchKernelCmdline returns the test guest's kernel command line for benchmarks.
@@ -50,7 +49,7 @@ func kernelCmdline(rate int) string {
 // page.
 func (h *Host) CreateGuest(ctx context.Context, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	memory := "96M"
-	if slices.Contains(createFlags, files.AgentInitrd) { // this initrd is larger and may not unpack in 96M
+	if slices.Contains(createFlags, files.AgentInitrd) { // the initrd with qemu-guest-agent is larger and may not unpack in 96M
 		memory = "112M"
 	}
 	return h.create(ctx, GuestName, memory, files, GuestKernelCmdline(), append(createFlags, "--nic", "bridge=br0")...)
@@ -64,15 +63,15 @@ func (h *Host) CreateBenchGuest(ctx context.Context, files GuestBootFiles, creat
 const benchMemory = "128M"
 
 // CreateBenchGuestWithoutNIC creates and starts an additional guest that runs the benchmark
-// workload. It has no network, because the test guest's address is taken.
+// workload. The guest has no NIC, so it cannot clash with the first guest's IP address.
 func (h *Host) CreateBenchGuestWithoutNIC(ctx context.Context, name string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchStepsPerSecond), createFlags...)
 }
 
 func (h *Host) create(ctx context.Context, name, memory string, files GuestBootFiles, cmdline string, flags ...string) (v api.VM, err error) {
 	args := append([]string{"--output", "json", "vm", "create", name, "--disk", "image=" + files.Disk, "--start"}, flags...)
-	// The baseline CPU is used because emulating the wider registers of the default CPU slows these
-	// busy guests by a quarter.
+	// Use the baseline CPU model. The default model has wider vector registers, and emulating them
+	// slows these busy guests by a quarter.
 	for _, defaultFlag := range [][]string{{"--memory", memory}, {"--cpu", host.BaselineCPU}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", cmdline}} {
 		if !slices.Contains(flags, defaultFlag[0]) { // a flag may be given only once
 			args = append(args, defaultFlag...)
@@ -85,15 +84,15 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestBootF
 	return v, json.Unmarshal([]byte(out), &v)
 }
 
-// CreateGuestWithIP creates and starts an additional guest with its own address on the switch and
-// extra kernel arguments.
+// CreateGuestWithIP creates and starts an additional guest with its own IP address on the test
+// network and extra kernel arguments.
 func CreateGuestWithIP(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	cmdline := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelArgs, address, subnetSuffix, StepsPerSecond, kernelArgs)
 	return h.create(ctx, name, benchMemory, files, cmdline, append(createFlags, "--nic", "bridge=br0")...)
 }
 
-// CreateIdleGuest creates and starts an additional guest that has no network and does only one
-// small step of work per second.
+// CreateIdleGuest creates and starts an additional guest that has no network and is almost idle: it
+// dirties only 64 KiB of memory per second.
 func (h *Host) CreateIdleGuest(ctx context.Context, name string, files GuestBootFiles, createFlags ...string) (v api.VM, err error) {
 	return h.create(ctx, name, benchMemory, files, testguest.KernelArgs+" panic=-1 guest.rate=1 guest.dirty=64K", createFlags...)
 }
@@ -177,8 +176,8 @@ func (h *Host) SerialLogTail(guestUUID string) string {
 	return TailFile(path, 20)
 }
 
-// BuildVmctlAndGuest builds what every lab needs from the sources in repoRoot. It writes vmctl to
-// outDir, and the test guest to the repository's cache.
+// BuildVmctlAndGuest builds vmctl and the test guest from the sources in repoRoot. It writes vmctl
+// to outDir, and the test guest to the repository's cache.
 func BuildVmctlAndGuest(ctx context.Context, repoRoot, outDir string) (binary string, files GuestBootFiles, err error) {
 	if binary, err = BuildVmctl(ctx, repoRoot, outDir); err != nil {
 		return "", files, err

@@ -19,7 +19,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// Host is one machine of the lab: a network namespace with its processes and files.
+// Host is one simulated machine in an end-to-end test: a network namespace with its processes and
+// files.
 type Host struct {
 	Cgroups bool // let the agent see cgroups, which `ip netns exec` hides
 	NoJail  bool // disable the sandbox, for a QEMU wrapper that needs root
@@ -31,7 +32,7 @@ type Host struct {
 	dir  string
 	ram  string
 
-	ramSize int64 // size of the host's own RAM tmpfs, or 0
+	ramSize int64 // size of the tmpfs that the test mounted for guest RAM, or 0 if there is none
 	hugeRAM bool
 
 	config string // config file for the agent's next start, or ""
@@ -40,8 +41,8 @@ type Host struct {
 	agent  *exec.Cmd
 	exited chan struct{} // closed once agent has been reaped
 
-	// commandMu is read-locked while the lab runs its own commands in the namespace, so that a
-	// power cut kills only the host's processes.
+	// commandMu keeps a simulated power cut, which kills every process in the host's network
+	// namespace, from killing the test's own commands there. Those commands hold the read lock.
 	commandMu sync.RWMutex
 }
 
@@ -90,7 +91,7 @@ func (h *Host) StartAgentNoWait() error {
 		}
 	}
 	agent := exec.Command("ip", args...)
-	if h.Cgroups { // unshare the mounts, or the fake boot ID would be visible machine-wide
+	if h.Cgroups { // use a private mount namespace, or the fake boot_id would be mounted for the whole machine
 		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns, "unshare", "--mount", "--propagation=slave"}, args[3:]...)...)
 	}
 	if err := h.installQEMU(); err != nil {
@@ -104,8 +105,8 @@ func (h *Host) StartAgentNoWait() error {
 // SetAgentBinary selects the vmctl binary for the next start of the host's agent.
 func (h *Host) SetAgentBinary(binary string) { h.binary = binary }
 
-// StartCommandAsAgent starts a command as the host's agent. The command must enter the host's network
-// namespace itself, or a power cut will not kill it.
+// StartCommandAsAgent starts a command in place of the host's agent. The command must enter the
+// host's network namespace itself, because PowerCut kills only the processes in that namespace.
 func (h *Host) StartCommandAsAgent(agent *exec.Cmd) error {
 	log, err := os.OpenFile(h.AgentLogPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -228,10 +229,9 @@ func (h *Host) dropTaps(ctx context.Context) error {
 	})
 }
 
-// dropServicePorts deletes the veth devices that connect the network namespaces of load-balanced
-// services to the host. A socket with unacknowledged data keeps such a namespace alive after its
-// agent is killed, and the namespace would answer for the service's address when the host is
-// powered on again.
+// dropServicePorts completes a simulated power cut by deleting the veth devices of load-balanced
+// services. Each service has its own network namespace, which an open socket can keep alive after
+// the agent is killed. That namespace would still answer for the service's virtual IP.
 func (h *Host) dropServicePorts(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
 		out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "veth").Output()

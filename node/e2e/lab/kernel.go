@@ -5,8 +5,8 @@ import "os"
 // kernel simulates a host's boot ID, by which its processes tell one boot from the next.
 type kernel struct{ running bool }
 
-// boot writes a new boot ID to path if the host was powered off. It returns path, which is mounted
-// over the real kernel's boot_id.
+// boot writes a new random boot ID to path if the simulated host was powered off, and returns path.
+// The caller mounts that file over /proc/sys/kernel/random/boot_id.
 func (k *kernel) boot(path string) (string, error) {
 	if k.running {
 		return path, nil

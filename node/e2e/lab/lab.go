@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Addresses and ports of the lab's network.
+// These are the addresses and ports of the test network.
 const (
 	SwitchAddr   = "10.77.0.1"
 	GuestAddr    = "10.77.0.50"
@@ -25,7 +25,8 @@ const (
 
 var hostAddrs = map[string]string{"a": "10.77.0.11", "b": "10.77.0.12", "w": "10.77.0.13"}
 
-// Lab is two hosts, a and b, and a witness, w, connected to one switch.
+// Lab is a simulated cluster for end-to-end tests: the hosts a and b and the witness w, connected
+// by a bridge called the switch.
 type Lab struct {
 	ID      string
 	Dir     string // root of the lab's files on disk
@@ -35,10 +36,11 @@ type Lab struct {
 	Log     func(format string, args ...any)
 
 	janitor     *exec.Cmd
-	janitorPipe *os.File // pipe to the janitor, closed when this process dies
+	janitorPipe *os.File // when this pipe closes, even by a crash, the janitor process removes the lab
 }
 
-// New creates a lab's network with all hosts powered off. The hosts run the given vmctl binary.
+// New creates the network of a simulated cluster, with all hosts powered off. The hosts run the
+// given vmctl binary.
 func New(ctx context.Context, vmctlPath string, log func(string, ...any)) (_ *Lab, err error) {
 	id := make([]byte, 3)
 	if _, err := rand.Read(id); err != nil {
@@ -163,7 +165,7 @@ func (l *Lab) FormCluster(ctx context.Context) error {
 	return l.AddWitness(ctx)
 }
 
-// AddWitness makes w the cluster's witness.
+// AddWitness adds the host l.W to the cluster as its witness.
 func (l *Lab) AddWitness(ctx context.Context) error {
 	token, err := l.W.RunVmctl(ctx, "witness", "token", "--state-dir", l.W.dir)
 	if err != nil {
@@ -194,7 +196,8 @@ func Eventually(ctx context.Context, timeout time.Duration, condition func() err
 	return eventually(ctx, 100*time.Millisecond, timeout, condition)
 }
 
-// fastPollInterval is used for waits whose duration is measured and that do not query an agent.
+// fastPollInterval is the polling interval for waits whose duration a test measures. It is too
+// short for polling an agent.
 const fastPollInterval = 10 * time.Millisecond
 
 func eventually(ctx context.Context, interval, timeout time.Duration, condition func() error) error {

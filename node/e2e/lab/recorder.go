@@ -27,12 +27,12 @@ type SplitBrainDetector struct {
 	runPeriods     []GuestRunPeriod // oldest first
 	violations     []string         // split brain, corruption or unexpected rewinds
 	benignOverlaps []string         // vCPU time on both hosts that was not split brain
-	allowedRewinds int              // rewinds still allowed by ExpectSnapshotRestore
-	receipts       []receipt        // one entry per record
+	allowedRewinds int              // snapshot restores that the test has announced and that have not happened yet
+	receipts       []receipt        // one entry per status record from the guest
 }
 
-// receipt holds the arrival time of one status record from the guest, and the step counter in that
-// record.
+// receipt holds the arrival time of one UDP status record from the test guest, and the number of
+// workload steps that the record reports.
 type receipt struct {
 	at      time.Time
 	counter uint64
@@ -116,8 +116,9 @@ func (r *SplitBrainDetector) addRecord(node string, status GuestStatus) {
 	r.last, r.node, r.lastSeen = status, node, now
 }
 
-// sampleInterval is the time between samples of the vCPU threads. In a correct change of owner, at
-// least four intervals pass between execution on one host and on the other.
+// sampleInterval is how often the CPU time of the vCPU threads is read. In a correct failover or
+// migration, the guest runs on neither host for at least four intervals, so no sample sees it run
+// on both.
 const sampleInterval = 20 * time.Millisecond
 
 // sample watches the CPU time of the vCPU threads on both hosts until ctx is done.
@@ -139,8 +140,9 @@ func (r *SplitBrainDetector) sample(ctx context.Context) {
 		}
 		busy := []busyQEMU{}
 		for _, h := range r.hosts {
-			// Scanning processes is expensive. Apart from a periodic rescan, scan only when the
-			// known QEMU has exited, or when there is none and one may have been launched.
+			// Searching /proc for the guest's QEMU is expensive. Search only periodically, after
+			// the known QEMU has exited, or when there is no QEMU and one may just have been
+			// launched.
 			if pid := pids[h.name]; round%cacheLifetime == 0 || pid == 0 && h.mayHaveLaunched() || pid != 0 && round%5 == 0 && hasExited(pid) {
 				pids[h.name] = h.qemuPID(ctx)
 			}
@@ -156,12 +158,13 @@ func (r *SplitBrainDetector) sample(ctx context.Context) {
 	}
 }
 
-// maxCounterJump is the largest increase of the guest's step counter between two status records
-// that counts as normal progress rather than as a restore of a later state.
+// maxCounterJump is the largest number of workload steps between two status records of the guest
+// that counts as normal progress. A larger jump means that a snapshot of a later state was
+// restored.
 const maxCounterJump = 20
 
-// ExpectSnapshotRestore permits one jump of the guest to an earlier or later state, as caused by a
-// restore. The jump begins a new run period.
+// ExpectSnapshotRestore announces a snapshot restore. The detector then accepts one jump of the
+// guest to an earlier or later state, instead of reporting it as a violation.
 func (r *SplitBrainDetector) ExpectSnapshotRestore() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -183,9 +186,9 @@ func (r *SplitBrainDetector) GuestDatagramCount() int {
 	return len(r.receipts)
 }
 
-// OutOfOrderGuestDatagrams describes the guest's duplicated and reordered status records from
-// either host, ignoring the given number of initial records. Gaps are not reported, because
-// buffered UDP output may be lost.
+// OutOfOrderGuestDatagrams describes each status datagram from the guest that arrived twice or out
+// of order, ignoring the first skipFirst datagrams. Missing datagrams are not reported, because a
+// failover may lose buffered output.
 func (r *SplitBrainDetector) OutOfOrderGuestDatagrams(skipFirst int) (descriptions []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -197,8 +200,8 @@ func (r *SplitBrainDetector) OutOfOrderGuestDatagrams(skipFirst int) (descriptio
 	return descriptions
 }
 
-// WorkloadStepCountAt returns the latest step counter received from the guest by the given time.
-// Any guest state saved at or after that time has at least this counter.
+// WorkloadStepCountAt returns how many workload steps the guest had reported by the given time. A
+// checkpoint or snapshot taken at or after that time includes at least that many steps.
 func (r *SplitBrainDetector) WorkloadStepCountAt(at time.Time) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -226,8 +229,8 @@ func (r *SplitBrainDetector) BenignVCPUOverlaps() (descriptions []string) {
 	return append([]string(nil), r.benignOverlaps...)
 }
 
-// Stop stops the recorder and describes the violations that it found: split brain, corruption, or
-// an unexpected jump back to an earlier state.
+// Stop stops the detector and describes the violations that it found: split brain, corruption, or
+// an unexpected jump of the guest back to an earlier state.
 func (r *SplitBrainDetector) Stop() (violations []string) {
 	r.cancel()
 	r.tasks.Wait()

@@ -19,8 +19,8 @@ type SerialShellGuest struct {
 }
 
 // StartSerialShellGuest creates and starts a guest that runs only a shell, and waits for its
-// prompt. The guest has the NICs that the `vmctl vm create` flags give it, and the first NIC gets
-// address.
+// prompt. createFlags are passed to `vmctl vm create` and must add any NICs. The first NIC gets the
+// given IP address.
 func StartSerialShellGuest(ctx context.Context, h *Host, name, address string, files GuestBootFiles, createFlags ...string) (*SerialShellGuest, error) {
 	cmdline := strings.Replace(GuestKernelCmdline(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
 	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", cmdline, "--start"}

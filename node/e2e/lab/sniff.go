@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sniff opens a packet socket on one port of the switch.
+// sniff opens a packet socket on one port of the bridge that connects the test hosts.
 func (l *Lab) sniff(port string) (fd int, err error) {
 	err = l.inSwitch(func() error {
 		index, err := linkIndex(port)

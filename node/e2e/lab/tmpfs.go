@@ -33,8 +33,9 @@ func (l *Lab) MountHugePageTmpfsOnNodes(guestRAM int64) error {
 	return errors.Join(l.A.MountHugePageTmpfs(2*guestRAM+1<<30), l.B.MountHugePageTmpfs(2*guestRAM+1<<30))
 }
 
-// MountScratchTmpfs mounts a tmpfs of size bytes on the subdirectory "small" of the host, for example
-// as a target of disk relocation. It must be called before the host first starts.
+// MountScratchTmpfs mounts a tmpfs of size bytes on the host's subdirectory "small". Tests use it,
+// for example, as the destination of `vmctl vm disk move`. It must be called before the host first
+// starts.
 func MountScratchTmpfs(h *Host, size int64) error {
 	return h.mountSmall(filepath.Join(h.dir, "small"), size)
 }

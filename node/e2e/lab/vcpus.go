@@ -28,7 +28,7 @@ type vcpuState int
 
 const (
 	vcpuRunning vcpuState = iota
-	vcpuStopped           // by a signal, until SIGCONT or a fatal signal
+	vcpuStopped           // suspended by SIGSTOP, until SIGCONT or a fatal signal
 	vcpuExiting           // killed; the thread never returns to guest code
 )
 
@@ -38,10 +38,10 @@ func (m vcpuSample) usedCPUSince(before vcpuSample) bool {
 	return m.pid != 0 && m.pid == before.pid && m.ns > before.ns+uint64(time.Millisecond)
 }
 
-// onlyExitedSince reports whether the vCPU threads used their CPU time since an earlier sample only
-// to exit: they were stopped or exiting then, and are exiting now. Exiting takes CPU time because
-// the last thread frees the guest's memory, 40 to 50 ms for 128 MB. A test in vm/guard shows that a
-// stopped QEMU executes nothing more when it is killed.
+// onlyExitedSince reports whether the vCPU threads were stopped or exiting at the earlier sample
+// and are exiting now. They have then run no guest code in between, as a test in vm/guard shows.
+// They still use CPU time, because the last thread frees the guest's memory (40 to 50 ms for 128
+// MB).
 func (m vcpuSample) onlyExitedSince(before vcpuSample) bool {
 	return m.state == vcpuExiting && before.state != vcpuRunning
 }
@@ -63,8 +63,8 @@ func (w *watchedHost) sampleVCPUs(pid int) vcpuSample {
 			m.ns += ns
 		}
 	}
-	// Read the threads' state after their CPU time. If a thread is then exiting, it cannot have
-	// been resumed to use that CPU time.
+	// Read the threads' state only after their CPU time. In the other order, a stopped thread could
+	// resume between the two reads, and its CPU time would be attributed to a stopped thread.
 	killed := false
 	for i, t := range w.vcpus {
 		n, err := t.stat.ReadAt(text, 0)
@@ -77,8 +77,8 @@ func (w *watchedHost) sampleVCPUs(pid int) vcpuSample {
 		}
 		killed = killed || err == nil && h == vcpuExiting
 	}
-	// A kill applies to all threads at once. A thread that has dequeued the signal but not yet set
-	// PF_EXITING looks as if it were running.
+	// If one thread is exiting, the whole process was killed. Another thread may still look as if
+	// it were running, because it has dequeued SIGKILL but not yet set PF_EXITING.
 	if killed {
 		m.state = vcpuExiting
 	}

@@ -8,13 +8,14 @@ import (
 	"time"
 )
 
-// The recorder samples both hosts 50 times a second, in several labs at once, so it caches what it
-// can between samples.
+// The SplitBrainDetector samples both hosts 50 times a second, and several tests run at once, so
+// the detector caches what it can between samples.
 
 // cacheLifetime is the number of uses after which cached process and thread lists are rebuilt.
 const cacheLifetime = 50
 
-// watchedHost is the recorder's view of one host. Only one goroutine may use it.
+// watchedHost holds what the SplitBrainDetector knows about the guest's QEMU on one host. Only one
+// goroutine may use it.
 type watchedHost struct {
 	name      string
 	qemuPID   func(context.Context) int // returns the PID of the guest's QEMU, or 0
@@ -39,8 +40,9 @@ func (h *Host) watch(uuid string) *watchedHost {
 	}
 }
 
-// mayHaveLaunched reports whether a QEMU may have been launched on the host since the last call. A
-// QEMU creates its trace file before its vCPU threads.
+// mayHaveLaunched reports whether a QEMU may have been launched on the host since the last call. It
+// watches the directory of QEMU's trace files, because every QEMU creates its trace file before it
+// starts its vCPU threads.
 func (w *watchedHost) mayHaveLaunched() bool {
 	info, err := os.Stat(w.traceDir)
 	if err != nil {
@@ -56,8 +58,8 @@ func (w *watchedHost) mayHaveLaunched() bool {
 	return true
 }
 
-// rescansAfterLaunch is the number of samples in which a host's processes are rescanned after a
-// launch.
+// rescansAfterLaunch is how many times a host's processes are searched for a new QEMU after a new
+// QEMU trace file has appeared.
 const rescansAfterLaunch = 3
 
 // qemuFinder finds a guest's QEMU among a host's processes.
@@ -65,8 +67,9 @@ type qemuFinder struct {
 	host  *Host
 	uuid  string
 	scans int
-	// foreign caches the PIDs of other network namespaces. A QEMU is forked from a process in its
-	// host's namespace, so it is never foreign. The cache still expires because PIDs are reused.
+	// foreign caches the PIDs that belong to other network namespaces, so that later scans skip
+	// them. This cannot hide a QEMU, which is in its host's namespace from the start. The cache
+	// expires because PIDs are reused.
 	foreign map[int]bool
 }
 

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// WebhookReceiver is an HTTP server on the switch that records the hosts' notifications.
+// WebhookReceiver is an HTTP server on the test network that records the agents' notifications.
 type WebhookReceiver struct {
 	server *http.Server
 	done   chan struct{}

@@ -21,9 +21,8 @@ type dirtyConfig struct {
 	runLength int // contiguous pages per run
 }
 
-// dirty sets the rate and pattern at which memory is dirtied from now on. The first call allocates
-// and fills a buffer of the size in memory, rounded down to whole pages; later calls ignore that
-// argument.
+// dirty sets the rate and pattern at which memory is dirtied from now on. memory is the size in
+// bytes of the buffer to dirty. Only the first call uses it, to allocate and fill the buffer.
 func (b *generator) dirty(memory int, o dirtyConfig) error {
 	if b.writer == nil {
 		b.writer = &dirtier{memory: work.PageAlignedBuffer(max(memory, work.PageSize) / work.PageSize * work.PageSize), configs: make(chan dirtyConfig)}

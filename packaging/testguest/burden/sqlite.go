@@ -49,7 +49,7 @@ func openSQLite() (*sqlite, error) {
 	return s, s.do(fmt.Sprintf(schema, rows), "ready")
 }
 
-// do sends statements to sqlite3 and waits until it prints the line sentinel.
+// do sends statements to sqlite3 and waits until sqlite3 prints a line that equals sentinel.
 func (s *sqlite) do(statements, sentinel string) error {
 	if _, err := io.WriteString(s.in, statements); err != nil {
 		return err
@@ -65,8 +65,8 @@ func (s *sqlite) do(statements, sentinel string) error {
 	}
 }
 
-// transactions commits transactions sequentially for span. Each inserts a row into one table and
-// updates a random row in another.
+// transactions commits transactions sequentially until the duration span has passed. Each inserts a
+// row into one table and updates a random row in another.
 func (b *generator) transactions(span time.Duration) (result loadResult, err error) {
 	if b.sqlite == nil {
 		if b.sqlite, err = openSQLite(); err != nil {

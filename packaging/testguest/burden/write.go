@@ -15,7 +15,8 @@ import (
 // disk is the device that /write writes to.
 const disk = "/dev/vdb"
 
-// write issues direct, synchronous writes of size bytes at the given queue depth for span.
+// write issues direct, synchronous disk writes of size bytes at the given queue depth, until the
+// duration span has passed.
 func (b *generator) write(size, depth int, random bool, span time.Duration) (loadResult, error) {
 	file, err := os.OpenFile(disk, os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, 0)
 	if err != nil {

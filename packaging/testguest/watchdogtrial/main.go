@@ -18,7 +18,7 @@ const (
 	device      = "/dev/watchdog"
 	socket      = "/keeper"
 	lease       = int64(2 * time.Second)
-	observeTime = 4 * time.Second // four times the device's timeout
+	observeTime = 4 * time.Second // four times the timeout of the watchdog device
 )
 
 func main() {

@@ -7,11 +7,12 @@ import (
 	"encoding/hex"
 )
 
-// BootID identifies one boot of a guest. It is generated at startup and never restored from
-// disk, so a guest that presents the same token was resumed rather than rebooted.
+// BootID is a random token that identifies one boot of a guest. It is generated at startup and
+// never restored from disk, so a guest that still has the same BootID was resumed rather than
+// rebooted.
 type BootID [16]byte
 
-// NewBootID returns a random token.
+// NewBootID returns a random BootID.
 func NewBootID() BootID {
 	var t BootID
 	_, _ = rand.Read(t[:]) // never fails on Linux

@@ -5,7 +5,8 @@ import (
 	"encoding/binary"
 )
 
-// FrameCount is the number of Ethernet frames that the guest sends for each kind.
+// FrameCount is the number of Ethernet test frames that the guest sends for each entry of
+// FrameKinds.
 const FrameCount = 200
 
 // FrameKinds maps each kind of test frame to its approximate payload size in bytes.

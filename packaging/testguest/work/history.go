@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// LogSlots is the number of record slots in a log, which is a ring buffer.
+// LogSlots is the number of records that fit into the workload's on-disk log, which is a ring
+// buffer.
 const LogSlots = 4096
 
 // LogSize is the size of a log in bytes.
@@ -18,10 +19,10 @@ type DiskLogSummary struct {
 	Last    DiskLogRecord // newest; zero in an empty log
 }
 
-// ValidateDiskLog validates a complete log from the disk of a stopped guest. Every record must be
-// valid and follow its predecessor, with no gaps and nothing after the last record. The only
-// tolerated damage is an append torn by a crash, because its two sectors may reach the disk in
-// either order.
+// ValidateDiskLog validates the workload's log as read from the disk of a stopped guest. Every
+// record must be valid and follow its predecessor, with no gaps and nothing after the last record.
+// An append writes two sectors, the record and a zero sector after it, and a crash may lose either
+// of them. That is the only damage that ValidateDiskLog tolerates.
 func ValidateDiskLog(log []byte) (DiskLogSummary, error) {
 	slots := uint64(len(log) / RecordSize)
 	records := make([]*DiskLogRecord, slots)
@@ -53,8 +54,8 @@ func ValidateDiskLog(log []byte) (DiskLogSummary, error) {
 	return h, h.walk(records)
 }
 
-// walk follows the chain backwards from the newest record, and fails unless it reaches every record
-// in the log.
+// walk follows the records' hash chain backwards from the newest record, and fails unless it
+// reaches every record in the log.
 func (h *DiskLogSummary) walk(records []*DiskLogRecord) error {
 	slots := uint64(len(records))
 	h.First = h.Last
@@ -86,6 +87,6 @@ func slot(sequence, slots uint64) uint64 { return (sequence - 1) % slots }
 
 var zero [RecordSize]byte
 
-// isZero reports whether a sector is all zeroes. A byte-by-byte loop over an empty log would take
-// 0.1 s under emulation.
+// isZero reports whether a sector is all zeroes. It uses bytes.Equal because a byte-by-byte loop
+// over an empty log would take 0.1 s in an emulated guest.
 func isZero(sector []byte) bool { return bytes.Equal(sector, zero[:]) }

@@ -19,7 +19,7 @@ type SelfCheckingDiskLog struct {
 	file     DirectIOFile
 	slots    uint64
 	last     DiskLogRecord
-	previous DiskLogRecord // the predecessor of last, if this process wrote last
+	previous DiskLogRecord // the record before the last one; zero until this process has appended a record
 	buffer   []byte        // page-aligned buffer for direct I/O of up to three sectors
 }
 
@@ -35,7 +35,8 @@ func OpenSelfCheckingDiskLog(name string, file DirectIOFile, slots int, alignedP
 		return nil, h, fmt.Errorf("%s: %w", name, err)
 	}
 	l := &SelfCheckingDiskLog{name: name, file: file, slots: uint64(slots), last: h.Last, buffer: alignedPage}
-	// A crash may have lost the zero sector after the last record.
+	// The slot after the last record must be zero. Rewrite it, because a crash may have lost that
+	// write.
 	clear(alignedPage[:RecordSize])
 	if err := l.write(slot(h.Last.Sequence+1, l.slots), alignedPage[:RecordSize]); err != nil {
 		return nil, h, err
@@ -61,10 +62,10 @@ func (l *SelfCheckingDiskLog) Append(r DiskLogRecord) error {
 	return nil
 }
 
-// VerifyTail reads the last two records and the following slot back from the disk, and fails if they
-// differ from what was written. Checking only the last record would miss a stale disk: a write that
-// was in flight when the disk was replaced lands on the replacement. Adjacent slots are read
-// together, because each read takes a millisecond under emulation.
+// VerifyTail reads the last two records and the slot after them back from the disk, and fails if
+// they differ from what was written. The last record alone could not reveal a failover to a stale
+// disk, because a write that was in flight during the failover completes on that disk. Adjacent
+// slots are read together, because each read takes a millisecond under emulation.
 func (l *SelfCheckingDiskLog) VerifyTail() error {
 	if l.last.Sequence == 0 {
 		return l.checkNext(slot(1, l.slots))

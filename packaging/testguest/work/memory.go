@@ -9,8 +9,8 @@ import (
 const PageSize = 4096
 
 // SelfCheckingMemory is a buffer whose pages are rewritten round-robin. A page's expected content
-// is derived from the boot token, the page number and the total number of pages written, so a page
-// from another point in time is detected.
+// is derived from the guest's BootID, the page number and the total number of pages written, so a
+// page from another point in time is detected.
 type SelfCheckingMemory struct {
 	token   BootID
 	bytes   []byte
@@ -53,8 +53,8 @@ func (m *SelfCheckingMemory) VerifyPages(n int) error {
 	return nil
 }
 
-// SampleForHashChain returns the excerpt of memory that the next step adds to the hash chain.
-// previous, the chain's current value, selects the excerpt.
+// SampleForHashChain returns the 32 bytes of memory that the workload's next step adds to its hash
+// chain. Their position is derived from previous, the chain's current value.
 func (m *SelfCheckingMemory) SampleForHashChain(previous ChainHash) MemorySample {
 	page, offset := samplePosition(previous, m.pages)
 	return MemorySample(m.page(page)[offset:])
@@ -76,8 +76,8 @@ func (m *SelfCheckingMemory) check(page uint64) error {
 	return nil
 }
 
-// expectedSample returns the excerpt that an intact memory of the given number of pages yields for
-// the hash chain. written is the total number of page writes so far.
+// expectedSample computes what SampleForHashChain must return if the memory is intact. pages is the
+// size of the memory, and written is the total number of page writes so far.
 func expectedSample(token BootID, previous ChainHash, pages, written uint64) MemorySample {
 	var s MemorySample
 	page, offset := samplePosition(previous, pages)

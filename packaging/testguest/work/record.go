@@ -21,14 +21,14 @@ var ErrInvalidRecord = errors.New("not a record")
 type DiskLogRecord struct {
 	Sequence uint64 // record number since the disk was empty, starting at 1
 	Boot     uint32 // boot number since the disk was empty, starting at 1
-	Every    uint32 // steps between two records
-	Counter  uint64 // steps since this boot
+	Every    uint32 // workload steps between two records
+	Counter  uint64 // workload steps since this boot
 	Token    BootID
 	Written  uint64       // total number of pages rewritten
 	Pages    uint32       // memory size in pages
-	Previous ChainHash    // chain before this step
-	Chain    ChainHash    // chain after this step
-	Sample   MemorySample // memory excerpt hashed into this step's link
+	Previous ChainHash    // value of the hash chain before this step
+	Chain    ChainHash    // value of the hash chain after this step
+	Sample   MemorySample // the bytes of memory that this step added to the hash chain
 }
 
 // AppendEncoded appends the record's encoding, RecordSize bytes, to b.
@@ -51,7 +51,7 @@ func (r DiskLogRecord) AppendEncoded(b []byte) []byte {
 }
 
 // parseRecord decodes a sector and verifies its magic number and checksum. Use
-// Record.CheckConsistent to validate the content.
+// DiskLogRecord.CheckConsistent to validate the content.
 func parseRecord(sector []byte) (DiskLogRecord, error) {
 	var r DiskLogRecord
 	if len(sector) != RecordSize {

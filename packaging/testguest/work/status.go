@@ -28,10 +28,11 @@ type MemoryWorkloadStatus struct {
 type DiskLogStatus struct {
 	Disks   int    `json:"disks"`
 	Records uint64 `json:"records"` // records written since the disk was empty
-	Counter uint64 `json:"counter"` // counter of the last record; 0 if it is from an earlier boot
+	Counter uint64 `json:"counter"` // workload step at which the last record was written; 0 if that was in an earlier boot
 }
 
-// ProgressDatagram is the JSON message that the guest sends to the recorder at every step.
+// ProgressDatagram is the JSON message that the guest sends over UDP after every step of its
+// workload. Tests capture these messages to see when and where the guest runs.
 type ProgressDatagram struct {
 	Token   string `json:"token"`
 	Counter uint64 `json:"counter"`

@@ -14,9 +14,9 @@ type SelfCheckingWorkload struct {
 	reason  error
 }
 
-// NewSelfCheckingWorkload returns the worker for a new boot of the guest. The worker continues the
-// given on-disk logs, of which there may be none. All logs must have the same history; otherwise
-// the worker starts out broken and only increments its step counter.
+// NewSelfCheckingWorkload returns the workload for a new boot of the guest. It continues the given
+// logs, one per disk, of which there may be none. If the logs contradict each other, the workload
+// is marked broken from the start.
 func NewSelfCheckingWorkload(token BootID, memory *SelfCheckingMemory, stepsPerRecord int, logs []*SelfCheckingDiskLog) *SelfCheckingWorkload {
 	w := &SelfCheckingWorkload{token: token, memory: memory, every: uint64(stepsPerRecord), logs: logs, boot: 1}
 	var last DiskLogRecord
@@ -33,8 +33,9 @@ func NewSelfCheckingWorkload(token BootID, memory *SelfCheckingMemory, stepsPerR
 	return w
 }
 
-// catchUp makes the log end with last, the final record of the first disk. A crash between the
-// writes to the two disks can leave the log at most one record behind.
+// catchUp appends last, the newest record on the first disk, to this disk's log if the log lacks
+// it. Each record is written to the disks in turn, so a crash can leave this log one record behind.
+// Any other difference is an error.
 func (l *SelfCheckingDiskLog) catchUp(last DiskLogRecord) error {
 	if l.last == last {
 		return nil
@@ -88,14 +89,15 @@ func (w *SelfCheckingWorkload) step(dirty, sweep int) error {
 	return nil
 }
 
-// MarkBroken marks the worker as permanently broken unless err is nil. The first error is kept.
+// MarkBroken records that the workload has failed for good, unless err is nil. The first error is
+// kept.
 func (w *SelfCheckingWorkload) MarkBroken(err error) {
 	if w.reason == nil {
 		w.reason = err
 	}
 }
 
-// Err returns the reason why the worker is broken, or nil.
+// Err returns the workload's first failure, or nil.
 func (w *SelfCheckingWorkload) Err() error { return w.reason }
 
 // Status returns the state after the last step. Clock, Uptime and Sizes are left unset.

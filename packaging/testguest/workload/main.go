@@ -22,10 +22,10 @@ func main() {
 // settings holds the guest.KEY=VALUE options from the kernel command line.
 type settings struct {
 	record string // address that receives one datagram per step
-	rate   int    // steps per second
+	rate   int    // workload steps per second
 	memory int    // size of the working set in bytes
 	dirty  int    // pages rewritten per step
-	every  int    // steps between two records
+	every  int    // workload steps between two records in the on-disk log
 	idle   int    // additional bytes that are filled once and never changed
 	screen bool   // write to the screen continuously
 }
@@ -121,8 +121,8 @@ func updateScreen() {
 	fmt.Println("workload:", err)
 }
 
-// runSteps runs the workload until a shutdown is requested, and returns the reboot(2) command.
-// Missed steps are not made up, so after a pause the counter continues where it stopped.
+// runSteps runs the workload until a power-off or reboot is requested, and returns the matching
+// reboot(2) command. It does not catch up on the steps that it missed while the guest was paused.
 func runSteps(s settings, worker *work.SelfCheckingWorkload, state *state) int {
 	sender := dial(s.record)
 	ticker := time.NewTicker(time.Second / time.Duration(s.rate))

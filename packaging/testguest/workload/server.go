@@ -104,7 +104,7 @@ func (s *state) serveUDP() {
 	}
 }
 
-// sender sends one datagram per step to the recorder.
+// sender sends a UDP progress datagram to the test after each step of the workload.
 type sender struct{ conn net.Conn }
 
 func dial(addr string) sender {
@@ -127,9 +127,9 @@ func (s sender) send(status work.GuestStatus) {
 	if err != nil {
 		return
 	}
-	// The recorder only sniffs these datagrams and has no socket for them, so the destination
-	// replies with ICMP port unreachable. The next write then fails without sending, and must be
-	// repeated.
+	// Tests capture these datagrams with a packet socket, and nothing listens on the UDP port. The
+	// destination therefore replies with ICMP port unreachable, which makes the next write fail
+	// without sending. Repeat such a write.
 	if _, err := s.conn.Write(data); err != nil {
 		_, _ = s.conn.Write(data)
 	}
