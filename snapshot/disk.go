@@ -15,9 +15,10 @@ import (
 )
 
 // PointInTimeDiskReader holds the NBD connections that read a guest's disk as it was when the
-// snapshot was taken. View serves the data. Live (the running disk) and Old (the scratch file with
-// the blocks overwritten since) are only queried for allocation. If Live and Old are nil, View
-// reports its own holes and accepts reads of any size and alignment; see vm.PointInTimeNBDExports.
+// snapshot was taken. View serves that data. Live is the running disk, and Old is the scratch file
+// to which QEMU copies a block before the guest overwrites it. Live and Old are queried only to
+// find holes. If both are nil, View is queried for holes instead, and accepts reads of any size and
+// alignment; see vm.PointInTimeNBDExports.
 type PointInTimeDiskReader struct{ View, Live, Old *nbd.Client }
 
 // Close closes the connections.
@@ -36,7 +37,8 @@ func (s PointInTimeDiskReader) Close() (err error) {
 // DirtyExtents returns the dirty ranges of a QEMU dirty bitmap. The NBD client must come from
 // nbd.DialWithDirtyBitmap.
 func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
-	dirty := repository.Extents{} // nil would mean "unknown"
+	// The list must not be nil, because a nil list means that the changed ranges are unknown.
+	dirty := repository.Extents{}
 	for from := int64(0); from < bitmapExport.Size(); {
 		run, err := nextData(bitmapExport, from)
 		if err != nil {
@@ -50,11 +52,13 @@ func DirtyExtents(bitmapExport *nbd.Client) (repository.Extents, error) {
 	return dirty, nil
 }
 
-// maxReopens limits how often a disk is reopened without a successful request in between.
+// maxReopens limits how many times in a row the NBD connections to a disk are reopened after a
+// failed request.
 const maxReopens = 5
 
-// viewSource adapts a PointInTimeDiskReader to repository.SparseSource. Disk replication may stop
-// QEMU's NBD server at any time, so viewSource reconnects after a failed request.
+// viewSource reads a point-in-time view of a disk over NBD, as a repository.SparseSource. It
+// reconnects after a failed request, because disk replication shares QEMU's NBD server and may stop
+// the server at any time.
 type viewSource struct {
 	ctx  context.Context
 	open func(context.Context) (PointInTimeDiskReader, error)
@@ -175,9 +179,9 @@ const (
 // (live) or in the scratch file of overwritten blocks (old). It returns the zero Extent if there is
 // none.
 //
-// Both exports are searched together, one limited range at a time. old is mostly empty, so
-// searching it to its end for every data range of live would cost the number of ranges times the
-// disk size.
+// The two NBD exports are searched side by side, one limited range at a time. The scratch file is
+// mostly empty, so an unlimited search would scan it to its end again for every data range of the
+// running disk.
 func dataInEither(live, old *nbd.Client, from int64) (repository.Extent, error) {
 	for end := from + firstWindow; from < max(live.Size(), old.Size()); from, end = end, end+holeWindow {
 		run, err := dataBefore(live, from, end)
@@ -197,8 +201,8 @@ func dataInEither(live, old *nbd.Client, from int64) (repository.Extent, error) 
 	return repository.Extent{}, nil
 }
 
-// nextData returns the first run at or after from that may be non-zero, or the zero Extent if there
-// is none.
+// nextData returns the first byte range of an NBD export at or after from that may be non-zero, or
+// the zero Extent if there is none.
 func nextData(client *nbd.Client, from int64) (run repository.Extent, err error) {
 	for end := from + firstWindow; from < client.Size() && run.End == 0 && err == nil; from, end = end, end+holeWindow {
 		run, err = dataBefore(client, from, end)
@@ -206,8 +210,8 @@ func nextData(client *nbd.Client, from int64) (run repository.Extent, err error)
 	return run, err
 }
 
-// dataBefore returns the first run in [from, end) that may be non-zero, or the zero Extent if there
-// is none.
+// dataBefore returns the first byte range of an NBD export in [from, end) that may be non-zero, or
+// the zero Extent if there is none.
 func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err error) {
 	end = min(end, client.Size())
 	for at := from; at < end; {

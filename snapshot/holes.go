@@ -29,8 +29,8 @@ func (s *Store) DiskDataSize(ctx context.Context, snapshotKey, diskName string) 
 	return bytes, err
 }
 
-// scannedSource is a source with a cached list of data runs, so that the source is not searched
-// twice.
+// scannedSource reads a disk or a copy of memory whose data ranges have already been listed, so
+// that they need not be searched for again.
 type scannedSource struct {
 	io.ReaderAt
 	runs repository.Extents
@@ -45,7 +45,8 @@ func (s scannedSource) NextDataRange(from int64) (repository.Extent, error) {
 	return repository.Extent{Start: max(from, s.runs[i].Start), End: s.runs[i].End}, nil
 }
 
-// scan finds all data runs of an unchanging source and returns their total length.
+// scan lists the ranges of source that are not holes, and returns their total length. The content
+// of source must not change.
 func scan(source repository.SparseSource) (scanned scannedSource, bytes int64, err error) {
 	scanned.ReaderAt = source
 	for at := int64(0); ; {

@@ -25,9 +25,9 @@ func (s *Store) HasSnapshotWithMemory(ctx context.Context, guestUUID, snapshotID
 // errMaybeModified means that a disk's file cannot be shown to be unchanged.
 var errMaybeModified = errors.New("the disk may have been modified")
 
-// StoppedDiskChanges returns empty extents if a disk of a stopped guest is unchanged since the base
-// snapshot, judging by the file fingerprints in Record.Files. It fails if the disk may have
-// changed.
+// StoppedDiskChanges returns an empty list of changed extents if a stopped guest's disk file has
+// the same fingerprint (see Record.Files) as in the base snapshot. Otherwise the disk may have
+// changed, and StoppedDiskChanges returns an error.
 func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskIndex int, baseSnapshotID string) (repository.Extents, error) {
 	stored := s.find(ctx, current.VM, baseSnapshotID)
 	if stored == nil || current.Files[diskIndex] == "" {
@@ -44,8 +44,8 @@ func (s *Store) StoppedDiskChanges(ctx context.Context, current Record, diskInde
 	return repository.Extents{}, nil
 }
 
-// copiedExtents returns the extents that a partial copy of memory contains, or nil if the copy is
-// complete.
+// copiedExtents returns the byte ranges of guest RAM that were copied into content, or nil if all
+// of the RAM was copied.
 func copiedExtents(content *memory.CapturedRAM) repository.Extents {
 	runs, partial := content.CopiedPageRuns()
 	if !partial {
@@ -64,9 +64,9 @@ func PageExtents(runs iter.Seq[memory.PageRun]) repository.Extents {
 	return extents
 }
 
-// setMemoryBase handles a request that holds only the changed memory pages: it makes the writer
-// take all other pages from the snapshot t.MemoryBase. It returns memory.ErrNotCopied if that
-// snapshot is gone.
+// setMemoryBase prepares w for an incremental memory snapshot, in which t.Memory holds only the
+// changed pages. The writer then takes all other pages from the earlier snapshot t.MemoryBase.
+// setMemoryBase returns memory.ErrNotCopied if the earlier snapshot no longer exists.
 func (s *Store) setMemoryBase(ctx context.Context, w *repository.SnapshotWriter, t PutRequest) error {
 	if t.Memory == nil || t.MemoryBase == "" {
 		return nil

@@ -30,8 +30,8 @@ func (l *LocalStore) Exists() bool {
 	return err == nil
 }
 
-// reservedSpaceAt returns ReservedFreeBytes for the file system that holds dir, or 0 if its size is
-// unknown.
+// reservedSpaceAt returns how many bytes snapshots must leave free on the file system that holds
+// dir, or 0 if the size of the file system is unknown.
 func reservedSpaceAt(dir string) int64 {
 	_, total, err := disk.FileSystemSpace(filepath.Dir(dir))
 	if err != nil {
@@ -50,12 +50,14 @@ func (l *LocalStore) Backend() repository.Backend {
 	return &repository.DirectoryBackend{Path: l.dir, Spare: reservedSpaceAt(l.dir)}
 }
 
-// localWriter is the name (repository.Options.Writer) that this host's agent puts on its locks in
-// the local store. The other node's locks in that store have no name.
+// localWriter is the owner name (repository.Options.Writer) that this host's agent writes into its
+// lock files in the local snapshot store. The other node's agent also writes lock files there, but
+// without an owner name.
 const localWriter = "local"
 
-// LockOwnerID returns the name that this host's agent puts on its locks in other repositories
-// (repository.Options.Writer). The name is the ID of the local repository, which no other host has.
+// LockOwnerID returns the owner name (repository.Options.Writer) that this host's agent writes into
+// its lock files in any repository but the local one. The name is the ID of the local repository,
+// so it is unique to this host.
 func (l *LocalStore) LockOwnerID(ctx context.Context) (string, error) {
 	store, err := l.Open(ctx)
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 // restore.
 //
 // Reads never fail, because the guest would take an error for a broken disk. A read blocks until
-// the snapshot is readable again. If the agent exits first, the request stays unanswered for the
-// next agent to serve.
+// the snapshot is readable again. If the agent exits first, the request stays unanswered, and QEMU
+// sends it again to the restarted agent.
 type InstantRestoreDisk struct {
 	Disk Disk
 	Key  string // the snapshot's key in its store
@@ -40,8 +40,9 @@ const (
 	stallThreshold = 10 * time.Second
 	// readRetryInterval is the delay between two attempts to read.
 	readRetryInterval = time.Second
-	// initialReadTimeout is the timeout of a first attempt. The timeout doubles each time it
-	// expires, up to maxReadTimeout, because the link to the backend may be that slow.
+	// initialReadTimeout is the timeout of the first attempt to read from the backup storage. The
+	// timeout doubles each time it expires, up to maxReadTimeout, so that a read eventually
+	// succeeds even over a very slow link.
 	initialReadTimeout = time.Minute
 	maxReadTimeout     = 16 * time.Minute
 )
@@ -154,7 +155,7 @@ func (l *InstantRestoreDisk) readOnce(read func(*repository.SnapshotStreamReader
 // caller must hold l.mu.
 func (l *InstantRestoreDisk) addStalled(delta int) {
 	was := l.stalled
-	if l.stalled += delta; l.ctx.Err() != nil { // the agent is exiting; the next agent serves the stalled reads
+	if l.stalled += delta; l.ctx.Err() != nil { // the agent is exiting, and QEMU will repeat the stalled reads after it restarts
 		return
 	}
 	switch {

@@ -27,9 +27,9 @@ type Record struct {
 	RunState string        `json:"run_state"` // QEMU's run state; "stopped" without a QEMU
 	Memory   bool          `json:"memory"`
 	Quiesced bool          `json:"quiesced,omitempty"` // the guest agent froze the file systems
-	Replica  bool          `json:"replica,omitempty"`  // taken from the replica on Node
+	Replica  bool          `json:"replica,omitempty"`  // taken on Node from its replica of the guest, not from the running guest
 	Backup   bool          `json:"backup,omitempty"`   // taken for a backup; removed once no longer needed
-	Passing  bool          `json:"passing,omitempty"`  // transient: removed shortly, never copied
+	Passing  bool          `json:"passing,omitempty"`  // temporary, as for an export; never copied to the other node
 	Pause    time.Duration `json:"pause,omitempty"`
 	QEMU     string        `json:"qemu"` // QEMU's version
 	Disks    []Disk        `json:"disks,omitempty"`
@@ -45,7 +45,8 @@ type Disk struct {
 	Size int64  `json:"size"` // virtual size in bytes
 }
 
-// Snapshot is a Record together with its details in one repository.
+// Snapshot describes one stored copy of a snapshot: the metadata that all copies share (Record),
+// and the fields that differ between repositories.
 type Snapshot struct {
 	Record
 	Key    string // the snapshot's ID in this repository
@@ -58,8 +59,8 @@ type Snapshot struct {
 // maxAncestors limits the length of Record.Before.
 const maxAncestors = 64
 
-// SelfAndAncestorIDs returns the IDs of s and its ancestors, nearest first. A guest that continues
-// from s records this list as the ancestors of its next snapshot.
+// SelfAndAncestorIDs returns the IDs of s and its ancestors, nearest first. After s is taken or
+// restored, this list becomes the ancestor list (Record.Before) of the guest's next snapshot.
 func (s Snapshot) SelfAndAncestorIDs() []string {
 	before := append([]string{s.ID}, s.Before...)
 	return before[:min(len(before), maxAncestors)]
@@ -111,8 +112,8 @@ func GenerateName(prefix string, at time.Time, taken func(name string) bool) str
 	}
 }
 
-// NearestAncestorID returns the first of the ancestor IDs, which are ordered nearest first, whose
-// snapshot still exists. It returns "" if none exists.
+// NearestAncestorID returns the first ID in ancestorIDs that belongs to an existing snapshot, or ""
+// if there is none. ancestorIDs must be ordered nearest ancestor first.
 func NearestAncestorID(existing []Snapshot, ancestorIDs []string) string {
 	for _, id := range ancestorIDs {
 		if slices.ContainsFunc(existing, func(s Snapshot) bool { return s.ID == id }) {

@@ -27,8 +27,9 @@ func EstimateRepositoryGrowth(snapshots []Snapshot) (bytes int64) {
 	return bytes
 }
 
-// IsSpaceLow reports whether free is less than twice the expected growth, or less than 5% of total
-// (at most 10 GiB). If wasLow is set, the threshold is 20% higher so that the result does not flap.
+// IsSpaceLow reports whether the free space is below a threshold. The threshold is the larger of
+// twice the expected growth and 5% of total, with the 5% capped at 10 GiB. If the space was low at
+// the previous check (wasLow), the threshold is 20% higher, so that the result does not flap.
 func IsSpaceLow(free, total, growth int64, wasLow bool) bool {
 	threshold := max(2*growth, min(total/20, int64(10*vm.GiB)))
 	if wasLow {

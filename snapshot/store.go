@@ -16,8 +16,9 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Names of a snapshot's parts and of the keys in repository.SnapshotDescription.More. A disk's part
-// is named diskPart followed by the disk's name.
+// A snapshot is stored as named parts: its memory, its device state, and one part per disk, whose
+// name is diskPart followed by the disk's name. The snapshot's metadata is stored in the map
+// repository.SnapshotDescription.More, under the keys below.
 const (
 	diskPart   = "disk."
 	memoryPart = "memory"
@@ -45,7 +46,8 @@ type PutRequest struct {
 	// Open opens the point-in-time view of the disk with that index in Record.Disks. It may be
 	// called again after a failure.
 	Open func(ctx context.Context, disk int) (PointInTimeDiskReader, error)
-	// StaticDisk, if set, provides the disks instead of Open.
+	// StaticDisk, if set, is used instead of Open. It returns a reader for a disk whose content
+	// does not change while the snapshot is stored.
 	StaticDisk func(disk int) SparseReader
 	// Bases lists the IDs of earlier snapshots that the new snapshot can be incremental to, in
 	// order of preference. Changed returns the ranges of one disk that have changed since one of
@@ -119,8 +121,9 @@ func startProgress(report func()) (stop func()) {
 	return func() { close(end); <-done }
 }
 
-// findBase returns the first of t.Bases that still exists, and its ID. If there is none, it returns
-// nil and the disks are read in full.
+// findBase selects the earlier snapshot that a new snapshot is incremental to: the first of t.Bases
+// that still exists. It returns that snapshot and its ID, or nil if there is none, in which case
+// the disks must be read in full.
 func (s *Store) findBase(ctx context.Context, t PutRequest) (*repository.Snapshot, string) {
 	for _, id := range t.Bases {
 		if stored := s.find(ctx, t.VM, id); stored != nil {
@@ -132,7 +135,7 @@ func (s *Store) findBase(ctx context.Context, t PutRequest) (*repository.Snapsho
 
 // find returns the guest's snapshot with that ID, or nil if it is absent or unreadable.
 func (s *Store) find(ctx context.Context, vm, id string) *repository.Snapshot {
-	all, _ := s.repository.Snapshots(ctx) // an unreadable snapshot is no use as a base
+	all, _ := s.repository.Snapshots(ctx) // an unreadable snapshot counts as absent
 	for i, stored := range all {
 		if snap, err := FromRepositorySnapshot(stored); err == nil && snap.ID == id && snap.VM == vm {
 			return &all[i]
@@ -212,7 +215,7 @@ func putFile(ctx context.Context, w *repository.SnapshotWriter, name, path strin
 }
 
 // SparseReader reads content that does not change, such as a copy of memory, and can skip its
-// holes. A search for data returns the first run of bytes at or after from that may be non-zero, or
+// holes. NextDataRange returns the first range of bytes at or after from that may be non-zero, or
 // io.EOF if there is none.
 type SparseReader interface {
 	io.ReaderAt
@@ -254,9 +257,9 @@ func (s *Store) List(ctx context.Context) (list []Snapshot, err error) {
 	return list, err
 }
 
-// UnreadableSnapshotKeys returns the keys of the snapshots that an error from Store.List reports as
-// unreadable. If there are any such keys, the result of that List call contains all other
-// snapshots.
+// UnreadableSnapshotKeys extracts the keys of the unreadable snapshots from an error of Store.List.
+// If it finds any, the list that Store.List returned with the error is valid and holds all the
+// readable snapshots.
 func UnreadableSnapshotKeys(listErr error) (keys []string) {
 	switch listErr := listErr.(type) {
 	case repository.UnreadableSnapshotError:
@@ -331,7 +334,8 @@ type IncrementalMemoryRestoreBase struct {
 }
 
 // RestoreMemory restores a snapshot's memory into a file of size bytes and returns the device
-// state. known may be nil.
+// state. If known is not nil, it describes the file's current content, so that only the ranges that
+// differ are written.
 func (s *Store) RestoreMemory(ctx context.Context, snapshotKey string, to GuestRAMFile, size int64, known *IncrementalMemoryRestoreBase) (deviceState []byte, err error) {
 	if deviceState, err = s.repository.ReadBlob(ctx, snapshotKey, devicePart); err != nil {
 		return nil, err
@@ -418,7 +422,8 @@ func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, prov
 		}
 	}
 	stopProgress()
-	progress(w.BytesRead()) // the commit may be slow and reports no progress
+	// Report the final byte count now, because the commit may be slow and reports no progress.
+	progress(w.BytesRead())
 	if stored, err = w.Commit(ctx, stored.SnapshotDescription); err != nil {
 		return created, err
 	}

@@ -17,7 +17,8 @@ type AsyncWriter interface {
 	StartWrite(p []byte, off int64, done func(error))
 }
 
-// pieceSize is the number of bytes of a long write that are received before they are submitted.
+// pieceSize is the size of the pieces into which a long write is split. Each piece is submitted to
+// the AsyncWriter as soon as it has been received.
 const pieceSize = 256 << 10
 
 // isAsyncWrite reports whether a request is a valid write without flags that can go to the
@@ -66,7 +67,8 @@ func (t *transmission) startAsyncWrite(r request, in *bufio.Reader) error {
 	return nil
 }
 
-// finishPart records the completion of one part. The last completion sends the reply.
+// finishPart records that one piece of the write has completed, or that receiving the payload has
+// ended. When nothing is outstanding any more, it sends the reply.
 func (w *asyncWrite) finishPart(err error) {
 	w.mu.Lock()
 	if w.err == nil {

@@ -48,7 +48,7 @@ type Extent struct {
 	Zero   bool // reads as zeroes, or is clean in the dirty bitmap
 }
 
-// Dial connects to the named export on a Unix socket. ctx applies only to the handshake. The
+// Dial connects to the named NBD export on a Unix socket. ctx applies only to the handshake. The
 // export's size is read once, during the handshake.
 func Dial(ctx context.Context, socketPath, exportName string) (*Client, error) {
 	return dial(ctx, socketPath, exportName, baseAllocation)

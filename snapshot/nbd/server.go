@@ -121,9 +121,9 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 	return transmit(conn, export, agreed)
 }
 
-// acquire closes the export's current connection and waits for exclusive access. If several
-// connections are waiting, each newer one has closed the one before it, so only the newest can use
-// its access.
+// acquire gives conn exclusive access to the export. It closes the previous connection and waits
+// until that connection's requests have completed. If an even newer connection arrives during the
+// wait, it closes conn in turn, so only the newest connection serves requests.
 func (e *exportState) acquire(conn net.Conn) {
 	e.mu.Lock()
 	if e.current != nil {

@@ -26,7 +26,8 @@ const (
 	// maxDescriptors limits the extents in one block status reply. The client asks again for the
 	// rest.
 	maxDescriptors = 1024
-	// maxReplyHeader is the length of a data chunk's header with its offset.
+	// maxReplyHeader is the length of the longest reply header: that of a structured data chunk,
+	// including its offset field.
 	maxReplyHeader = 28
 )
 
@@ -46,7 +47,7 @@ func (s *Server) handleExtension(to io.Writer, option uint32, body []byte, agree
 		return reply(to, option, repAck, nil)
 	}
 	if option == optSetMeta {
-		agreed.allocation = nil // even a failed selection replaces the previous one
+		agreed.allocation = nil // NBD_OPT_SET_META_CONTEXT clears the previous selection even if it fails
 	}
 	name, queries, ok := parseMetaRequest(body)
 	if !ok || !agreed.structured {

@@ -179,7 +179,9 @@ func (o *replyWriter) send(header, data []byte) error {
 	if o.idle.L == nil {
 		o.idle.L = &o.mu
 	}
-	if len(data) > 0 { // data cannot be queued without a copy, so wait until this goroutine may write
+	// A reply with data is not queued for another goroutine to send, because that would copy the
+	// data. Wait until this goroutine can write it directly.
+	if len(data) > 0 {
 		for o.writing {
 			o.idle.Wait()
 		}

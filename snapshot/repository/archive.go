@@ -19,21 +19,24 @@ import (
 const (
 	// partialSuffix ends the name of an unfinished archive.
 	partialSuffix = ".part"
-	// noticePrefix is the directory of the lock files and other notices between processes. An
-	// archive keeps those files only in memory.
+	// noticePrefix is the directory of the files through which processes coordinate, such as lock
+	// files. An archive keeps these files in memory and does not write them to the tar file.
 	noticePrefix = "work/"
-	// maxArchiveEntries limits the number of entries, to far more than a 1 TiB archive has.
+	// maxArchiveEntries limits the number of files in an archive. An archive of 1 TiB has far
+	// fewer.
 	maxArchiveEntries = 1 << 20
 	tarBlockSize      = 512
 )
 
-// introduction is the name of the first entry, a text that tells people what the archive is.
+// introduction is the name of the first file in an archive. It explains to a human reader what the
+// archive is.
 const introduction = "introduction.txt"
 
 // ErrNotArchive means that a file is not a vmctl export archive.
 var ErrNotArchive = errors.New("not a guest exported by vmctl")
 
-// TarArchive is a Backend in a single tar file.
+// TarArchive is a Backend that stores all files of a repository in a single tar file, to export a
+// guest.
 type TarArchive struct {
 	// Leave, if set, returns how many bytes to leave free on a file system of total bytes.
 	Leave func(total int64) int64
@@ -203,7 +206,8 @@ func (f *TarArchive) append(name string, data []byte) error {
 	if _, err := w.Write(data); err != nil {
 		return err
 	}
-	if err := errors.Join(w.Flush(), f.file.Sync()); err != nil { // later entries may depend on this one
+	// Sync now, so that a power failure can corrupt only the last entry of the archive.
+	if err := errors.Join(w.Flush(), f.file.Sync()); err != nil {
 		return err
 	}
 	f.entries[name] = archiveEntry{f.end + tarBlockSize, int64(len(data))}
@@ -303,7 +307,8 @@ func (f *TarArchive) List(_ context.Context, prefix string, each func(string, in
 	return nil
 }
 
-// Remove implements Backend. The bytes stay in the file, where a resumed export can use them.
+// Remove implements Backend. It only drops the file from the in-memory list. The file's bytes stay
+// in the tar file, where a resumed export can reuse them.
 func (f *TarArchive) Remove(_ context.Context, name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

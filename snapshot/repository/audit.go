@@ -14,19 +14,22 @@ import (
 // MissingDataReport is the result of FindMissingData: the evidence that a repository lacks files,
 // for example because copying it was interrupted.
 type MissingDataReport struct {
-	// Missing lists the snapshots that the catalog knows but whose record files are gone, although
-	// no removal was recorded.
+	// Missing lists the snapshots whose metadata files are gone, although the repository's catalog
+	// of snapshots lists them and records no removal.
 	Missing []CatalogEntry
-	// Incomplete lists the snapshots that need absent or truncated packs.
+	// Incomplete lists the snapshots that have data in pack files that are absent or truncated.
 	Incomplete []CatalogEntry
-	// Orphaned is the size of the blocks that belong to no existing or removed snapshot. Only packs
-	// that the catalog does not list are examined. Either the blocks' snapshot record is missing,
-	// or a vmctl version without a catalog removed the snapshot.
+	// Orphaned is the size in bytes of the stored blocks that no known snapshot references, whether
+	// existing or removed. Such blocks mean that a snapshot's metadata file is missing, or that an
+	// older vmctl removed a snapshot without recording the removal. Only pack files that the
+	// catalog does not list are searched for them.
 	Orphaned int64
-	// Residue reports that the orphaned blocks may be normal leftovers: no pack has a larger unused
-	// share than Prune tolerates.
+	// Residue is set if the orphaned blocks may just be left over from a normal prune. Prune does
+	// not rewrite a pack file that is at most a quarter unused, and no pack with orphaned blocks
+	// exceeds that share.
 	Residue bool
-	// Audited is when an audit last added all packs to the catalog, or zero if that never happened.
+	// Audited is when all pack files were last checked for missing data and added to the catalog,
+	// or zero if that never happened.
 	Audited time.Time
 
 	unlisted []CatalogEntry // snapshots that the catalog lacks
@@ -47,9 +50,9 @@ func (f MissingDataReport) asError() error {
 	return fmt.Errorf("%w: snapshots [%s], and %d bytes without a record", ErrMissing, strings.Join(ids, " "), f.Orphaned)
 }
 
-// MissingSnapshots returns the snapshots that the catalog knows but whose record files are gone
-// without a recorded removal, oldest first. It also returns the time of the last audit. It reads no
-// packs.
+// MissingSnapshots returns the snapshots whose metadata files are gone, although the repository's
+// catalog lists them and records no removal. They are sorted oldest first. It also returns the time
+// of the last audit for missing data. It reads no pack files.
 func (r *Repository) MissingSnapshots(ctx context.Context) (missing []CatalogEntry, lastAudit time.Time, err error) {
 	v, err := r.inventory(ctx)
 	return v.missing, v.audited, err
@@ -63,10 +66,11 @@ type inventory struct {
 	missing   []CatalogEntry
 }
 
-// inventory compares the snapshot record files with the catalog. It reads the catalog both before
-// and after the records, so that concurrent changes do not look like a loss. This works because a
-// record is written before the catalog lists it, and its removal is added to the catalog before the
-// record is deleted.
+// inventory compares the snapshots' metadata files (records) with the catalog, which lists the
+// snapshots that should exist. It reads the catalog both before and after the records, so that a
+// snapshot that is created or removed meanwhile does not look lost. This relies on two orderings: a
+// record is written before the catalog lists it, and the catalog notes a removal before the record
+// is deleted.
 func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	before, err := r.readCatalog(ctx)
 	if err != nil {
@@ -87,9 +91,9 @@ func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	return v, nil
 }
 
-// FindMissingData looks for missing snapshot records and packs, using only the repository's own
-// metadata. It changes nothing. Unless the flag is set, it reads the snapshots' hash trees only if
-// the catalog, the index and the files disagree.
+// FindMissingData audits the repository for missing snapshot metadata files and pack files, and
+// changes nothing. It compares the files that exist with the repository's catalog and index. It
+// reads the snapshots' hash trees only if these disagree, or if alwaysReadTrees is set.
 func (r *Repository) FindMissingData(ctx context.Context, alwaysReadTrees bool) (MissingDataReport, error) {
 	for attempt := 1; ; attempt++ {
 		f, sizes, err := r.audit(ctx, alwaysReadTrees)
@@ -106,9 +110,10 @@ func (r *Repository) FindMissingData(ctx context.Context, alwaysReadTrees bool) 
 	}
 }
 
-// AcknowledgeMissingData records the losses that an audit found as deliberate: the missing and
-// incomplete snapshots are not reported again, and Prune may free the orphaned blocks. It also adds
-// unlisted snapshots and packs to the catalog, so it is useful even if nothing is missing.
+// AcknowledgeMissingData accepts the losses that FindMissingData reported in f. The missing and
+// incomplete snapshots are not reported again, and Prune may free the blocks that belong to no
+// snapshot. It also adds to the catalog any snapshots and pack files that the catalog lacks, so it
+// is useful even if nothing is missing.
 func (r *Repository) AcknowledgeMissingData(ctx context.Context, f MissingDataReport) error {
 	if f.IsClean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
@@ -120,8 +125,9 @@ func (r *Repository) AcknowledgeMissingData(ctx context.Context, f MissingDataRe
 	return r.putCatalogFile(ctx, next)
 }
 
-// ForgetMissingSnapshots marks snapshots whose records are missing as lost, so that audits stop
-// reporting them. It accepts no other audit finding.
+// ForgetMissingSnapshots records in the catalog that the given snapshots are lost, so that
+// FindMissingData stops reporting them as missing. Unlike AcknowledgeMissingData, it leaves all
+// other findings unacknowledged.
 func (r *Repository) ForgetMissingSnapshots(ctx context.Context, missing ...CatalogEntry) error {
 	return r.putCatalogFile(ctx, catalogFile{Removed: markLost(missing)})
 }
@@ -134,10 +140,13 @@ func markLost(missing []CatalogEntry) []CatalogEntry {
 	return missing
 }
 
-// audit runs one attempt of FindMissingData. It holds no repository lock, so it must not call
-// survey, which changes the set of packs that this process's writers rely on.
+// audit runs one attempt of FindMissingData. It must not call r.survey, because survey updates the
+// set of packs that new snapshots may reuse, which is safe only with a lock file in the repository,
+// and audit writes none.
 func (r *Repository) audit(ctx context.Context, thorough bool) (f MissingDataReport, sizes map[packID]int64, err error) {
-	_, earlier, err := r.readRecords(ctx) // check only these for missing packs: later snapshots may use packs not listed below
+	// Only the snapshots that exist now are checked for missing packs. A snapshot that is created
+	// later may use packs that the listing below does not include.
+	_, earlier, err := r.readRecords(ctx)
 	if err != nil {
 		return f, nil, err
 	}
@@ -147,7 +156,9 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f MissingDataRep
 	if sizes, _, err = r.listPacks(ctx); err != nil {
 		return f, nil, err
 	}
-	notices, err := r.notices(ctx) // read the locks before the catalog: a writer lists its packs there before it unlocks
+	// Read the lock files before the catalog. A snapshot writer adds its packs to the catalog
+	// before it removes its lock file, so one of the two reads accounts for its packs.
+	notices, err := r.notices(ctx)
 	if err != nil {
 		return f, nil, err
 	}
@@ -182,12 +193,13 @@ type auditor struct {
 	table   *table
 	sizes   map[packID]int64
 	notices []notice
-	busy    bool   // a writer is active, and probably owns the unindexed packs
-	used    []bool // per block: an existing or removed snapshot references it
+	busy    bool   // a snapshot is being written, which probably explains the packs that are in no index
+	used    []bool // by block index: whether an existing or removed snapshot references the block
 }
 
-// compare returns the packs that the catalog does not list, and whether all listed packs are
-// present with the right size.
+// compare checks the pack files against the catalog. unaccounted holds the indexes of the packs
+// that the catalog does not list. agree reports whether every pack that the catalog lists is
+// present and has the right size.
 func (a *auditor) compare() (unaccounted []int, agree bool) {
 	a.r.mu.RLock()
 	defer a.r.mu.RUnlock()
@@ -220,9 +232,10 @@ func (a *auditor) markUsed(h Hash) (present bool) {
 	return present
 }
 
-// walk marks the blocks of existing, missing and removed snapshots as used. It adds to f.Incomplete
-// each snapshot that lacks blocks and whose ID is in earlier. It reports whether the blocks of all
-// existing snapshots could be determined.
+// walk traverses the hash trees of all existing, missing and removed snapshots, and marks their
+// blocks as used. A snapshot that lacks blocks is added to f.Incomplete, but only if it existed
+// when the audit began, as listed in earlier. walk reports whether the metadata and hash trees of
+// all existing snapshots were readable.
 func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *MissingDataReport) (known bool, err error) {
 	known = len(a.present) == len(a.snapshots)
 	blocksAbsent := false
@@ -247,7 +260,9 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *MissingD
 		if blocksAbsent && earlier[s.ID] && !a.incomplete[s.ID] {
 			f.Incomplete = append(f.Incomplete, a.r.entryOf(s))
 		}
-		if blocksAbsent { // visit all tree nodes again: the next snapshot may share those above the absent blocks
+		// Forget the visited tree nodes. The next snapshot may share a subtree that has absent
+		// blocks, and would look complete if the walk skipped that subtree.
+		if blocksAbsent {
 			blocksAbsent = false
 			clear(w.visited)
 		}
@@ -265,8 +280,9 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *MissingD
 	return known, nil
 }
 
-// countOrphans adds up the unused blocks in these packs. It skips the packs that a prune is about
-// to delete, and those whose writer still has a lock file.
+// countOrphans adds the sizes of the unreferenced blocks in the given packs to f.Orphaned. It skips
+// packs that a prune is about to delete, and packs from a running or crashed snapshot writer whose
+// lock file still exists.
 func (a *auditor) countOrphans(packs []int, f *MissingDataReport) {
 	condemned, writers := map[packID]bool{}, map[string]bool{}
 	for _, n := range a.notices {
@@ -300,12 +316,13 @@ func (a *auditor) countOrphans(packs []int, f *MissingDataReport) {
 	f.Residue = f.Residue && f.Orphaned > 0
 }
 
-// writerOf returns the second half of an ID, which is the same for a writer's lock and for all its
-// packs. An audit uses it to tell the packs of a crashed writer from those of a missing snapshot.
+// writerOf returns the second half of a lock file's or pack's ID, which identifies the snapshot
+// writer that created the file. An audit uses it to tell the packs of a crashed writer from those
+// of a snapshot that has gone missing.
 func writerOf(id string) string { return id[len(id)/2:] }
 
 // auditBeforePrune returns ErrMissing if the repository lacks files. Otherwise it returns the
-// catalog for the prune to merge.
+// current catalog, whose files the prune later merges into one.
 func (r *Repository) auditBeforePrune(ctx context.Context) (catalog, error) {
 	f, err := r.FindMissingData(ctx, false)
 	if err != nil {

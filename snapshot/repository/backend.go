@@ -8,8 +8,9 @@ import (
 )
 
 // Backend stores a repository's files by name, for example in a directory or an S3 bucket. Names
-// are slash-separated, and only files in work/ change their content. If the storage does not
-// respond, a method returns ErrUnreachable after a limited number of attempts.
+// are slash-separated. Only the lock files and other coordination files in work/ are ever
+// overwritten. If the storage does not respond, a method returns ErrUnreachable after a limited
+// number of attempts.
 type Backend interface {
 	// InitLayout sets up an empty backend to hold files in these directories.
 	InitLayout(ctx context.Context, directories []string) error

@@ -62,7 +62,8 @@ var (
 	ErrSessionToken  = errors.New("the session token has expired or is not valid")
 )
 
-// requestTimeout limits the transfer of one file, including retries: 16 MiB at 30 KiB/s.
+// requestTimeout limits the transfer of one file, including retries. It is long enough for a 16 MiB
+// pack file at 30 KiB/s.
 const requestTimeout = 10 * time.Minute
 
 // NewS3Backend validates the options and returns the backend. It does not contact the server.
@@ -135,7 +136,8 @@ func (b *S3Backend) setRegion(region string) error {
 }
 
 // inRegion sends a request, and repeats it once if the server reports that the bucket is in another
-// region. AWS_REGION is only the user's default and may not apply to this bucket.
+// region. The configured region may be wrong, because it can come from the user's AWS_REGION
+// default.
 func (b *S3Backend) inRegion(ctx context.Context, request func(ctx context.Context) error) error {
 	used := b.client.Load().region
 	err := request(ctx)
@@ -267,7 +269,7 @@ func (b *S3Backend) translateError(ctx context.Context, err error) error {
 		return fmt.Errorf("%w: %s: %w: %w", ErrUnreachable, b.url, ErrUntrustedCert, err)
 	}
 	answer, _ := errors.AsType[minio.ErrorResponse](err)
-	if masked := redact.KnownSecrets(answer.Message, b.secrets); masked != answer.Message { // a server may quote the request
+	if masked := redact.KnownSecrets(answer.Message, b.secrets); masked != answer.Message { // the server's message may quote the request's credentials
 		answer.Message = masked
 		err = answer
 	}

@@ -12,23 +12,24 @@ import (
 )
 
 // The catalog lists the snapshots that a repository should have, so that missing files can be
-// detected. Every change to the catalog is a new file with a random name, so hosts need no mutual
-// exclusion and no encryption key is used twice. Prune merges the files. Versions of vmctl without
-// a catalog ignore the directory.
+// detected. Every change to the catalog is a new file with a random name. Hosts therefore need no
+// mutual exclusion, and the encryption key that is derived from a file's name is never used twice.
+// Prune merges the files. Versions of vmctl without a catalog ignore the directory.
 const (
 	catalogDir         = "catalog/"
 	maxCatalogFileSize = 256 << 20
 )
 
-// CatalogEntry describes a snapshot in the catalog.
+// CatalogEntry describes a snapshot in the catalog, the repository's list of the snapshots that it
+// should have.
 type CatalogEntry struct {
-	ID    string         `json:"id"` // the record's file name
+	ID    string         `json:"id"` // name of the snapshot's metadata file
 	Guest string         `json:"guest,omitempty"`
 	Label string         `json:"label,omitempty"` // see Options.Label
 	Time  time.Time      `json:"time,omitzero"`
 	Parts []SnapshotPart `json:"parts,omitempty"`
 	// Lost is set if the snapshot was not removed on purpose, but went missing and was accepted as
-	// lost. Prune drops the entry if the snapshot's record reappears.
+	// lost. Prune drops the entry if the snapshot's metadata file reappears.
 	Lost bool `json:"lost,omitempty"`
 }
 
@@ -36,8 +37,9 @@ type CatalogEntry struct {
 type catalogFile struct {
 	Added   []CatalogEntry `json:"added,omitempty"`
 	Removed []CatalogEntry `json:"removed,omitempty"` // removed on purpose, or accepted as lost
-	// Packs lists packs that audits need not search for orphaned blocks. When this file was
-	// written, the catalog listed every snapshot that referenced them.
+	// Packs lists pack files that are accounted for: when this catalog file was written, the
+	// catalog listed every snapshot that referenced them. Audits do not search these packs for
+	// blocks that belong to no snapshot.
 	Packs []string `json:"packs,omitempty"`
 	// Incomplete lists the IDs of the snapshots whose missing blocks were accepted as lost.
 	Incomplete []string `json:"incomplete,omitempty"`
@@ -75,9 +77,10 @@ func (r *Repository) entryOf(s Snapshot) CatalogEntry {
 }
 
 // readCatalog returns the current catalog, reading only the files that are not cached. A damaged
-// file counts as empty, so the next audit examines the packs that it listed again.
+// catalog file counts as empty. The packs that the file listed then count as unlisted, and the next
+// audit checks them again.
 func (r *Repository) readCatalog(ctx context.Context) (c catalog, err error) {
-	const attempts = 5 // a concurrent prune may merge the files
+	const attempts = 5 // a concurrent prune may delete a listed file when it merges the catalog
 	for attempt := 1; ; attempt++ {
 		c, err = r.readCatalogOnce(ctx)
 		if attempt == attempts || !errors.Is(err, ErrNotFound) {
@@ -164,8 +167,9 @@ func (r *Repository) unlisted(c catalog, snapshots []Snapshot) (entries []Catalo
 	return entries
 }
 
-// putCatalogFile adds a file to the catalog. If the backend is full, it deletes reserveFile to make
-// space. Otherwise no snapshot could be removed, because every removal adds a catalog file.
+// putCatalogFile adds a file to the catalog. If the backend is full, it frees space by deleting
+// reserveFile, a placeholder kept for this purpose. Removing a snapshot adds a catalog file, so
+// otherwise no snapshot could be removed from a full backend.
 func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 	data, err := json.Marshal(c)
 	if err != nil {
@@ -180,8 +184,9 @@ func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 	return err
 }
 
-// catalogWriterOutput adds a writer's packs to the catalog. After a commit it also adds the
-// writer's snapshot, and any snapshots that vmctl versions without a catalog wrote.
+// catalogWriterOutput adds the pack files that a SnapshotWriter has uploaded to the catalog. If the
+// writer committed, it also adds every snapshot that the catalog lacks: the new snapshot, and any
+// that an older vmctl wrote without updating the catalog.
 func (r *Repository) catalogWriterOutput(ctx context.Context, packs []packID, committed bool) error {
 	if !r.options.Catalog || !committed && len(packs) == 0 {
 		return nil
@@ -201,9 +206,10 @@ func (r *Repository) catalogWriterOutput(ctx context.Context, packs []packID, co
 	return r.putCatalogFile(ctx, next)
 }
 
-// removeCatalogued adds the removal of a snapshot to the catalog and then deletes the snapshot's
-// record. If the backend is completely full, the record is deleted first. A crash between those two
-// steps makes the snapshot look lost, which is safe.
+// removeCatalogued records the removal of a snapshot in the catalog, and then deletes the
+// snapshot's metadata file. If the backend is too full for a new catalog file, the two steps are
+// swapped. A crash between the swapped steps makes the snapshot look lost, which is only a false
+// alarm.
 func (r *Repository) removeCatalogued(ctx context.Context, id string) error {
 	s, err := r.Get(ctx, id)
 	if err != nil && !errors.Is(err, ErrDamaged) {
@@ -246,9 +252,9 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 		}
 	}
 	for id, e := range c.removed {
-		// Keep the entry of a removed snapshot while its record exists, or while an old catalog
-		// file lists the snapshot as added. That file would survive a crash before the deletions
-		// below.
+		// Keep a snapshot's removal on record while its metadata file exists, or while an old
+		// catalog file lists the snapshot as added. If the prune crashed before deleting the old
+		// catalog files, the snapshot would otherwise look lost.
 		if present[id] || c.added[id].ID != "" {
 			merged.Removed = append(merged.Removed, CatalogEntry{ID: id, Lost: e.Lost})
 		}
@@ -266,7 +272,8 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 	return r.parallel(ctx, maxParallelRequests, len(c.files), func(i int) error { return r.backend.Remove(ctx, c.files[i]) })
 }
 
-// readRecords returns the readable snapshots and the names of all records, including damaged ones.
+// readRecords reads the snapshots' metadata files. It returns the readable snapshots, and the IDs
+// of all metadata files, including damaged ones.
 func (r *Repository) readRecords(ctx context.Context) (snapshots []Snapshot, present map[string]bool, err error) {
 	snapshots, err = r.Snapshots(ctx)
 	present = map[string]bool{}

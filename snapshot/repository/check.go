@@ -17,8 +17,10 @@ type CheckResult struct {
 	Bytes     int64 // bytes read to verify the packs
 	Damaged   int   // referenced blocks in a damaged or missing pack
 	Healed    int   // damaged blocks that have a good copy again
-	// Broken lists the snapshot parts that cannot be read completely, as "ID name", and the errors
-	// of unreadable records. The guest's next snapshot may repair such parts.
+	// Broken has an entry for each part of a snapshot, such as a disk, that cannot be read
+	// completely. The entry is the snapshot's ID followed by the part's name. Broken also holds the
+	// errors of unreadable snapshot metadata files. The guest's next snapshot may repair a broken
+	// part by storing the same blocks again.
 	Broken []string
 	// ReadOnly reports that the backend is not writable, so nothing was repaired.
 	ReadOnly bool
@@ -42,12 +44,14 @@ func (r *Repository) Check(ctx context.Context, readData bool, repairSources ...
 	return c.result, nil
 }
 
-// maxUnlockedAttempts limits the attempts of a check or audit that holds no lock. Such a run starts
-// over when a prune on another host changes the packs.
+// maxUnlockedAttempts limits how often a read-only check or an audit is attempted. Neither writes a
+// lock file, so a prune on another host may change the packs meanwhile, and the check or audit must
+// then start over.
 const maxUnlockedAttempts = 3
 
-// checkReadOnly is Check without a lock. A concurrent prune can then remove packs, so it starts
-// over if it finds damage and packs have disappeared.
+// checkReadOnly runs Check on a backend that cannot be written to. Without a lock file, nothing
+// keeps a concurrent prune from removing packs, which would look like damage. The check therefore
+// starts over if it found damage and packs have disappeared meanwhile.
 func (r *Repository) checkReadOnly(ctx context.Context, readData bool) (found CheckResult, err error) {
 	for range maxUnlockedAttempts {
 		c := checker{r: r, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}, result: CheckResult{ReadOnly: true}}
@@ -87,7 +91,7 @@ type checker struct {
 	healed map[Hash]bool // blocks that were stored again
 
 	adopted   []indexEntry
-	published int // number of the packer's packs already indexed
+	published int // how many of packer.packs are already in an index file
 }
 
 func (c *checker) check(ctx context.Context, readData bool) error {
@@ -134,7 +138,8 @@ func (c *checker) check(ctx context.Context, readData bool) error {
 	return c.publish(ctx)
 }
 
-// keepAlive refreshes the check's lock so that other processes do not consider it stale.
+// keepAlive refreshes the lock file of the running check, so that other processes do not consider
+// it stale.
 func (c *checker) keepAlive(ctx context.Context) error {
 	if c.w == nil {
 		return ctx.Err()
@@ -163,8 +168,8 @@ func (c *checker) publish(ctx context.Context) error {
 	return c.r.addWrittenPacks(files, packs)
 }
 
-// verifyPacks reads every pack. It lists the damaged packs in a file in work/, so that no writer
-// relies on them.
+// verifyPacks reads every pack. It lists the damaged packs in a file in the repository's work/
+// directory, so that new snapshots do not reuse their blocks.
 func (c *checker) verifyPacks(ctx context.Context, seen survey) error {
 	r := c.r
 	known := map[packID]bool{}
@@ -244,8 +249,8 @@ func (c *checker) verifyPack(ctx context.Context, p indexEntry) (read int64, bad
 	return int64(len(data)), bad, err
 }
 
-// checkPart checks every block of a part, repairs what it can, and reports whether the part is
-// intact.
+// checkPart checks every block of one part of a snapshot, such as a disk. It repairs the blocks
+// that it can, and reports whether the part is intact.
 func (c *checker) checkPart(ctx context.Context, p SnapshotPart) (intact bool, err error) {
 	intact = true
 	visit := func(h Hash, length, kind int) {
@@ -302,7 +307,7 @@ func (c *checker) checkBlock(ctx context.Context, h Hash, length, kind int) (goo
 		if err := c.packer.add(h, data, kind); err != nil || kind == kindData {
 			return true, err
 		}
-		return true, c.publish(ctx) // index the repaired tree node now, because the walk reads it next
+		return true, c.publish(ctx) // index the repaired tree node now, because the tree traversal reads it next
 	}
 	c.lost[h] = true
 	return false, nil

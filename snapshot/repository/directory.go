@@ -64,7 +64,9 @@ func (d *DirectoryBackend) Put(ctx context.Context, name string, data []byte) er
 		return err
 	}
 	return d.do(ctx, func() error {
-		if strings.HasPrefix(name, packsDir) { // only packs are refused: other files are small, and removing packs needs them
+		// Only pack files are subject to the free space reserve. The other files are small, and a
+		// prune must be able to write them in order to free space.
+		if strings.HasPrefix(name, packsDir) {
 			if err := d.checkSpace(int64(len(data))); err != nil {
 				return err
 			}
@@ -98,8 +100,8 @@ func (d *DirectoryBackend) write(ctx context.Context, path string, data []byte) 
 	return errors.Join(file.Close(), d.Files.SyncDir(filepath.Dir(path)))
 }
 
-// hasRepository reports whether the header or its copy exists. An unmounted disk looks like an
-// empty directory.
+// hasRepository reports whether the repository's header file or its backup copy exists. It tells a
+// repository from the empty mount point of an unmounted disk.
 func (d *DirectoryBackend) hasRepository() bool {
 	_, err := os.Stat(filepath.Join(d.Path, headerFile))
 	if err != nil {
@@ -158,9 +160,9 @@ func (d *DirectoryBackend) Get(ctx context.Context, name string, offset, length 
 	return data, nil
 }
 
-// List calls the callback for every regular file below prefix. It fails on a symbolic link that may
-// stand in for repository files. If the link were skipped, a prune would remove the data that those
-// files reference.
+// List calls the callback for every regular file below prefix. It fails on a symbolic link that is
+// named like a repository file or pack directory. If List skipped such a link, a prune would not
+// see the files behind it, and would delete the data that they reference.
 func (d *DirectoryBackend) List(ctx context.Context, prefix string, visit func(name string, size int64) error) error {
 	root, err := d.path(prefix)
 	if err != nil {
@@ -233,8 +235,9 @@ func (d *DirectoryBackend) Remove(ctx context.Context, name string) error {
 // the context is done.
 const cancelGracePeriod = 5 * time.Second
 
-// do runs the calls function in a goroutine, so that the caller can return even if a system call
-// hangs on an unresponsive network share. An abandoned call that completes later is harmless.
+// do runs a function that makes file system calls in a goroutine, so that the caller can return
+// even if a system call hangs on an unresponsive network share. An abandoned call that completes
+// later is harmless.
 func (d *DirectoryBackend) do(ctx context.Context, calls func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err

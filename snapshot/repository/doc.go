@@ -4,11 +4,13 @@
 // A snapshot consists of streams (disks, memory) and small blobs. A stream is split into fixed-size
 // blocks that are addressed by their hashes. A block is stored once, whichever snapshot or guest it
 // belongs to, and all-zero blocks are not stored at all. Blocks are compressed in frames, and
-// frames are grouped into pack files. docs/design/repository-format.md describes the file format.
+// frames are grouped into pack files. A snapshot's metadata is stored in a file of its own, the
+// record. docs/design/repository-format.md describes the file format.
 //
 // Processes that share a repository coordinate through small files in work/, called notices. A lock
-// is a non-exclusive, expiring notice that announces a writer or a prune. Other notices list
-// condemned or damaged packs, which new snapshots must not reference.
+// is a non-exclusive, expiring notice that announces a running snapshot writer or prune. Other
+// notices list packs that are damaged or condemned (marked for deletion), which new snapshots must
+// not reference.
 //
 // # Invariants
 //
@@ -38,8 +40,8 @@
 // and an interrupted export can resume it. Notices are not written to the file, because no other
 // process shares it.
 //
-// QuotaBackend limits the space that another backend uses. Only packs count and only packs are
-// refused: the other files are small, and removing packs requires writing them.
+// QuotaBackend limits the space that another backend uses. The limit applies only to packs. The
+// other files are small, and a prune must be able to write them in order to free space.
 //
 // RemoteBackend and NewBackendHandler give access to another host's backend over HTTP. They take an
 // http.RoundTripper and must not know how the hosts are connected. An uploaded file is complete or

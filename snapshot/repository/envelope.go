@@ -12,10 +12,10 @@ import (
 	"github.com/zeebo/blake3"
 )
 
-// envelope protects the sections of a file. With a master key, each section is encrypted with
-// AES-256-GCM under a per-file key that is derived from the file's random name, with the section's
-// offset as the nonce. A file is written only once, so no nonce is reused. Without a key, a
-// checksum follows each section to detect damage.
+// envelope encrypts or checksums the sections of a repository file, such as the frames of a pack.
+// With a master key, each section is encrypted with AES-256-GCM. The file's key is derived from its
+// random name, and the nonce is the section's offset. A file is written only once, so no nonce is
+// reused. Without a master key, each section is followed by a checksum that detects damage.
 type envelope struct{ master []byte }
 
 // envelopeOverhead is the number of bytes that wrap adds to a section.

@@ -16,7 +16,8 @@ var (
 	ErrWrongKey = errors.New("wrong key")
 	// ErrDamaged means that a file differs from what was written.
 	ErrDamaged = errors.New("damaged")
-	// ErrMissing means that the repository lacks records or packs; see FindMissingData.
+	// ErrMissing means that the repository lacks snapshot metadata files or pack files; see
+	// FindMissingData.
 	ErrMissing = errors.New("files are missing")
 	// ErrFull means that the backend is out of space. The file being written is absent.
 	ErrFull = errors.New("not enough free space")

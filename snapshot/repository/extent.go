@@ -54,7 +54,8 @@ func (e Extents) Union(other Extents) Extents {
 	return joined
 }
 
-// SparseSource is content to be stored. ReadAt is called concurrently.
+// SparseSource supplies content that may have holes, such as a disk, to a SnapshotWriter. ReadAt is
+// called concurrently.
 type SparseSource interface {
 	io.ReaderAt
 	// NextDataRange returns the first run of bytes at or after from that may be non-zero, or io.EOF

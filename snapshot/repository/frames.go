@@ -27,7 +27,7 @@ type cachedFrame struct {
 // readahead tracks sequential reads of a pack. A sequential reader gets several frames per request,
 // so that it does not pay a remote backend's latency for each frame.
 type readahead struct {
-	next  int64 // offset after the last frames read
+	next  int64 // offset in the pack at which the previous read ended
 	ahead int
 	run   int // content bytes read sequentially
 }
@@ -59,8 +59,9 @@ func (c *frameCache) claim(l location) (f *cachedFrame, ours bool) {
 	return f, true
 }
 
-// planReadahead returns how far to read ahead after a cache miss for l, and how many bytes were
-// read sequentially up to and including l.
+// planReadahead is called after a cache miss for the frame at l. It returns how many of the
+// following frames to read along with that frame, and how many bytes of the pack have been read
+// sequentially so far.
 func (c *frameCache) planReadahead(l location) (next readahead) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,8 +85,8 @@ func (c *frameCache) recordRead(last location, run readahead) {
 	c.runs[last.pack] = run
 }
 
-// complete sets the content or the error of a claimed frame and wakes its waiters. A failed frame
-// is evicted so that the next request tries again.
+// complete stores the result of reading a frame in its cache entry, and wakes the goroutines that
+// wait for it. A frame that could not be read is evicted, so that the next request tries again.
 func (c *frameCache) complete(f *cachedFrame, content []byte, err error) {
 	f.content, f.err = content, err
 	if err != nil {
@@ -104,7 +105,8 @@ func (c *frameCache) remove(element *list.Element) {
 	delete(c.frames, element.Value.(*cachedFrame).frameID)
 }
 
-// DropCache empties the frame cache, so that subsequent block reads go to the backend.
+// DropCache empties the in-memory cache of decoded blocks, so that subsequent block reads go to the
+// backend.
 func (r *Repository) DropCache() {
 	r.frames.mu.Lock()
 	defer r.frames.mu.Unlock()
@@ -131,7 +133,8 @@ func (r *Repository) frame(ctx context.Context, l location) ([]byte, error) {
 	}
 }
 
-// readFrames reads a claimed frame and any following frames that readahead predicts.
+// readFrames fills the new cache entry first from the backend. If the pack is being read
+// sequentially, the same request also fetches the following frames into the cache.
 func (r *Repository) readFrames(ctx context.Context, first *cachedFrame) {
 	claimed, length := []*cachedFrame{first}, int64(first.stored)
 	run := r.frames.planReadahead(first.location)
@@ -149,12 +152,16 @@ func (r *Repository) readFrames(ctx context.Context, first *cachedFrame) {
 	}
 	r.frames.recordRead(claimed[len(claimed)-1].location, run)
 	data, err := readRange(ctx, r.backend, first.pack.file(), first.frameID.at, length)
-	var decoding sync.WaitGroup // takes no r.threads token, which could deadlock if the caller has one
+	// Decoding bypasses the r.threads semaphore. The caller may already hold one of its tokens, so
+	// waiting for another could deadlock.
+	var decoding sync.WaitGroup
 	for _, f := range claimed {
 		part := data[:min(len(data), f.stored):min(len(data), f.stored)]
 		data = data[len(part):]
 		err := err
-		if len(claimed) > 1 && errors.Is(err, ErrDamaged) { // the bad sector may belong to another frame
+		// After a media error in a read of several frames, read each frame alone, because the bad
+		// sector may affect only one of them.
+		if len(claimed) > 1 && errors.Is(err, ErrDamaged) {
 			part, err = readRange(ctx, r.backend, f.pack.file(), f.frameID.at, int64(f.stored))
 		}
 		if err != nil {

@@ -146,15 +146,16 @@ func readHeader(ctx context.Context, backend Backend) (header, error) {
 	return h, err
 }
 
-// wasInitialized reports whether an Init has completed on the backend. An interrupted Init leaves
-// only the header's backup copy, encrypted with a key that may have been lost.
+// wasInitialized reports whether Init has completed on the backend, judging by whether work/ or
+// snapshots/ has any file. The header's backup copy is no proof: an interrupted Init leaves that
+// file behind, and its key may have been lost.
 func wasInitialized(ctx context.Context, backend Backend) bool {
 	found := func(string, int64) error { return ErrExists }
 	return errors.Is(backend.List(ctx, workDir, found), ErrExists) || errors.Is(backend.List(ctx, snapshotsDir, found), ErrExists)
 }
 
-// HeaderJSON returns the backend's current header as JSON. The result changes if the repository is
-// replaced or its keys change.
+// HeaderJSON reads the repository's header file, which holds its ID and encrypted master key, and
+// returns it as JSON. The result changes if the repository is replaced or its keys change.
 func HeaderJSON(ctx context.Context, backend Backend) ([]byte, error) {
 	h, err := readHeader(ctx, backend)
 	if err != nil {

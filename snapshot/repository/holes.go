@@ -9,7 +9,8 @@ func (s *SnapshotStreamReader) Holes() (Extents, error) {
 	return s.holes(nil, len(s.tree.levels)-1, 0)
 }
 
-// holes appends the holes under one node to found.
+// holes appends to found the all-zero ranges under the hash tree node with the given level and
+// index.
 func (s *SnapshotStreamReader) holes(found Extents, level int, index int64) (Extents, error) {
 	t := s.tree
 	h, err := t.hashAt(s.ctx, level, index)

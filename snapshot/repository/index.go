@@ -94,7 +94,7 @@ func (r *Repository) getWrapped(ctx context.Context, name string, maxSize int64)
 func (r *Repository) loadIndex(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
-	const attempts = 5 // a concurrent prune may merge index files
+	const attempts = 5 // a concurrent prune may delete a listed file when it merges the index
 	for attempt := 1; ; attempt++ {
 		err := r.loadIndexOnce(ctx)
 		if attempt == attempts || !errors.Is(err, ErrNotFound) {
@@ -175,8 +175,9 @@ func (r *Repository) loadIndexOnce(ctx context.Context) error {
 	return nil
 }
 
-// findUnindexedPacks adds the packs that are in no index to the in-memory block table, for reading
-// only. It searches only once per table, because it is called for every block that cannot be found.
+// findUnindexedPacks adds the packs that no index file lists to the in-memory block table. Their
+// blocks can then be read, but new snapshots do not reuse them. The function is called for every
+// block that cannot be found, so it searches only once until the table is rebuilt.
 func (r *Repository) findUnindexedPacks(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
@@ -192,8 +193,8 @@ func (r *Repository) findUnindexedPacks(ctx context.Context) error {
 	return err
 }
 
-// addWrittenPacks updates the in-memory block table with packs that this process has just indexed.
-// files[i] is the index file of packs[i].
+// addWrittenPacks adds packs to the in-memory block table, after this process has written their
+// index files. files[i] is the index file of packs[i].
 func (r *Repository) addWrittenPacks(files []string, packs []indexEntry) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// lockTimeout is how long a lock stays valid without a refresh. Its holder gives up after half that
-// time; the other half allows for clock skew between the hosts that share a backend.
+// lockTimeout is how long a lock file stays valid without a refresh. A process that has not
+// refreshed its lock for half that time aborts its work. The other half allows for clock skew
+// between the hosts that share a backend.
 const lockTimeout = 3 * time.Hour
 
 // maxFutureSkew is how far ahead of this host's clock a lock's time may be. A lock that is dated
@@ -23,7 +24,8 @@ const maxFutureSkew = 24 * time.Hour
 var processToken = rand.Text()
 
 // notice is a small file in work/ through which the processes that share a backend coordinate: a
-// lock, or a list of packs not to rely on. A notice holds no secrets and is not encrypted.
+// lock, or a list of packs that new snapshots must not use. A notice holds no secrets and is not
+// encrypted.
 type notice struct {
 	Kind    noticeKind `json:"kind"`
 	Host    string     `json:"host,omitempty"` // only in unencrypted repositories
@@ -32,7 +34,9 @@ type notice struct {
 	ProcessID
 	Time  time.Time `json:"time"`            // time of the last write or refresh
 	Packs []string  `json:"packs,omitempty"` // packs that a prune is about to delete, or that are damaged
-	After []string  `json:"after,omitempty"` // locks of the writers that may still use Packs; empty until the prune has listed them
+	// After holds the lock IDs of the snapshot writers that were running when a prune marked Packs
+	// for deletion, and that may still use them. It is empty until the prune has listed the locks.
+	After []string `json:"after,omitempty"`
 
 	id string
 }
@@ -40,10 +44,10 @@ type notice struct {
 type noticeKind string
 
 const (
-	noticeWriteLock noticeKind = "write" // a writer's lock
+	noticeWriteLock noticeKind = "write" // the lock of a running SnapshotWriter
 	noticePruneLock noticeKind = "prune"
 	noticeCondemned noticeKind = "doom"   // a prune is about to delete these packs; new snapshots must not use them
-	noticeDamaged   noticeKind = "damage" // these packs are damaged; new snapshots must not use them; stays while the packs exist
+	noticeDamaged   noticeKind = "damage" // these packs are damaged, so new snapshots must not use them; kept until the packs are deleted
 )
 
 const maxNoticeSize = 64 << 20
@@ -75,11 +79,12 @@ func (r *Repository) writeNotice(ctx context.Context, n notice) error {
 	return err
 }
 
-// reserveFile occupies space that is freed when the backend is full, so that a lock file can still
-// be written. Without a lock, nothing could be pruned.
+// reserveFile is a placeholder that is deleted when the backend is full, to make room for a lock
+// file. A prune must write a lock file before it can free any space.
 const reserveFile = workDir + "reserve"
 
-// ensureReserve creates the reserve file if it is missing and there is space.
+// ensureReserve creates the placeholder reserveFile if it is missing and the backend has room for
+// it.
 func (r *Repository) ensureReserve(ctx context.Context) error {
 	_, err := r.backend.Get(ctx, reserveFile, 0, 1)
 	if errors.Is(err, ErrNotFound) {
@@ -97,8 +102,8 @@ func (r *Repository) removeNotice(ctx context.Context, id string) error {
 	return r.backend.Remove(ctx, workDir+id)
 }
 
-// refreshLock renews the lock of a writer or a prune. It returns ErrLockExpired if another process
-// has removed the lock or may be about to.
+// refreshLock renews the lock file of a SnapshotWriter or a prune. It returns ErrLockExpired if the
+// lock file is gone, or is so old that another process may be about to remove it as stale.
 func (r *Repository) refreshLock(ctx context.Context, n *notice) error {
 	_, err := r.backend.Get(ctx, workDir+n.id, 0, 1)
 	if errors.Is(err, ErrNotFound) || err == nil && r.now().Sub(n.Time) > lockTimeout/2 {
@@ -132,8 +137,8 @@ func (r *Repository) holderExited(n notice) bool {
 	return n.HasExited() || n.Writer != "" && n.Writer == r.options.Writer && n.Process != r.process
 }
 
-// notices reads the lock files and pack lists in work/. Malformed files are skipped: these files
-// are written atomically, so a malformed one is never still being written.
+// notices reads the lock files and pack lists in work/. A malformed file is skipped. It cannot be a
+// half-written lock, because these files are written atomically.
 func (r *Repository) notices(ctx context.Context) (found []notice, err error) {
 	var names []string
 	if err := r.backend.List(ctx, workDir, func(name string, _ int64) error {

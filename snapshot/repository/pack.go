@@ -16,7 +16,7 @@ const (
 	maxFrameSize = frameSize * 2      // hard limit
 	packSize     = 16 << 20           // size at which a pack is finished
 	maxPackSize  = packSize + 8<<20   // hard limit
-	tailSize     = 4 + len(packMagic) // the length of the encrypted or checksummed directory, then the magic
+	tailSize     = 4 + len(packMagic) // the tail holds the directory's stored length and packMagic
 	packMagic    = "vmctlpk1"
 )
 
@@ -58,7 +58,7 @@ type block struct {
 	length int
 }
 
-// appendFrame adds a frame to a directory.
+// appendFrame appends the encoded description of a frame to a pack's block directory.
 func appendFrame(directory []byte, f frame) []byte {
 	kind := uint64(0)
 	if f.compressed {

@@ -13,17 +13,18 @@ import (
 const maxParallelUploads = 2
 
 // packer collects new blocks into packs, in arrival order. Frames are compressed and packs are
-// uploaded in the background, and a later call returns any error.
+// uploaded in the background, so their errors are returned by a later call to add or flush.
 type packer struct {
 	r   *Repository
 	ctx context.Context // for the background uploads
-	// writer supplies the suffix of the pack IDs; see writerOf.
+	// writer is a random ID whose second half ends the ID of every pack that this packer creates,
+	// so that an audit can match the packs to their writer's lock file.
 	writer packID
 
 	mu           sync.Mutex
 	seen         map[Hash]struct{} // blocks already accepted
 	open         [numKinds]batch
-	hadFullFrame [numKinds]bool // a full frame of that kind was written
+	hadFullFrame [numKinds]bool // per block kind: a frame has filled up, so later frames are allocated at full size
 	queue        []*batch       // being compressed
 	pack         []byte         // frames of the pack being built
 	envelope     fileEnvelope   // encrypts or checksums the pack being built
@@ -34,12 +35,12 @@ type packer struct {
 
 	resultMu  sync.Mutex   // guards the fields below
 	packs     []indexEntry // uploaded successfully
-	attempted []packID     // upload started, so possibly present
+	attempted []packID     // packs whose upload was started, and which may therefore exist in the backend
 	failed    error
 	stored    int64
 }
 
-// batch is the content of a frame.
+// batch is a run of blocks that will be compressed together and stored as one frame of a pack.
 type batch struct {
 	content    []byte
 	blocks     []block
@@ -51,8 +52,8 @@ func (r *Repository) newPacker(ctx context.Context) *packer {
 	return &packer{r: r, ctx: ctx, writer: newPackID(), seen: map[Hash]struct{}{}, uploadSlots: make(chan struct{}, maxParallelUploads), nextCapacity: 64 << 10}
 }
 
-// Kinds of blocks. Each kind goes into frames of its own, because the kinds are read at different
-// times.
+// Kinds of blocks: stream data, hash tree nodes, and data of streams that are read at random
+// offsets. Blocks of different kinds never share a frame, because they are read at different times.
 const (
 	kindData = iota
 	kindTree
@@ -82,8 +83,9 @@ func (p *packer) add(h Hash, data []byte, kind int) error {
 	return p.compressBatch(kind)
 }
 
-// compressBatch starts compressing the open batch of a kind, and appends the oldest batch to the
-// pack if the queue is long. The caller must hold p.mu.
+// compressBatch starts compressing the blocks of one kind that have been collected so far, and
+// queues them as a batch. If the queue is long, it also appends the oldest batch to the current
+// pack. The caller must hold p.mu.
 func (p *packer) compressBatch(kind int) error {
 	b := p.open[kind]
 	p.open[kind] = batch{}
@@ -203,7 +205,8 @@ func (p *packer) attemptedPacks() []packID {
 	return slices.Clone(p.attempted)
 }
 
-// removePacks deletes the packer's packs. No other process may know about them yet.
+// removePacks deletes the packs that this packer has uploaded. It must not be called once other
+// processes may be using them, such as after an index file lists them.
 func (p *packer) removePacks(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

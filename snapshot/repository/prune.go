@@ -16,7 +16,7 @@ import (
 type PruneResult struct {
 	Packs   int   // number of packs removed
 	Freed   int64 // bytes removed minus bytes rewritten
-	Waiting int64 // bytes left to a later Prune because a writer is active
+	Waiting int64 // bytes that could not be deleted yet, because a snapshot was written concurrently
 }
 
 // A pack is rewritten when more than 1/wasteDivisor of it is unreferenced. Small packs and small
@@ -30,7 +30,7 @@ const (
 
 // Prune removes the data that no snapshot references. Writers on this and other hosts may run
 // concurrently. Prune returns ErrBusy if another prune is running, and ErrMissing if
-// Options.Catalog is set and FindMissingData has findings.
+// Options.Catalog is set and the repository lacks files; see FindMissingData.
 func (r *Repository) Prune(ctx context.Context) (PruneResult, error) {
 	p := pruner{r: r, lock: notice{Kind: noticePruneLock}}
 	if err := r.putNotice(ctx, &p.lock); err != nil {
@@ -55,7 +55,7 @@ type pruner struct {
 	blockCount int    // number of blocks in table at the start
 	packCount  int    // number of packs in table at the start
 	files      map[string]bool
-	need       []byte // per stored copy of a block: 1<<kind if this copy is kept, otherwise 0
+	need       []byte // by index in table.blocks: 1<<kind for a copy that must be kept, otherwise 0
 	visited    map[string]bool
 
 	rewritten []packID // packs that this prune created
@@ -72,7 +72,9 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		}
 	}
 	var listed catalog
-	if r.options.Catalog { // audit before stale locks are removed: they identify the packs of crashed writers
+	// Check for missing files before the stale lock files are removed. The check needs them to
+	// recognize the packs that crashed writers left behind.
+	if r.options.Catalog {
 		if listed, err = r.auditBeforePrune(ctx); err != nil {
 			return err
 		}
@@ -93,7 +95,9 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		return p.explainUnreadableTree(ctx, err)
 	}
 	dead, toRewrite := p.classify()
-	if err := p.remove(ctx, dead); err != nil { // delete first, because rewriting may need the space
+	// Delete the unreferenced packs first, because rewriting the partly used packs may need their
+	// space.
+	if err := p.remove(ctx, dead); err != nil {
 		return err
 	}
 	moved, err := p.rewrite(ctx, toRewrite)
@@ -114,9 +118,10 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	return p.compactIndex(ctx)
 }
 
-// explainUnreadableTree returns ErrMissing instead of err if a hash tree is unreadable because its
-// pack is absent. The audit before the prune misses that case if the catalog file that lists the
-// pack is absent too. Such a snapshot needs the rest of the copy, and must not be removed.
+// explainUnreadableTree replaces err with ErrMissing if a snapshot's hash tree is unreadable
+// because a pack file is absent, as in an incompletely copied repository. The user must then finish
+// copying the repository, not remove the snapshot as err suggests. The quick audit before the prune
+// misses this case if the catalog file that lists the pack is absent too.
 func (p *pruner) explainUnreadableTree(ctx context.Context, err error) error {
 	if !p.r.options.Catalog || !errors.Is(err, ErrDamaged) {
 		return err
@@ -128,8 +133,9 @@ func (p *pruner) explainUnreadableTree(ctx context.Context, err error) error {
 	return f.asError()
 }
 
-// markLive marks the blocks of the snapshots that it has not visited yet, and returns the packs
-// that those snapshots need.
+// markLive marks in p.need the blocks that snapshots reference, and returns the packs that hold
+// these blocks. It skips the snapshots that an earlier call has visited, so a repeated call finds
+// only the packs of new snapshots.
 func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 	snapshots, err := p.r.Snapshots(ctx)
 	if err != nil {
@@ -240,8 +246,8 @@ func (p *pruner) rewrite(ctx context.Context, packs []int) (moved []int, err err
 	return moved, p.r.refreshLock(ctx, &p.lock)
 }
 
-// copyLive adds the live blocks of a pack to packer. It reports whether it could read them all,
-// from this pack or another.
+// copyLive adds the still referenced blocks of a pack to packer. It reports whether it could read
+// them all, from this pack or from a copy in another pack.
 func (p *pruner) copyLive(ctx context.Context, packer *packer, pack int) (complete bool, err error) {
 	r := p.r
 	r.mu.RLock()
@@ -273,11 +279,12 @@ func (p *pruner) copyLive(ctx context.Context, packer *packer, pack int) (comple
 	return complete, errors.Join(err, bad)
 }
 
-// remove deletes packs in two steps. It first condemns them: it lists them in a file in work/, so
-// that new writers do not use them. It then deletes the packs that no writer or snapshot can need.
+// remove deletes packs in two steps. It first lists them in a file in work/, so that new snapshots
+// do not use them. It then reads the lock files and the snapshots, in that order, and deletes the
+// packs that no running writer and no snapshot can need.
 //
-// The order matters. A writer that has not taken its lock yet will see the list, and a writer that
-// has released its lock has left a visible snapshot.
+// This order covers every writer. A writer that takes its lock later will see the list. A writer
+// that has already released its lock has finished, so its snapshot is visible.
 func (p *pruner) remove(ctx context.Context, packs []int) error {
 	if len(packs) == 0 {
 		return nil
@@ -319,8 +326,9 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 	return r.removeNotice(ctx, d.id)
 }
 
-// activeWriters returns the lock IDs of the active writers. Stale locks were removed at the start
-// of the prune, so a lock taken since then is live, whatever the hosts' clocks show.
+// activeWriters returns the lock IDs of the running snapshot writers. It ignores the age of a lock,
+// which depends on the hosts' clocks: stale locks were removed at the start of the prune, so any
+// remaining lock is recent.
 func (p *pruner) activeWriters(ctx context.Context) (ids []string, err error) {
 	notices, err := p.r.notices(ctx)
 	for _, n := range notices {
@@ -347,8 +355,9 @@ func (p *pruner) canDelete(id packID, writers []string) bool {
 	return false
 }
 
-// sweep removes obsolete files from work/, and unfinished temporary files. It can remove the
-// deletion marks of earlier prunes, because this prune has already renewed those that still apply.
+// sweep removes obsolete files from work/, and unfinished temporary files. The obsolete files
+// include the lists of packs that earlier prunes marked for deletion, because this prune has
+// written its own list of the packs that still await deletion.
 func (p *pruner) sweep(ctx context.Context) error {
 	r := p.r
 	exists := func(id packID) bool { _, exists := p.seen.sizes[id]; return exists }
@@ -413,7 +422,7 @@ func (p *pruner) compactIndex(ctx context.Context) error {
 	if len(packs) > 0 {
 		if _, err := r.putIndex(ctx, packs); err != nil {
 			if errors.Is(err, ErrFull) {
-				return nil // a stale index is harmless
+				return nil // the old index files stay, and their entries for deleted packs are ignored
 			}
 			return err
 		}

@@ -11,7 +11,8 @@ import (
 // quotaPrefix is the directory of the packs, the only files that count towards the quota.
 const quotaPrefix = "packs/"
 
-// recountInterval is how long the measured usage stays valid. Other hosts write to the backend too.
+// recountInterval is how long a measurement of the used space stays valid. It must be repeated,
+// because other hosts write to the backend too.
 const recountInterval = 10 * time.Minute
 
 // QuotaBackend is a Backend that limits the total size of its packs.
@@ -75,7 +76,7 @@ func (p *QuotaBackend) reserve(ctx context.Context, size int64) error {
 	if err := p.count(ctx, recountInterval); err != nil {
 		return err
 	}
-	if p.used+size > p.limit { // packs may have been removed
+	if p.used+size > p.limit { // measure again before refusing, because packs may have been removed
 		if err := p.count(ctx, time.Second); err != nil {
 			return err
 		}

@@ -34,21 +34,22 @@ type Options struct {
 	// Exclusive declares that no other process uses the backend, so the locks of other processes
 	// are stale immediately.
 	Exclusive bool
-	// Writer is a stable name for the caller, which is stored in its locks. At most one process may
-	// use the name at a time, even across reboots. Locks that an earlier process left under the
-	// same name are therefore stale immediately. Empty means anonymous.
+	// Writer names the owner of the lock files that this process writes, and stays the same across
+	// restarts and reboots. Only one process at a time may use a name, so a lock file with this
+	// name from another process is treated as stale at once. If Writer is empty, the lock files
+	// have no owner name.
 	Writer string
 	// Threads is how many blocks are hashed or compressed concurrently. The default is GOMAXPROCS.
 	Threads int
 	// HighCompression takes twice the CPU time to save about 10% of the space. It suits slow or
 	// expensive backends.
 	HighCompression bool
-	// Catalog maintains, inside the repository, a list of the snapshots that it should have, and
-	// makes Prune refuse a repository that lacks files. It is meant for repositories that users
-	// copy and share.
+	// Catalog enables a list, stored in the repository, of the snapshots that the repository should
+	// have. Prune then refuses to run while files are missing. The option is meant for repositories
+	// that users copy and share, where a copy may be incomplete.
 	Catalog bool
-	// Label returns a snapshot's label in the catalog, which identifies the snapshot if its record
-	// goes missing. Label may be nil.
+	// Label, if not nil, returns a text to store in the catalog for a snapshot. The text tells the
+	// user which snapshot was lost if the snapshot's metadata file goes missing.
 	Label func(Snapshot) string
 }
 
@@ -71,7 +72,7 @@ type Repository struct {
 	loading      sync.Mutex // serializes loading the index
 	mu           sync.RWMutex
 	table        *table                  // the loaded index; replaced when packs disappear
-	records      map[string]Snapshot     // snapshots from the last listing, by ID; their records never change
+	records      map[string]Snapshot     // cache of the last listing, by ID; a snapshot's metadata never changes
 	catalogCache map[string]*catalogFile // cache of catalog files, by name
 }
 

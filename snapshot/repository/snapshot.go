@@ -19,7 +19,7 @@ type SnapshotDescription struct {
 	Name   string    `json:"name,omitempty"`
 	Text   string    `json:"text,omitempty"`
 	Time   time.Time `json:"time"`             // time of the capture
-	Parent string    `json:"parent,omitempty"` // ID of the snapshot that the guest continued from
+	Parent string    `json:"parent,omitempty"` // ID of the guest's last snapshot taken or restored before this one
 	// More holds arbitrary key-value pairs for the caller.
 	More map[string]string `json:"more,omitempty"`
 }
@@ -27,7 +27,7 @@ type SnapshotDescription struct {
 // Snapshot is the content of a snapshot's record: the file with its metadata and the list of its
 // parts.
 type Snapshot struct {
-	ID string `json:"-"` // the record's file name
+	ID string `json:"-"` // name of the snapshot's metadata file
 	SnapshotDescription
 	Parts []SnapshotPart `json:"parts"`
 	Added int64          `json:"added"` // bytes added to the backend
@@ -66,8 +66,8 @@ func isValidPartName(name string) bool {
 		!strings.ContainsFunc(name, func(c rune) bool { return c == '/' || c == '\\' || !unicode.IsPrint(c) })
 }
 
-// parseRecord decodes and validates a record. In an unencrypted repository, anyone may have written
-// the record.
+// parseRecord decodes and validates a snapshot's metadata file. The data is untrusted, because
+// anyone may have written it if the repository is not encrypted.
 func parseRecord(id string, data []byte) (s Snapshot, err error) {
 	if err := json.Unmarshal(data, &s); err != nil {
 		return s, fmt.Errorf("%w: snapshot %s: %w", ErrDamaged, id, err)
@@ -82,8 +82,9 @@ func parseRecord(id string, data []byte) (s Snapshot, err error) {
 	return s, nil
 }
 
-// Snapshots returns all snapshots, oldest first. If some records are damaged, it returns the other
-// snapshots and an error that contains a UnreadableSnapshotError for each damaged record.
+// Snapshots returns all snapshots, oldest first. If the metadata files of some snapshots are
+// damaged, it returns the other snapshots and an error that contains an UnreadableSnapshotError for
+// each damaged file.
 func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) {
 	var ids []string
 	if err := r.backend.List(ctx, snapshotsDir, func(name string, _ int64) error {

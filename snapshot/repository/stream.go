@@ -156,7 +156,7 @@ func (s *SnapshotStreamReader) WriteTo(to SparseRestoreTarget, onlyExtents Exten
 }
 
 // forEachPiece splits the extents into pieces and calls the callback for every piece, from several
-// goroutines. A piece is no longer than buf unless the whole piece is a hole.
+// goroutines. A piece fits in the callback's buffer buf, unless the whole piece is a hole.
 func (s *SnapshotStreamReader) forEachPiece(only Extents, each func(s *SnapshotStreamReader, from, end int64, buf []byte) error) error {
 	const piece = frameSize
 	ctx, cancel := context.WithCancelCause(s.ctx)

@@ -10,13 +10,14 @@ import (
 type survey struct {
 	sizes        map[packID]int64
 	stray        []string     // files with unexpected names
-	notices      []notice     // all notices except the caller's own lock
+	notices      []notice     // the lock files and pack lists in work/, except the caller's own lock
 	adopted      []indexEntry // packs that were in no index
-	hasUntrusted bool         // some indexed packs cannot be relied on
+	hasUntrusted bool         // new snapshots must avoid some packs, such as absent or damaged ones
 }
 
-// survey determines which packs a writer may rely on, and records the result in the in-memory block
-// table. The lock with the ID ownLock must already exist in the backend.
+// survey determines which packs new snapshots may reuse: those that are present, undamaged and not
+// marked for deletion. It records the result in the in-memory block table. The caller must already
+// have written its lock file, whose ID is ownLock.
 func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err error) {
 	if s.notices, err = r.notices(ctx); err != nil {
 		return s, err
@@ -54,7 +55,9 @@ func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err 
 			damaged[id] = damaged[id] || n.Kind == noticeDamaged
 		}
 	}
-	if !busy { // an active writer or prune may still remove its unindexed packs
+	// Use packs that no index file lists only if no other writer or prune is running. A running one
+	// may own such packs, and deletes them if it fails.
+	if !busy {
 		if err = r.adopt(ctx, t, s.sizes, true); err != nil {
 			return s, err
 		}
@@ -67,7 +70,7 @@ func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err 
 		p.intact = exists && size == p.size && !damaged[p.id]
 		p.trusted = p.intact && !condemned[p.id] && (p.file != "" || !busy)
 		s.hasUntrusted = s.hasUntrusted || !p.trusted
-		if exists && p.file == "" && !busy { // includes unindexed packs that an earlier survey found
+		if exists && p.file == "" && !busy { // also collects unindexed packs that an earlier call added to the table
 			s.adopted = append(s.adopted, t.indexEntry(i))
 		}
 	}

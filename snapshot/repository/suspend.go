@@ -1,8 +1,8 @@
 package repository
 
-// AbortKeepingPacks ends the writer like Abort, but retains the uploaded packs, as a crash would,
-// so that the next writer of the same blocks reuses them. It is meant for long transfers that are
-// retried. Prune removes packs that no snapshot has come to reference.
+// AbortKeepingPacks is like Abort, but leaves the uploaded pack files in the backend. When a long
+// transfer is retried, the next writer reuses their blocks instead of uploading them again. Prune
+// removes the packs if no snapshot references them by then.
 func (w *SnapshotWriter) AbortKeepingPacks() error {
 	w.mu.Lock()
 	if !w.ended {

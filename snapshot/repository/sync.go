@@ -13,9 +13,9 @@ type DeltaRestoreTarget interface {
 }
 
 // WriteDifferencesTo makes the target's content equal to the stream. The target must be at least as
-// long as the stream. If the extents are not nil, the caller guarantees that the target differs
-// only there. Otherwise WriteDifferencesTo reads the target and writes only the blocks whose hashes
-// differ.
+// long as the stream. If differingExtents is not nil, the caller guarantees that the target differs
+// only in those extents, and only they are written. Otherwise WriteDifferencesTo reads the target
+// and writes only the blocks whose hashes differ.
 func (s *SnapshotStreamReader) WriteDifferencesTo(to DeltaRestoreTarget, differingExtents Extents) error {
 	if differingExtents != nil {
 		return s.WriteTo(to, differingExtents)

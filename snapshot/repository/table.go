@@ -14,7 +14,7 @@ type table struct {
 	byID   map[packID]uint32
 	frames []frameState
 	blocks []blockState
-	slots  []uint32 // open-addressing hash table of 1 + index into blocks
+	slots  []uint32 // open-addressing hash table; a slot holds an index into blocks plus 1, or 0 if empty
 
 	searched bool // findUnindexedPacks has run; guarded by Repository.loading
 }
@@ -53,7 +53,8 @@ type frameID struct {
 	at   int64
 }
 
-// add adds a pack to the table. For a known pack, it only sets the index file if none is recorded.
+// add adds a pack and its blocks to the table. file is the index file that lists the pack, or "".
+// If the table already has the pack, add only fills in a missing index file name.
 func (t *table) add(p indexEntry, file string, trusted bool) error {
 	if i, known := t.byID[p.id]; known {
 		if t.packs[i].file == "" {
@@ -113,7 +114,8 @@ func (t *table) blocksOf(frame int) (from, end int) {
 	return int(t.frames[frame].first), end
 }
 
-// indexEntry reconstructs the entry from which a pack was added.
+// indexEntry returns the index file entry of a pack, with the pack's block directory rebuilt from
+// the table.
 func (t *table) indexEntry(pack int) indexEntry {
 	p := indexEntry{id: t.packs[pack].id, size: t.packs[pack].size}
 	from, end := t.framesOf(pack)
@@ -174,7 +176,8 @@ func (t *table) packOf(block int) *packState {
 	return &t.packs[t.frames[t.blocks[block].frame].pack]
 }
 
-// hasTrustedCopy reports whether a new snapshot may reference a block without storing it.
+// hasTrustedCopy reports whether a new snapshot may reference a block without storing it again.
+// That is so if the block is all zeroes, or is in an intact pack that is not marked for deletion.
 func (t *table) hasTrustedCopy(h Hash) bool {
 	for i := range t.copies(h) {
 		if t.packOf(i).trusted {

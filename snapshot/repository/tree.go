@@ -23,7 +23,8 @@ func levelSizes(size int64, block int) []int64 {
 	return levels
 }
 
-// span returns the number of blocks under a full node of a level; 1 for level 0.
+// span returns how many data blocks a full hash tree node of the given level covers. Level 0 is a
+// single block.
 func span(level int) int64 {
 	blocks := int64(1)
 	for range level {
@@ -39,7 +40,7 @@ func sameRange(a, b, end int64) bool { return a == b || end <= min(a, b) }
 
 // treeBuilder builds a tree from a stream's block hashes, which are added in order.
 type treeBuilder struct {
-	levels [][]byte // hashes not yet in a node
+	levels [][]byte // per level: the hashes collected for the next node
 	store  func(node []byte) (Hash, error)
 }
 
@@ -47,8 +48,9 @@ func newTreeBuilder(size int64, block int, store func([]byte) (Hash, error)) *tr
 	return &treeBuilder{make([][]byte, len(levelSizes(size, block))), store}
 }
 
-// add appends the next hash of a level: 0 for a block, higher for a node. No lower level may have
-// hashes that are not yet in a node.
+// add appends the next hash at a tree level, and stores the node once it is full. The level is 0
+// for the hash of a data block, and higher for the hash of a whole subtree. When a subtree is
+// added, no lower level may have a partly filled node.
 func (b *treeBuilder) add(level int, h Hash) error {
 	b.levels[level] = append(b.levels[level], h[:]...)
 	if len(b.levels[level]) < fanout*hashSize || level == len(b.levels)-1 {

@@ -10,8 +10,8 @@ type walker struct {
 	each    func(h Hash, length, kind int)
 }
 
-// visitKey includes the level and the length, because a data block may have the same content as a
-// tree node.
+// visitKey identifies a visited hash tree node. The hash alone is not enough, because the same
+// bytes can be a node at different tree levels, or a data block.
 type visitKey struct {
 	h             Hash
 	level, length int

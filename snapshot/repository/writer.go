@@ -31,7 +31,7 @@ type SnapshotWriter struct {
 	mu          sync.Mutex
 	parts       []SnapshotPart
 	ended       bool
-	packsShared bool // other writers may rely on the packs
+	packsShared bool // other writers may reuse this writer's packs, so Abort must not delete them
 }
 
 func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *SnapshotWriter {
@@ -61,8 +61,9 @@ func (r *Repository) BeginSnapshot(ctx context.Context, parent *Snapshot) (*Snap
 	return w, nil
 }
 
-// snapshotExists reports whether a snapshot's record still exists. If it does, its blocks stay
-// available to a writer that took its lock before the call.
+// snapshotExists reports whether a snapshot's metadata file still exists. If it does, and the
+// caller wrote its lock file before the call, no prune deletes the snapshot's blocks while the lock
+// is held.
 func (r *Repository) snapshotExists(ctx context.Context, s *Snapshot) (bool, error) {
 	_, err := r.backend.Get(ctx, snapshotsDir+s.ID, 0, 1)
 	if errors.Is(err, ErrNotFound) {
@@ -71,8 +72,9 @@ func (r *Repository) snapshotExists(ctx context.Context, s *Snapshot) (bool, err
 	return err == nil, err
 }
 
-// SetStreamParentSnapshot makes the named stream incremental to another snapshot than the writer's
-// parent. It returns ErrNotFound if that snapshot is gone. It is not safe for concurrent use.
+// SetStreamParentSnapshot makes the named stream take its unchanged ranges from parent, instead of
+// from the snapshot that was passed to BeginSnapshot. It returns ErrNotFound if parent no longer
+// exists. It is not safe for concurrent use.
 func (w *SnapshotWriter) SetStreamParentSnapshot(ctx context.Context, name string, parent *Snapshot) error {
 	exists, err := w.r.snapshotExists(ctx, parent)
 	if err == nil && !exists {
@@ -103,9 +105,10 @@ func (w *SnapshotWriter) AddBlob(name string, data []byte) error {
 	return w.write(w.ctx, SnapshotPart{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, kindData)
 }
 
-// AddStream adds a stream of size bytes. changed lists where the content may differ from the
-// parent's stream of that name, and only those extents are read; nil means unknown. If content is a
-// SnapshotStreamReader of any repository, only the blocks that this repository lacks are read.
+// AddStream adds a large part of size bytes, such as a disk, to the snapshot. changed lists the
+// extents that may differ from the stream of the same name in the parent snapshot, and only those
+// extents are read. If changed is nil, all data is read. If content is a SnapshotStreamReader of
+// any repository, only the blocks that this repository lacks are read.
 func (w *SnapshotWriter) AddStream(ctx context.Context, name string, size int64, content SparseSource, changed Extents) error {
 	return w.write(ctx, SnapshotPart{Name: name, Size: size}, content, changed, kindData)
 }
@@ -139,8 +142,8 @@ func (w *SnapshotWriter) write(ctx context.Context, p SnapshotPart, content Spar
 	return nil
 }
 
-// Commit writes the snapshot's record. If Commit succeeds, the snapshot is durable. If it fails,
-// the snapshot is absent and the caller must still call Abort.
+// Commit finishes the snapshot by writing its metadata file. If Commit succeeds, the snapshot is
+// durable. If it fails, the snapshot is absent and the caller must still call Abort.
 func (w *SnapshotWriter) Commit(ctx context.Context, description SnapshotDescription) (Snapshot, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -176,7 +179,10 @@ func (w *SnapshotWriter) commit(ctx context.Context, s *Snapshot) error {
 	if len(packs) > 0 {
 		files, err := w.r.putIndex(ctx, packs)
 		if err != nil {
-			w.packsShared = len(files) > 0 || !errors.Is(err, ErrFull) // the packs stay private only if a full backend stored no index file
+			// Other writers may reuse the packs once an index file lists them, and a failed write
+			// may still have stored that file. Abort may therefore delete the packs only if a full
+			// backend refused the first index file.
+			w.packsShared = len(files) > 0 || !errors.Is(err, ErrFull)
 			return err
 		}
 		if err := w.r.addWrittenPacks(files, packs); err != nil {
@@ -192,12 +198,13 @@ func (w *SnapshotWriter) commit(ctx context.Context, s *Snapshot) error {
 		return fmt.Errorf("the snapshot record has %d bytes, and the limit is %d", len(data), maxRecordSize)
 	}
 	if err := w.r.putWrapped(ctx, snapshotsDir+s.ID, data); err != nil {
-		// The record may exist despite the error. That is safe, because its blocks exist too.
+		// The snapshot's metadata file may have been written despite the error, so try to remove
+		// it. If the file stays, the snapshot is still valid, because all its blocks are stored.
 		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
 	}
-	// Check that the lock still exists. A prune on a host with a skewed clock may have considered
-	// the lock stale. Such a prune removes the lock first, and then the packs that no snapshot
-	// referenced at that time.
+	// Check that this writer's lock file still exists. A prune on a host with a skewed clock may
+	// have removed the lock as stale. That prune may then have deleted packs that the new snapshot
+	// needs, so the snapshot must be withdrawn.
 	if _, err := w.r.backend.Get(ctx, workDir+w.lock.id, 0, 1); errors.Is(err, ErrNotFound) {
 		err = fmt.Errorf("%w according to a host whose clock differs by hours; correct the clocks and start again", ErrLockExpired)
 		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
@@ -241,8 +248,8 @@ type piece struct {
 
 const (
 	pieceSize = 1 << 20
-	// maxQueued limits the pieces that wait behind a slow read. Each holds at most one node's
-	// hashes.
+	// maxQueued limits how many pieces of a stream may wait in the queue behind a slow read. Most
+	// of them need no reading and hold only the hashes of one tree node, so the limit can be high.
 	maxQueued = 1024
 )
 
@@ -308,7 +315,7 @@ type chunker struct {
 	content     SparseSource
 	changed     Extents
 	kind        int   // block kind
-	parentTree  *tree // the parent's tree; nil if nothing can be reused
+	parentTree  *tree // hash tree of the same stream in the parent snapshot; nil if nothing can be reused
 	sourceTree  *tree // the source's tree, if the source is a SnapshotStreamReader
 	tree        *treeBuilder
 	next        Extent // the data run at or after the last offset examined
@@ -343,7 +350,8 @@ func (c *chunker) subtree(level int, index int64) error {
 	return nil
 }
 
-// knownNode returns a node's hash if the node is a hole or can be reused from the parent.
+// knownNode returns the hash of a hash tree node if no data needs to be read for it: the node's
+// range is all zeroes, or is unchanged since the parent snapshot.
 func (c *chunker) knownNode(level int, index int64) (hash Hash, known bool, err error) {
 	width := span(level) * c.block
 	start, end := index*width, min((index+1)*width, c.size)
@@ -359,7 +367,9 @@ func (c *chunker) knownNode(level int, index int64) (hash Hash, known bool, err 
 		}
 		c.parentTree = nil
 	}
-	if c.sourceTree != nil { // skip only holes: a node may be stored here although its blocks are not
+	// When copying from another snapshot, skip only subtrees that are holes. This repository may
+	// have a tree node but lack the blocks below it, so each block must be checked.
+	if c.sourceTree != nil {
 		hash, err := c.sourceTree.hashAt(c.ctx, level, index)
 		return hole, err == nil && hash == hole, err
 	}
@@ -454,7 +464,9 @@ func (w *SnapshotWriter) hasBlock(h Hash) bool {
 	return w.r.table.hasTrustedCopy(h)
 }
 
-// push queues a piece and starts reading it, and consumes the oldest pieces if the queue is long.
+// push queues a piece and, unless its hashes are already known, starts reading it in the
+// background. It then consumes pieces from the front of the queue while the queue is too long or
+// they need no reading.
 func (c *chunker) push(p *piece) error {
 	if p.count > 0 {
 		if last := len(c.freeBuffers) - 1; last >= 0 {

@@ -31,9 +31,10 @@ func (c *Calendar) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// Due reports whether a run is due. The first argument is the start of the previous run, or the
-// time at which the schedule was set if there was none. Any number of missed runs makes one run
-// due. next is the first scheduled time after the previous run, or zero if there is none.
+// Due reports whether a scheduled job should run now. lastRun is the start of the previous run, or
+// the time at which the schedule was set if there was none. However many scheduled times have
+// passed since then, only one run is due. next is the first scheduled time after lastRun, or zero
+// if there is none.
 func (c Calendar) Due(lastRun, now time.Time) (due bool, next time.Time) {
 	if lastRun.After(now) { // the clock was wrong at the last run
 		lastRun = now
@@ -45,9 +46,9 @@ func (c Calendar) Due(lastRun, now time.Time) (due bool, next time.Time) {
 // lastYear limits the search for the next time.
 const lastYear = 2199
 
-// Next returns the first scheduled time after the given time, or zero if there is none. When the
-// clocks are set back, the repeated hour counts twice for a schedule that matches every hour, and
-// once for any other.
+// Next returns the first scheduled time after the given time, or zero if there is none. When
+// daylight saving time ends and an hour repeats, a schedule that matches every hour runs in both
+// occurrences of that hour. Any other schedule runs in only one.
 func (c Calendar) Next(after time.Time) time.Time {
 	zone := c.zone
 	if zone == nil {
@@ -129,7 +130,8 @@ func (c Calendar) nextOnDate(date time.Time, zone *time.Location, t time.Time) t
 // valueSet holds the values that one field of a schedule matches. An empty set matches everything.
 type valueSet []valueRange
 
-// valueRange is from..to/every. For a single value, to equals from.
+// valueRange matches the values from from to to in steps of every, written as in 8..18/2. For a
+// single value, to equals from.
 type valueRange struct{ from, to, every int }
 
 func (s valueSet) has(value int) bool {

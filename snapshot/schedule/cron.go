@@ -14,7 +14,9 @@ func fromCron(text string) string {
 		return ""
 	}
 	minute, hour, day, month, weekday := fields[0], fields[1], fields[2], fields[3], fields[4]
-	if day != "*" && weekday != "*" { // cron matches either field, a calendar requires both
+	// Cron runs when either the day of the month or the weekday matches. A calendar expression
+	// requires both to match, so it has no equivalent.
+	if day != "*" && weekday != "*" {
 		return ""
 	}
 	var parts []string

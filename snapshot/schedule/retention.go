@@ -24,7 +24,7 @@ const KeepAll = -1
 // RetentionCandidate holds what a Policy needs to know about a snapshot.
 type RetentionCandidate struct {
 	ID   string
-	Time time.Time // its zone determines the period boundaries
+	Time time.Time // its time zone determines where days, weeks and other periods begin
 	Good bool      // restorable, as far as is known
 	Held bool      // exempt from removal by the policy
 }
@@ -69,7 +69,8 @@ func (p Policy) Decide(snapshots []RetentionCandidate) []RetentionDecision {
 	return decisions
 }
 
-// rule retains the newest snapshot of each period until its count is used up.
+// rule is one count of a Policy, such as Daily. It retains the newest snapshot of each period until
+// it has retained that many snapshots.
 type rule struct {
 	name      string
 	remaining int
@@ -89,9 +90,9 @@ func (p Policy) rules() []rule {
 	}
 }
 
-// retains reports whether the rule retains the next snapshot, and counts it if so. While its count
-// is not used up, the rule also retains the oldest snapshot, so that history reaches back as far as
-// possible.
+// retains is called for each snapshot, newest first. It reports whether the rule retains the
+// snapshot, and decrements the rule's remaining count if so. If the count is not used up at the
+// end, the rule also retains the oldest snapshot, so that history reaches back as far as possible.
 func (r *rule) retains(number int, t time.Time, oldest bool) bool {
 	period := r.period(number, t)
 	if r.remaining == 0 || period == r.last && !oldest {

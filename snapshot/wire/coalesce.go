@@ -8,7 +8,7 @@ import (
 
 // CoalescingConn is a buffering layer below TLS. TLS reads and writes one record of at most 16 KiB
 // at a time; CoalescingConn merges the records of a large frame into few system calls. Writes are
-// buffered only during a Send, and pass straight through otherwise.
+// buffered only during Conn.Send, and pass straight through otherwise.
 type CoalescingConn struct {
 	net.Conn
 	in   *bufio.Reader

@@ -20,8 +20,8 @@ import (
 // protocol numbers its own kinds from 16, because a connection carries only one protocol.
 type FrameKind uint8
 
-// defaultMaxFrame is the default frame size limit in bytes. It fits a 1 MiB disk write or page
-// chunk with its header.
+// defaultMaxFrame is the default frame size limit in bytes. It leaves room for a 1 MiB disk write,
+// or 1 MiB of memory pages, plus the message header.
 const defaultMaxFrame = 4 << 20
 
 const headerSize = 4
@@ -131,8 +131,9 @@ func (c *Conn) Receive() (kind FrameKind, body []byte, _ error) {
 	return splitFrame(payload)
 }
 
-// LimitReceivedFrameSize lowers the frame size limit of Receive, for an unauthenticated sender; 0
-// restores MaxFrame. Only the receiving goroutine may call it.
+// LimitReceivedFrameSize lowers the frame size limit of Receive, for use while the sender is not
+// yet authenticated. A limit of 0 restores Options.MaxFrame. Only the receiving goroutine may call
+// it.
 func (c *Conn) LimitReceivedFrameSize(maxFrameBytes int) {
 	c.maxIn = min(maxFrameBytes, c.opts.MaxFrame)
 }
@@ -244,8 +245,8 @@ func appendValue(dst []byte, v any) ([]byte, error) {
 }
 
 // Close closes the connection and immediately unblocks Send and Receive. It skips TLS's
-// close_notify alert, which would block on a peer that does not read. Every protocol detects
-// truncation from its own frames.
+// close_notify alert, which would block on a peer that does not read. The alert is not needed,
+// because the protocols on top of Conn detect a truncated stream themselves.
 func (c *Conn) Close() error {
 	if secure, ok := c.raw.(*tls.Conn); ok {
 		return secure.NetConn().Close()
@@ -257,7 +258,8 @@ func (c *Conn) Close() error {
 func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
 // UnframedConn returns the underlying byte stream, including any bytes read ahead, for a protocol
-// that continues without frames (HTTP between agents). Only Close may be called afterwards.
+// that continues without frames (HTTP between agents). Afterwards, no method of c but Close may be
+// called.
 func (c *Conn) UnframedConn() net.Conn {
 	_ = c.raw.SetDeadline(time.Time{})
 	return &unframed{Conn: c.raw, in: c.in}

@@ -45,8 +45,8 @@ type HelloReply struct {
 	Node    string `msgpack:"node"`
 }
 
-// RefusedError is the response to a rejected Hello. Code is an API error code, so that a remote
-// refusal is reported like a local one.
+// RefusedError is the response to a rejected Hello. Code is one of the HTTP API's error codes, so
+// that the client can report the refusal like an error of its own node.
 type RefusedError struct {
 	Code    string `msgpack:"code"`
 	Message string `msgpack:"message"`

@@ -76,7 +76,9 @@ func rawIO(op string, whenReady func(func(fd uintptr) bool) error, number uintpt
 		}
 	})
 	var opErr *net.OpError
-	if errors.As(err, &opErr) { // closed or timed out; net names the op raw-read or raw-write
+	// The connection was closed or timed out. Package net calls the operation "raw-read" or
+	// "raw-write" in the error, so restore the usual name.
+	if errors.As(err, &opErr) {
 		opErr.Op = op
 	}
 	if err != nil {

@@ -86,9 +86,9 @@ func skipBytes(body []byte, size uint64) ([]byte, uint64, error) {
 	return body[size:], 0, nil
 }
 
-// valueHead describes what follows a msgpack type byte. First comes a count; the length field is
-// its width in bytes. An array or map then has count*each elements, and any other value has
-// count+fixed bytes.
+// valueHead describes the encoding that follows a msgpack type byte. The encoding starts with a
+// count, which is length bytes wide and is 0 if length is 0. An array or map then has count*each
+// elements. Any other value then has count+fixed bytes.
 type valueHead struct {
 	length int
 	fixed  uint64

@@ -17,8 +17,8 @@ import (
 // dhcp is the value in CloudInit.IP for a NIC that gets its address by DHCP.
 const dhcp = "dhcp"
 
-// maxTextSize limits the bytes of the user data, and separately of all SSH keys together, because
-// the nodes exchange the specs of all guests in one message.
+// maxTextSize limits the size in bytes of the user data, and also the total size of the SSH keys.
+// Both are part of a guest's spec, and the nodes exchange the specs of all guests in one message.
 const maxTextSize = 16 << 10
 
 var userNamePattern = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)

@@ -7,7 +7,7 @@ import (
 	"unicode"
 )
 
-// GuestIdentity identifies the guest that a seed is built for.
+// GuestIdentity identifies the guest that a cloud-init seed disk is built for.
 type GuestIdentity struct {
 	UUID, Name string
 	MACs       []string // one per NIC
@@ -33,11 +33,14 @@ func (c *CloudInit) files(g GuestIdentity) []seedFile {
 	return append(list, seedFile{"user-data", userData}, seedFile{"vendor-data", generated}) // user-data overrides vendor-data
 }
 
-// cloudConfig returns the generated #cloud-config. It replaces the image's default user, so the
-// user gets that user's shell and groups.
+// cloudConfig returns the generated #cloud-config. It declares c.User as the image's default user,
+// so the account gets the default user's shell and groups.
 func (c *CloudInit) cloudConfig() string {
-	text := "#cloud-config\nmanage_etc_hosts: localhost\n" // sudo resolves the guest's own hostname
-	if c.Revision > 0 {                                    // keep the SSH host keys that clients already know
+	// Put the hostname in /etc/hosts, because sudo looks it up.
+	text := "#cloud-config\nmanage_etc_hosts: localhost\n"
+	// A new revision makes cloud-init treat the guest as a new instance. Keep it from replacing the
+	// SSH host keys, which clients already know.
+	if c.Revision > 0 {
 		text += "ssh_deletekeys: false\n"
 	}
 	if c.User == "" {

@@ -100,8 +100,9 @@ func (c *CloudInit) WithoutNIC(nicIndex int) *CloudInit {
 	return c
 }
 
-// canUseGateway returns a predicate that reports whether an address can use gateway. A /32 or /128
-// address, as hosting providers assign, may have its gateway outside its network.
+// canUseGateway returns a predicate that reports whether a NIC with a given address and prefix can
+// reach gateway. Hosting providers assign /32 and /128 addresses, and such an address may use a
+// gateway outside its network.
 func canUseGateway(gateway netip.Addr) func(netip.Prefix) bool {
 	return func(net netip.Prefix) bool {
 		return net.Addr() != gateway && net.Addr().BitLen() == gateway.BitLen() && (net.Contains(gateway) || net.IsSingleIP() || net.Addr().Is6() && gateway.IsLinkLocalUnicast())

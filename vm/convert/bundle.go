@@ -38,26 +38,26 @@ type member struct {
 	offset, size int64
 	link         bool
 	text         []byte // contents of a compressed metadata file
-	compressed   bool   // compressed as part of the archive; see Unpack
+	compressed   bool   // the enclosing archive compresses this file; see ImportSource.Unpack
 }
 
 // ImportSource is the set of files of one guest to import: a directory, an archive or a single disk.
 type ImportSource struct {
 	// Path is the file or directory that the user named.
 	Path string
-	// DiskDir is an extra directory, named by the user, that the description may refer to.
+	// DiskDir is an optional second directory, named by the user, that may hold the guest's disks.
 	DiskDir string
 
-	dir          string // directory of the description; empty for an archive
+	dir          string // directory of the VM description (.ovf, .vmx, ...); empty for an archive
 	members      map[string]member
 	archive      string            // "zip" or the compression of a tar; empty if nothing needs unpacking
-	partial      bool              // the scan stopped early, so more members may follow
+	partial      bool              // the archive was not scanned to its end, so members may be incomplete
 	description  string            // name of the description; empty if there is none
 	disk         string            // the only disk, if there is no description
 	decompressed map[string]member // decompressed copies of individually compressed disks
 }
 
-// descriptionExtensions lists the filename extensions of descriptions, in order of preference.
+// descriptionExtensions lists the filename extensions of VM descriptions, in order of preference.
 var descriptionExtensions = []string{".ovf", ".vmx", ".vbox", ".conf", ".xml"}
 
 // OpenImportSource finds the files of the guest at sourcePath. extraDiskDir optionally names another
@@ -139,8 +139,8 @@ func (s *ImportSource) openFile(ctx context.Context, name string, size int64) er
 	return s.findDescription()
 }
 
-// openDirectory uses the files of a directory. If description is empty, the directory must hold
-// only one guest.
+// openDirectory makes dir the source of the guest's files. description is the filename of the VM
+// description. If it is empty, openDirectory searches dir, which must then hold only one guest.
 func (s *ImportSource) openDirectory(dir, description string) (err error) {
 	if s.dir, err = filepath.EvalSymlinks(dir); err != nil {
 		return err
@@ -167,7 +167,8 @@ func (s *ImportSource) openDirectory(dir, description string) (err error) {
 	return err
 }
 
-// findDescription finds the description, or else the only disk, among the members.
+// findDescription searches the source's files for a VM description, such as an OVF or VMX file. If
+// there is none, the source must hold exactly one disk image, which is then used.
 func (s *ImportSource) findDescription() error {
 	var disks []string
 	found := map[string][]string{}
@@ -201,7 +202,7 @@ func (s *ImportSource) findDescription() error {
 func isAppleDouble(name string) bool { return strings.HasPrefix(path.Base(name), "._") }
 
 // ReadVMDescription returns the filename and text of the guest's description, such as an OVF or VMX
-// file. The filename is empty if the bundle is just a disk.
+// file. The filename is empty if the source is just a disk image.
 func (s *ImportSource) ReadVMDescription() (name string, text []byte, err error) {
 	if s.description == "" {
 		return "", nil, nil
@@ -210,10 +211,11 @@ func (s *ImportSource) ReadVMDescription() (name string, text []byte, err error)
 	return path.Base(s.description), text, err
 }
 
-// StandaloneDiskName returns the name of the single disk of a bundle that has no description.
+// StandaloneDiskName returns the filename of the disk image if the source is a single disk without
+// a VM description, and "" otherwise.
 func (s *ImportSource) StandaloneDiskName() string { return s.disk }
 
-// readText reads a description or manifest.
+// readText reads a small text file of the source: a VM description or an OVF manifest.
 func (s *ImportSource) readText(name string) ([]byte, error) {
 	m, err := s.find(name)
 	if err != nil {
@@ -248,7 +250,8 @@ func (m member) open() (io.ReadCloser, error) {
 	return sectionReadCloser{io.NewSectionReader(file, m.offset, m.size), file}, nil
 }
 
-// find looks up a file by the name that a description or an image uses for it.
+// find looks up one of the source's files by the name that the VM description or a disk image's
+// header uses for it.
 func (s *ImportSource) find(name string) (member, error) {
 	m, err := s.findLiteral(name)
 	if unescaped, unescapeErr := url.PathUnescape(name); errors.Is(err, ErrBadBundle) && unescapeErr == nil && unescaped != name { // OVF refers to files by URL
@@ -295,8 +298,8 @@ func (s *ImportSource) findLiteral(name string) (m member, err error) {
 // escapesRoot reports whether a clean relative path leads to a parent directory.
 func escapesRoot(name string) bool { return name == ".." || strings.HasPrefix(name, "../") }
 
-// contains reports whether a path with symlinks resolved is inside one of the permitted
-// directories.
+// contains reports whether real, a path with symlinks resolved, is inside the VM description's
+// directory or DiskDir. An import may read files only from these two directories.
 func (s *ImportSource) contains(real string) bool {
 	for _, dir := range []string{s.dir, s.DiskDir} {
 		if inside, err := filepath.Rel(dir, real); dir != "" && err == nil && !escapesRoot(inside) {
@@ -308,14 +311,14 @@ func (s *ImportSource) contains(real string) bool {
 
 // locate returns the real path of a file in the description's directory or in DiskDir.
 func (s *ImportSource) locate(name, slashed string) (string, error) {
-	// Also try the last two path elements, which find Snapshots/disk.vdi after the guest's
-	// directory was moved.
+	// The guest's files may have been moved since the description was written. Also try the
+	// filename alone, and the last two path elements, such as Snapshots/disk.vdi.
 	base := path.Base(slashed)
 	tail := path.Join(path.Base(path.Dir(slashed)), base)
 	candidates := []struct{ dir, name string }{{s.dir, slashed}, {s.dir, base}, {s.DiskDir, base}, {s.dir, tail}, {s.DiskDir, tail}}
 	if path.IsAbs(slashed) || len(slashed) > 1 && slashed[1] == ':' {
-		// Try the path itself first and DiskDir next, because a file of the same name next to the
-		// description may be a different disk.
+		// For an absolute path, try the path itself, then DiskDir, and only then the description's
+		// directory. A file of the same name next to the description may be a different disk.
 		candidates[1], candidates[2] = candidates[2], candidates[1]
 		if real, err := filepath.EvalSymlinks(slashed); err == nil && path.IsAbs(slashed) && s.contains(real) {
 			return real, nil

@@ -174,7 +174,7 @@ func checkZipDirectorySize(file *os.File, size int64) error {
 	return nil
 }
 
-// isMetadataFile reports whether a member is a description or a manifest.
+// isMetadataFile reports whether a filename is that of a VM description or an OVF manifest.
 func isMetadataFile(name string) bool {
 	kind := strings.ToLower(path.Ext(name))
 	for _, extension := range descriptionExtensions {

@@ -49,8 +49,9 @@ func (s *ImportSource) readManifest() (map[string]manifestEntry, error) {
 	return all, nil
 }
 
-// VerifyManifest compares the named files, which are the description and disks, with the manifest.
-// verified reports whether the manifest lists at least one of them.
+// VerifyManifest checks the named files, normally the VM description and the disks, against the
+// checksums in the OVF manifest (.mf). verified reports whether the manifest lists at least one of
+// the files.
 func (s *ImportSource) VerifyManifest(ctx context.Context, filenames ...string) (verified bool, err error) {
 	all, err := s.readManifest()
 	if err != nil {

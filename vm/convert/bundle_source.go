@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// ResolveDisk returns the image files of a disk that the VM description names, including extents and
-// backing files. The result consists only of existing files of this bundle.
+// ResolveDisk returns the image files of a disk that the VM description names, including extents
+// and backing files. The result consists only of existing files that belong to s.
 func (s *ImportSource) ResolveDisk(d Disk) (disk.SourceImage, error) {
 	var chain []disk.SourceImageFile
 	for _, name := range d.BackingChain() {
@@ -42,7 +42,7 @@ func (s *ImportSource) CheckDistinctDisks(disks []Disk) error {
 	names := map[string]string{}
 	for _, d := range disks {
 		m, err := s.find(d.File)
-		if d.File == "" || err != nil { // Source reports this error
+		if d.File == "" || err != nil { // ResolveDisk reports this error
 			continue
 		}
 		if other, taken := names[m.path]; taken && other != d.File {
@@ -87,8 +87,8 @@ func (m member) file() (disk.SourceImageFile, error) {
 // files of an ImportSource.
 type bundleFinder struct{ *ImportSource }
 
-// FindBacking looks for a backing file next to the overlay first, and then like any file in a
-// description.
+// FindBacking looks for a backing file next to the overlay that refers to it. If the file is not
+// there, FindBacking searches the same places as for a disk that the VM description names.
 func (s bundleFinder) FindBacking(referrer disk.SourceImageFile, name string) (disk.SourceImageFile, error) {
 	if s.dir == "" {
 		return disk.SourceImageFile{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrBadBundle, name)

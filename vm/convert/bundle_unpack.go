@@ -43,7 +43,8 @@ type readCloser struct {
 
 func (c readCloser) Close() error { return c.close() }
 
-// newDecompressor returns a reader that decompresses r. The caller must close both readers.
+// newDecompressor returns a reader that decompresses r. Closing the returned reader does not close
+// r.
 func newDecompressor(ctx context.Context, r io.Reader, compression string) (io.ReadCloser, error) {
 	switch compression {
 	case "gzip":
@@ -217,7 +218,8 @@ func (s *ImportSource) unpackArchive(u *unpacker, wanted map[string]bool) error 
 	return err
 }
 
-// compression returns the compression format of the member's own contents, or "".
+// compression returns the format in which the file itself is compressed, such as gzip for
+// disk.vmdk.gz, or "" if it is not compressed.
 func (m member) compression() (string, error) {
 	r, err := m.open()
 	if err != nil {

@@ -45,7 +45,7 @@ const maxDevices = 256
 
 var errTooManyDevices = fmt.Errorf("%w: it has more than %d disks or NICs", errBadDescription, maxDevices)
 
-// Entries of SourceGuest.Omitted that several formats share.
+// Texts for features that are not imported (SourceGuest.Omitted), shared by several parsers.
 const (
 	omittedSnapshots = "its snapshots (the current state is imported)"
 	omittedMemory    = "its saved memory (it boots as after a power cut)"
@@ -137,10 +137,10 @@ func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGues
 	return g, nil
 }
 
-// CanUseVirtioDisk reports whether the guest can be expected to have the driver to find the given
-// disk on a virtio bus. format is the disk's image format. A Linux guest that comes from QEMU
-// normally has the driver. The initramfs of a guest from another hypervisor may hold only the
-// drivers for the old machine.
+// CanUseVirtioDisk reports whether the guest probably has the virtio driver that it needs if the
+// given disk is attached as a virtio disk. format is the disk's image format. A Linux guest that
+// comes from QEMU normally has the driver. The initramfs of a guest from another hypervisor may
+// hold only the drivers for the old machine.
 func (g SourceGuest) CanUseVirtioDisk(diskIndex int, format string) bool {
 	bus := ""
 	if diskIndex < len(g.Disks) {
@@ -187,7 +187,8 @@ func normalizeMAC(mac string) string {
 	return strings.Join(pairs, ":")
 }
 
-// collapseDuplicates keeps the first of equal entries and appends their count to it.
+// collapseDuplicates removes repeated entries from list, and appends a count such as "(2 of them)"
+// to each entry that was repeated.
 func collapseDuplicates(list []string) (out []string) {
 	count := map[string]int{}
 	for _, entry := range list {

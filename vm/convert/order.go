@@ -6,9 +6,10 @@ import (
 	"strconv"
 )
 
-// mergeBuses orders the disks for a machine that has only virtio and SATA, so that as many as
-// possible keep their device names: virtio disks first (/dev/vda stays /dev/vda), then those on the
-// bus of the boot disk, then the other buses. Each bus keeps its order.
+// mergeBuses reorders the imported disks for vmctl, which offers only virtio and SATA, so that as
+// many disks as possible keep their device names in the guest. Virtio disks come first, so /dev/vda
+// stays /dev/vda. The disks on the boot disk's bus come next, and then those on other buses. Disks
+// on the same bus keep their relative order.
 func (g *SourceGuest) mergeBuses() {
 	if len(g.Disks) == 0 {
 		return
@@ -30,7 +31,8 @@ func (g *SourceGuest) mergeBuses() {
 	g.Disks, g.BootDisk = disks, slices.Index(order, g.BootDisk)
 }
 
-// bootFrom selects the disk in the first occupied one of the given slots as the boot disk.
+// bootFrom sets the boot disk. It tries the given slots, such as scsi0, in order, and picks the
+// first that has a disk.
 func (g *SourceGuest) bootFrom(slots ...string) {
 	index := map[string]int{}
 	for i, d := range g.Disks {

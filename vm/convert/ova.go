@@ -47,7 +47,9 @@ func (m ovaMember) writeHeader(out io.WriterAt, now time.Time) error {
 func WriteOVA(out io.WriterAt, g SourceGuest, writeDisk func(i int, to io.Writer) (written int64, err error)) error {
 	now, lengths, sums := time.Now().Truncate(time.Second), make([]int64, len(g.Disks)), make([]hash.Hash, len(g.Disks)+1)
 	for i := range lengths {
-		lengths[i] = math.MaxInt64 // reserves room for the longest possible number
+		// The OVF descriptor precedes the disks but states their file sizes, which are not known
+		// yet. Reserve room for the longest possible numbers.
+		lengths[i] = math.MaxInt64
 	}
 	descriptorFile := ovaMember{name: g.Name + ".ovf", at: tarBlockSize, size: int64(len(buildOVF(g, lengths)))}
 	manifest := ovaMember{name: g.Name + ".mf", at: descriptorFile.at + roundUpToTarBlock(descriptorFile.size) + tarBlockSize}

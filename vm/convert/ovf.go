@@ -50,7 +50,8 @@ type ovfSystem struct {
 	Sections  []ovfSection  `xml:"Section"`
 	Settings  []ovfProperty `xml:"ProductSection>Property"`
 	BootOrder []ovfBoot     `xml:"BootOrderSection"` // VMware only
-	// VirtualBox embeds its own description, which is the only source of some settings.
+	// Machine is the description in its own format that VirtualBox embeds in an OVF. Some settings,
+	// such as the UUID, appear only there.
 	Machine *vboxMachine `xml:"Machine"`
 }
 
@@ -205,7 +206,7 @@ func (e ovfEnvelope) addHardware(g *SourceGuest, section ovfSection, boot []ovfB
 				return err
 			}
 		case resourceNIC:
-			nic := NIC{MAC: firstNonEmpty(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt uses a number
+			nic := NIC{MAC: firstNonEmpty(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt gives the model as a number, which is dropped
 			if len(item.Connection) > 0 {
 				nic.Network = item.Connection[0]
 			}
@@ -362,7 +363,10 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 			if candidate.Parent != "" {
 				return d, fmt.Errorf("%w: disk %.60q is a differencing disk: remove the guest's snapshots on the source, and export it again", errBadDescription, candidate.ID)
 			}
-			if key, ok := strings.CutPrefix(candidate.Capacity, "${"); ok { // the capacity is a property that is set at deployment; an image file has its own size
+			// A capacity of the form ${key} refers to an OVF property that is set at deployment.
+			// Use the property's default. A disk with an image file needs no default, because the
+			// image has its own size.
+			if key, ok := strings.CutPrefix(candidate.Capacity, "${"); ok {
 				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || candidate.File != "" {
 					candidate.Capacity = value
 				}

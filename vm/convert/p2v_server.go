@@ -74,7 +74,7 @@ func (s *P2VServer) freeze(disk string) error {
 			return err
 		}
 		if err := unix.IoctlSetInt(int(dir.Fd()), fifreeze, 0); err != nil {
-			_ = unix.Syncfs(int(dir.Fd())) // at least flush dirty data
+			_ = unix.Syncfs(int(dir.Fd())) // the file system cannot be frozen, so at least flush its dirty data
 			dir.Close()
 			if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EBUSY) { // unsupported, or already frozen
 				continue

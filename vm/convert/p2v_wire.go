@@ -85,7 +85,8 @@ func readJSON(r io.Reader, value any) error {
 	return json.Unmarshal(text, value)
 }
 
-// p2vResponse is the final message of every request.
+// p2vResponse is the last message that the server sends in reply to a request, after any disk
+// blocks.
 type p2vResponse struct {
 	Error   string           `json:"error,omitempty"`
 	Machine *PhysicalMachine `json:"machine,omitempty"`

@@ -66,7 +66,7 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 			if err != nil {
 				return g, err
 			}
-			// STORAGE:VOLUME, or a path
+			// The disk is given as STORAGE:VOLUME or as a path. Drop the storage name.
 			if _, name, ok := strings.Cut(volume, ":"); ok {
 				volume = name
 			}
@@ -130,7 +130,8 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 	return g, nil
 }
 
-// proxmoxOmitted describes the features that are not imported, by key without its number.
+// proxmoxOmitted describes the features that are not imported, by configuration key without its
+// trailing number, such as hostpci for hostpci0.
 var proxmoxOmitted = map[string]string{
 	"hostpci": "a passed-through host device", "usb": "a passed-through host device", "tpmstate": "a TPM and the secrets sealed with it", "audio": "a sound card",
 	"serial": "a serial port", "parallel": "a parallel port", "virtiofs": "a shared host directory", "watchdog": "a watchdog", "ivshmem": "shared memory",

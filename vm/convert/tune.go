@@ -39,8 +39,8 @@ func ParsePostImportTuningOutput(output string) []Step {
 	return steps
 }
 
-// IsVirtioReady reports whether, after these steps, the guest can boot from virtio disks and find
-// its NICs.
+// IsVirtioReady reports whether the results of the post-import tuning script show that the guest
+// can boot from virtio disks and find its NICs.
 func IsVirtioReady(steps []Step) bool {
 	good := map[string]bool{}
 	for _, s := range steps {

@@ -11,8 +11,8 @@ import (
 // selected one that does not exist.
 var ErrSelectGuest = errors.New("pick one guest")
 
-// ovfContent holds the guests and vApps inside an OVF or a vApp. OVF 0.9 and oVirt call both
-// Content.
+// ovfContent holds the guests and vApps (groups of guests) inside an OVF or another vApp. OVF 0.9
+// and oVirt use the element name Content for both.
 type ovfContent struct {
 	Systems     []ovfSystem `xml:"VirtualSystem"`
 	Contents    []ovfSystem `xml:"Content"`

@@ -151,8 +151,9 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err error)
 	return g, err
 }
 
-// omitted lists the features that are not imported and that the items of an OVF do not already
-// cover.
+// omitted lists the VirtualBox features that are not imported. It leaves out devices that an OVF
+// lists as hardware items, such as USB controllers, so that an OVF import does not report them
+// twice.
 func (m vboxMachine) omitted() (features []string) {
 	if t := m.Hardware.TPM.Type; t != "" && !strings.EqualFold(t, "None") {
 		features = append(features, "a TPM and the secrets sealed with it")

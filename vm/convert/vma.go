@@ -22,7 +22,7 @@ const (
 	vmaFixedHeaderSize   = 12288
 	vmaMaxHeaderSize     = 16 << 20
 	vmaChecksumOffset    = 32
-	vmaBlobOffset        = 48 // blob offset, blob size and header size
+	vmaBlobOffset        = 48 // start of three 32-bit fields: blob offset, blob size and header size
 	vmaConfigNamesOffset = 2044
 	vmaConfigDataOffset  = vmaConfigNamesOffset + 256*4
 	vmaDevicesOffset     = 4096
@@ -110,7 +110,9 @@ func (b *VMAReader) RestoreDisks(ctx context.Context, targetFor func(name string
 	targets, done, missing := map[byte]target{}, int64(0), int64(0)
 	for _, d := range b.Disks {
 		targets[d.id] = target{targetFor(d.Name), d.Size}
-		missing += (d.Size + vmaClusterSize - 1) / vmaClusterSize // every cluster is listed, even an empty one
+		// A complete backup lists every cluster, even an empty one, so counting the clusters
+		// detects truncation.
+		missing += (d.Size + vmaClusterSize - 1) / vmaClusterSize
 	}
 	head, part := make([]byte, vmaExtentHeaderSize), make([]byte, vmaClusterSize)
 	for {

@@ -19,7 +19,7 @@ func newXMLDecoder(data []byte) *xml.Decoder {
 		if err == nil {
 			all, err = parse.CodePageToUTF8(charset, all)
 		}
-		d.CharsetReader = nil // a second declaration would copy the text again
+		d.CharsetReader = nil // refuse a second encoding declaration, which would copy the whole text again
 		return stdbytes.NewReader(all), err
 	}
 	return d

@@ -38,8 +38,8 @@ type SourceImageSizes struct {
 	DataSize int64 // estimated size of a sparse copy in bytes
 }
 
-// Limits of qemu-img's address space. A valid image needs about a tenth of maxMemory. Each layer of
-// a backing chain gets an extra allowance, because it has its own caches.
+// Limits of qemu-img's address space. With a valid image, qemu-img needs about a tenth of
+// maxMemory. Each backing file raises the limit by memoryPerLayer, because it has its own caches.
 const (
 	maxMemory      = 1 << 30
 	memoryPerLayer = 64 << 20
@@ -59,7 +59,8 @@ func scanContext(ctx context.Context, size int64) (context.Context, context.Canc
 	return context.WithTimeoutCause(ctx, openTimeout+time.Duration(seconds)*time.Second, errors.New("timed out reading its metadata"))
 }
 
-// sourceArgument is the placeholder for the image in the arguments of runLimited.
+// sourceArgument is a placeholder in a qemu-img command line. runLimited replaces it with the json:
+// filename of the source image.
 const sourceArgument = "SOURCE"
 
 // runLimited runs qemu-img with a memory limit on the untrusted image s, which may be nil. The
@@ -156,8 +157,8 @@ func (t Converter) CheckAndMeasure(ctx context.Context, s SourceImage) (sizes So
 	return SourceImageSizes{Size: sizes.Size, DataSize: required}, nil
 }
 
-// checkLayer checks the top layer of an image. DataSize in the result is the space allocated to the
-// file.
+// checkLayer checks the image s for damage, ignoring its backing files. DataSize in the result is
+// the space allocated to the file.
 func (t Converter) checkLayer(ctx context.Context, s SourceImage) (image SourceImageSizes, err error) {
 	s.Backing = nil
 	var info struct {

@@ -22,7 +22,7 @@ type CreateOptions struct {
 	// other file. If Image is empty, the new disk is blank. qemu-img follows the references in
 	// Image, so untrusted images must go through InspectImage and Image.CopyTo instead.
 	Image       string
-	ImageFormat string // as reported by Info
+	ImageFormat string // format of Image, as reported by QEMUImg.Info
 	// ImageShared lets other processes open and write Image during the copy. If one does, the
 	// caller must discard the new disk.
 	ImageShared bool

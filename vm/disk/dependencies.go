@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// A guest's QEMU can write any filename into the header of its qcow2 image, and programs run by
-// root would follow it. This file therefore parses headers itself, without opening the files they
-// refer to.
+// A guest's QEMU can write any filename into the header of its qcow2 image, and qemu-img, running
+// as root, would open that file. This file therefore parses headers itself, without opening the
+// files they refer to.
 
 // maxBackingFiles limits the length of a backing chain, which also stops loops.
 const maxBackingFiles = 32
@@ -73,8 +73,8 @@ func parseQcow2Refs(header []byte) (n qcow2Refs) {
 // errForbiddenReference means that a disk image refers to a file that its guest may not access.
 var errForbiddenReference = errors.New("it refers to a file that the guest may not access")
 
-// CheckSelfContained fails if a disk created by vmctl refers to another file. The only backing file
-// allowed is the given NBD export, as set by SetNBDBacking.
+// CheckSelfContained fails if a disk created by vmctl refers to another file. The one exception is
+// the given NBD export, which SetNBDBacking makes the backing file during an instant restore.
 func CheckSelfContained(path, format, allowedNBDSocket, allowedExport string) error {
 	if format == "raw" {
 		return nil
@@ -139,7 +139,9 @@ func resolveReference(disk, image, name string, readOnly bool, otherDisks []stri
 		return "", refuse("point it at a regular file with `qemu-img rebase`")
 	}
 	if !filepath.IsAbs(name) {
-		path = filepath.Dir(image) + "/" + name // not cleaned: symlinks resolve before ".."
+		// Do not use filepath.Join, which would remove ".." before the symlinks in front of it are
+		// resolved.
+		path = filepath.Dir(image) + "/" + name
 	}
 	info, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) {

@@ -29,7 +29,8 @@ type diffRange struct {
 
 const zeroed = -1
 
-// Limits of a differencing image: the block size, and enough blocks for 64 TiB at 1 MiB each.
+// Limits of the block size and the block count of a differencing image. maxBlocks is enough for 64
+// TiB in blocks of 1 MiB.
 const (
 	minBlock, maxBlock = 512, 256 << 20
 	maxBlocks          = 1 << 26
@@ -58,7 +59,9 @@ func walkDifferencing(ctx context.Context, format string, r *io.SectionReader, v
 	return size, err
 }
 
-// walkBlockTable calls visit for each block that has an entry in the table at offset at.
+// walkBlockTable reads the block allocation table of a VDI or VHD, which starts at file offset at.
+// For each block that is not marked free, it calls visit with the table entry and the block's
+// offset and length on the virtual disk.
 func walkBlockTable(r *io.SectionReader, order binary.ByteOrder, at, entries, block, size int64, visit func(entry uint32, to, length int64) error) error {
 	if at < 0 || at > r.Size() || block < minBlock || block > maxBlock || block%512 != 0 || size <= 0 || size > entries*block || size/block > maxBlocks {
 		return errDamaged

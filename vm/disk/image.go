@@ -17,8 +17,8 @@ type Image struct {
 	Format   string // from the header
 	Size     int64  // virtual size in bytes
 	DataSize int64  // estimated size of a sparse copy in bytes
-	// Chain lists the image's extents and backing files, nearest first, with symlinks resolved. A
-	// copy is flattened and needs none of them.
+	// Chain lists the paths of the image's VMDK extent files and backing files, nearest first, with
+	// symlinks resolved. A copy of the image is flattened and needs none of them.
 	Chain []string
 
 	source SourceImage
@@ -87,12 +87,14 @@ func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) 
 }
 
 // hostFiles is a BackingAndExtentResolver that lets a local image refer to any regular file on this
-// host, but not to a protocol.
+// host, but not to a QEMU protocol URL such as nbd: or http:.
 type hostFiles struct{}
 
 func (hostFiles) FindExtent(referrer SourceImageFile, name string) (SourceImageFile, error) {
 	if !filepath.IsAbs(name) {
-		name = filepath.Dir(referrer.Path) + "/" + name // not cleaned: symlinks resolve before ".."
+		// Do not use filepath.Join, which would remove ".." before the symlinks in front of it are
+		// resolved.
+		name = filepath.Dir(referrer.Path) + "/" + name
 	}
 	return Stat(name)
 }

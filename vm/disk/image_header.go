@@ -46,7 +46,9 @@ func readHeader(r *io.SectionReader, declared string) (h header, err error) {
 	switch {
 	case declared == "raw" && !isText(start):
 		return header{format: "raw"}, nil
-	case declared == "raw": // text declared raw, such as /etc/shadow as a backing file, is rejected below
+	// A text file that is declared raw, such as /etc/shadow given as a backing file, skips format
+	// probing. checkFirstSector rejects it below.
+	case declared == "raw":
 	case bytes.HasPrefix(start, []byte("QFI\xfb")):
 		return parseQcow2Header(r, sector)
 	case bytes.HasPrefix(start, []byte("QED\x00")):

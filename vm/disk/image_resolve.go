@@ -20,9 +20,9 @@ type BackingAndExtentResolver interface {
 }
 
 // ResolveSourceImage finds every file of an image by parsing headers; it runs no external program.
-// Pass format "raw" for a file that must not be probed because its guest may have written anything
-// to it. If a VM description defines the backing chain instead of the image, pass the chain as
-// parents, nearest first.
+// Pass format "raw" for a raw disk: its format must not be probed, because its guest may have
+// written another format's header to it. If the backing chain is listed in a VM description, such
+// as a .vbox file, rather than in the image's header, pass the chain as parents, nearest first.
 func ResolveSourceImage(file SourceImageFile, format string, parents []SourceImageFile, finder BackingAndExtentResolver) (SourceImage, error) {
 	source, _, err := resolve(file, format, parents, finder, 0)
 	if err == nil && len(source.Extents) == 1 && source.Backing == nil {
@@ -95,8 +95,9 @@ func (e *backingError) Unwrap() error { return e.cause }
 
 var errInArchive = fmt.Errorf("%w: it is in several files: unpack the archive first, and import the directory", errBadImage)
 
-// ensureExtents gives a layer of a VMDK chain at least one extent, so that graph.descriptor
-// generates a descriptor for it.
+// ensureExtents makes a single-file VMDK list itself as its only extent. For an image with extents,
+// qemu-img is given a generated descriptor instead of the image's own, and every layer of a VMDK
+// backing chain needs such a descriptor.
 func ensureExtents(s *SourceImage) error {
 	if s.Format != "vmdk" {
 		return fmt.Errorf("%w: %s is the parent of a VMDK but is not a VMDK itself", errBadImage, s.Path)
@@ -134,8 +135,8 @@ func resolveExtents(file SourceImageFile, h header, find BackingAndExtentResolve
 // fileRef is a filename from an image header, both decoded to UTF-8 and as the original bytes.
 type fileRef struct{ decoded, raw string }
 
-// find tries both forms of the name, because copying from Windows may or may not have converted the
-// filename.
+// find looks the file up by its UTF-8 name, and then by the original bytes of the name. Copying the
+// files from Windows may or may not have converted their names to UTF-8.
 func (n fileRef) find(referrer SourceImageFile, find func(SourceImageFile, string) (SourceImageFile, error)) (SourceImageFile, error) {
 	file, err := find(referrer, n.decoded)
 	if err != nil && n.raw != n.decoded {

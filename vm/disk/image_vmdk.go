@@ -13,7 +13,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// Limits of a VMDK descriptor: its size in bytes, and enough extents for 16 TiB in 2 GiB files.
+// Limits of a VMDK descriptor's size in bytes and of its extent count. maxExtents is enough for 16
+// TiB in files of 2 GiB.
 const (
 	maxDescriptor = 1 << 20
 	maxExtents    = 8192
@@ -35,8 +36,8 @@ type extentLine struct {
 	sectors, start int64
 }
 
-// parseVMDKHeader parses a sparse VMDK. A file without a capacity is only a descriptor that refers
-// to other files.
+// parseVMDKHeader parses a sparse VMDK. If the header gives a capacity of 0, the file holds no
+// data, only a descriptor that refers to other files.
 func parseVMDKHeader(r io.ReaderAt, start []byte) (h header, err error) {
 	capacity := binary.LittleEndian.Uint64(start[12:])
 	at, length := binary.LittleEndian.Uint64(start[28:]), binary.LittleEndian.Uint64(start[36:])
@@ -74,8 +75,8 @@ func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h head
 		settings[string(m[1])] = string(m[2])
 	}
 	h = header{format: "vmdk", backing: decode(settings["parentFileNameHint"]), id: settings["ddb.uuid.image"]}
-	// VirtualBox links an overlay to its parent by UUID alone. An exported image is flat, even if
-	// it names a parent.
+	// VirtualBox links an overlay to its parent by UUID alone. An exported (streamOptimized) image
+	// holds all of its data, even if it names a parent.
 	if parent := settings["ddb.uuid.parent"]; strings.Trim(parent, "0-") != "" && settings["createType"] != "streamOptimized" {
 		h.differencing, h.parentID = true, parent
 	}
@@ -113,7 +114,8 @@ func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h head
 	return h, nil
 }
 
-// checkSparseExtent rejects an extent that is itself a descriptor, because QEMU would follow it.
+// checkSparseExtent rejects an extent that is itself a descriptor, because QEMU would open the
+// files that it names.
 func checkSparseExtent(r *io.SectionReader) error {
 	start := make([]byte, 20)
 	if _, err := r.ReadAt(start, 0); err != nil {

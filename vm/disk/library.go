@@ -40,8 +40,8 @@ type DownloadedImage struct {
 	Bytes    int64     `json:"bytes"`             // size of the local file
 }
 
-// ErrImageNotFound means that the library has no such image. ErrInvalidRequest means that the URL
-// or checksum of a download is invalid.
+// ErrImageNotFound means that the download cache has no such image. ErrInvalidRequest means that
+// the URL or checksum of a download is invalid.
 var (
 	ErrImageNotFound  = errors.New("there is no such image")
 	ErrInvalidRequest = errors.New("invalid request")
@@ -179,8 +179,8 @@ func (l *ImageDownloadCache) Remove(ctx context.Context, name string) error {
 // libraryReserve is the free space that downloads leave to guests, capped at 5% of the file system.
 const libraryReserve = 5 << 30
 
-// spaceAboveReserve returns how many bytes the library may still write to dir without using the
-// free space that is reserved for guests.
+// spaceAboveReserve returns how many bytes downloads may still write to dir without using the free
+// space that is reserved for guests.
 func spaceAboveReserve(dir string) (int64, error) {
 	free, total, err := FileSystemSpace(dir)
 	return free - min(libraryReserve, total/20), err

@@ -5,15 +5,17 @@ import (
 	"path/filepath"
 )
 
-// IsDownloadedImage reports whether a file was downloaded by an ImageDownloadCache, whichever path or
-// symlink names it. It looks for the library's metadata files next to the file, which move with the
-// state directory.
+// IsDownloadedImage reports whether a file was downloaded by an ImageDownloadCache, whichever path
+// or symlink names it. It looks for the cache's metadata files next to the file, so it still works
+// after the cache directory has been moved.
 func IsDownloadedImage(path string) bool {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return false
 	}
-	for _, record := range []string{downloadStateFileName, entryFileName} { // in this order, as the entry file is written before the state file is removed
+	// A download writes its entry file before it removes its state file. Checking the state file
+	// first therefore cannot miss both files.
+	for _, record := range []string{downloadStateFileName, entryFileName} {
 		if _, err := os.Lstat(filepath.Join(filepath.Dir(real), record)); err == nil {
 			return true
 		}

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// nbdReconnectSeconds is how long a guest's read waits for the NBD server to come back. It
-	// amounts to years, because no other source has the data.
+	// nbdReconnectSeconds is how long a guest's read waits for the NBD server to come back. The
+	// value amounts to years: the data exists nowhere else, so the read must not fail.
 	nbdReconnectSeconds = 1 << 28
 	// nbdOpenSeconds is how long a starting QEMU waits for the NBD server.
 	nbdOpenSeconds = 20

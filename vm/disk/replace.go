@@ -18,7 +18,8 @@ import (
 const maxLinks = 40
 
 // FollowSymlinks follows symbolic links from path and returns the final path, even if that file is
-// missing. Replacing the target instead of path keeps a user's symbolic link intact.
+// missing. A caller that replaces a disk file uses the returned path, so that a user's symbolic
+// link stays intact.
 func FollowSymlinks(path string) string {
 	for range maxLinks {
 		next, err := os.Readlink(path)
@@ -71,7 +72,9 @@ func DurableRenameNoReplace(from, to string) error {
 	switch err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE); {
 	case errors.Is(err, unix.EEXIST):
 		return &os.LinkError{Op: "rename", Old: from, New: to, Err: os.ErrExist}
-	case err != nil: // renameIfAbsent also reports any error that is not caused by RENAME_NOREPLACE
+	// The file system may lack RENAME_NOREPLACE. If the error has another cause, the fallback
+	// reports it too.
+	case err != nil:
 		if err := renameIfAbsent(from, to); err != nil {
 			return err
 		}
@@ -82,8 +85,9 @@ func DurableRenameNoReplace(from, to string) error {
 // renameIfAbsent is the fallback for file systems without RENAME_NOREPLACE, such as NFS. It renames
 // only if the new name is known to be free, but cannot see a file that appears after that check.
 //
-// Link followed by unlink would be worse. A crash between the two leaves the file under both names,
-// so a write to the old name would destroy a disk that was renamed to preserve it.
+// Emulating RENAME_NOREPLACE with link and unlink would be worse. A crash between the two calls
+// leaves one file under both names. If a disk was renamed to preserve its content, a later write to
+// the old name would then destroy that content.
 func renameIfAbsent(from, to string) error {
 	_, err := os.Lstat(to)
 	if errors.Is(err, os.ErrNotExist) {
@@ -158,7 +162,8 @@ func readQcow2Prefix(path string) []byte {
 	return header
 }
 
-// HasInternalSnapshots reports whether an image has internal snapshots, which no copy of it includes.
+// HasInternalSnapshots reports whether an image has internal qcow2 snapshots, which are lost when
+// the disk is copied.
 func HasInternalSnapshots(path, format string) bool {
 	if format == "raw" {
 		return false

@@ -75,8 +75,8 @@ type VMDKExtent struct {
 type SourceImage struct {
 	SourceImageFile
 	Format string
-	// Extents hold the data of a VMDK. qemu-img reads a descriptor generated from them instead of
-	// File.
+	// Extents lists the files that hold the data of a VMDK. If there are any, qemu-img reads a
+	// descriptor generated from this list instead of the image's own descriptor.
 	Extents []VMDKExtent
 	// Backing is the backing image, or nil.
 	Backing *SourceImage
@@ -170,8 +170,9 @@ func (g *graph) options(s SourceImage) (map[string]any, error) {
 	return options, err
 }
 
-// maxInherited keeps a VMDK with many extents within qemu-img's limit of 1,024 file descriptors.
-// Each inherited file takes two.
+// maxInherited limits how many extent files of a VMDK are passed to qemu-img as open file
+// descriptors. Further extents are passed by path. qemu-img may have only 1,024 descriptors, and
+// needs two for each inherited file.
 const maxInherited = 100
 
 // descriptor generates a VMDK descriptor in a memfd. All descriptors get the same content ID (CID),

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// minStampAge is how long a file must be unchanged before it has a change stamp. File system
-// timestamps are coarse, so two changes within one tick look like one.
+// minStampAge is how long a file must be unchanged before InodeChangeStamp trusts its timestamps.
+// File system timestamps are coarse, so a second change within the same tick would go unnoticed.
 const minStampAge = 2 * time.Second
 
 // InodeChangeStamp returns a string that differs after every change to a file. It returns "" if that

@@ -11,22 +11,23 @@ import (
 	"math/bits"
 )
 
-// qemu-img reads every zero of a VHDX and looks up every grain of a VMDK. This file finds the large
-// holes in the allocation tables of both formats, so that qemu-img is given only the ranges between
-// them.
+// qemu-img is slow on large holes: it reads them as data in a VHDX, and looks up each of their
+// grains (clusters) in a VMDK. This file finds the large holes in the allocation tables of both
+// formats, so that qemu-img is given only the ranges between them.
 
 // window is a range of an image's disk, in bytes. A length of 0 reaches to the end of the disk,
 // so the zero window is the whole disk.
 type window struct{ offset, length int64 }
 
 const (
-	// minGap is the smallest hole that is worth another run of qemu-img.
+	// minGap is the size of the smallest hole that is skipped. Each skipped hole costs one more run
+	// of qemu-img.
 	minGap = 1 << 30
 	// maxMapped is the largest virtual size for which the allocation tables are read.
 	maxMapped = 64 << 40
 )
 
-// options restricts a node of QEMU's block graph to the window.
+// options wraps the options of a QEMU block node in a raw node that exposes only the byte range w.
 func (w window) options(node map[string]any) map[string]any {
 	if w == (window{}) {
 		return node
@@ -38,7 +39,7 @@ func (w window) options(node map[string]any) map[string]any {
 	return options
 }
 
-// allocationTable describes the top-level table of an image.
+// allocationTable iterates over the top-level allocation table of a VMDK or VHDX image.
 type allocationTable struct {
 	size, unit int64 // virtual size, and bytes covered by one entry
 	// next reads the next entry, and reports whether its range may hold data.
@@ -114,7 +115,8 @@ func grainDirectory(r *io.SectionReader) (table allocationTable, ok bool) {
 		if _, err := io.ReadFull(entries, entry); err != nil || littleEndian.Uint32(entry) == 0 {
 			return false, err
 		}
-		// Unless the image is stream-optimized, empty grain tables are allocated too.
+		// A grain table may exist but be empty, because only stream-optimized images omit empty
+		// tables. Read it to find out.
 		_, err := r.ReadAt(grains, int64(littleEndian.Uint32(entry))*512)
 		return !bytes.Equal(grains, empty), err
 	}}, true

@@ -30,12 +30,12 @@ func (p Problems) Error() string { return strings.Join(p, "\n  ") }
 // ErrorHints holds the user-facing wording for error messages about the Go types that a file is
 // decoded into.
 type ErrorHints struct {
-	StructNames map[string]string // by struct name: what owns the fields, such as "a disk"
+	StructNames map[string]string // by Go struct name: what to call the struct in a message, such as "a disk"
 	Expected    map[string]string // by qualified type name: the kind of value expected
-	Synonyms    map[string]string // top-level field names of other tools, mapped to ours
+	Synonyms    map[string]string // maps top-level keys that users know from other tools to vmctl's keys
 }
 
-// builtinExpected is ErrorHints.Expected for the built-in types.
+// builtinExpected describes, for error messages, the value that each built-in Go type expects.
 var builtinExpected = map[string]string{
 	"int": "a whole number", "float64": "a number", "bool": "true or false", "string": "text", "[]string": "a list of strings",
 	"map[string]string": "a mapping (name: value)",

@@ -24,7 +24,8 @@ func yamlFields(typ reflect.Type) map[string]reflect.Type {
 	return known
 }
 
-// maxListedFields is the most fields that a suggestion lists in full.
+// maxListedFields limits the hint for an unknown key: the hint lists a section's valid keys only if
+// there are at most this many.
 const maxListedFields = 10
 
 // suggestField returns a hint to append to the error about an unknown key, or "" if there is none.
