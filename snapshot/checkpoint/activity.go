@@ -21,8 +21,8 @@ import (
 type ActivityLogConfig struct {
 	Ledger   *ledger.Ledger
 	Tracking *vm.DiskWriteTracker
-	// Watch connects to the guard's sentinel socket. The activity log may be created only while
-	// that connection is open.
+	// Watch opens a connection to the guard, which removes the activity log if the connection
+	// closes while QEMU still runs. The log may be created only while that connection is open.
 	Watch func(context.Context) (io.Closer, error)
 	// HotSet returns the maximum total size, in bytes, of the extents that the activity log marks
 	// as recently written (hot).
@@ -45,8 +45,8 @@ const (
 	minCoolInterval = time.Minute
 	coolTimeout     = 30 * time.Second
 	maxRearmBackoff = 10 * time.Second
-	// coolBackoffFactor sets the wait after extents were removed from the activity log, as a
-	// multiple of the time that the removal took.
+	// coolBackoffFactor spaces out the removals of extents from the activity log. The next removal
+	// waits this many times as long as the last one took.
 	coolBackoffFactor = 4
 	// filterCluster is the granularity of QEMU's copy-before-write filter, which reports writes to
 	// the activity log. QEMU before 9.0 may abort if only part of a cluster is exempted from the
@@ -60,7 +60,7 @@ type activityLogger struct {
 	p       *Protector
 	log     *slog.Logger
 	current atomic.Pointer[ledger.ActivityLog] // nil while writes are not logged
-	wrote   atomic.Bool                        // the guest wrote since the last bitmap rotation
+	wrote   atomic.Bool                        // the guest has written since QEMU's dirty bitmaps were last replaced
 	reason  atomic.Pointer[string]             // why the log is not valid; nil if it is valid
 	stop    func()                             // stops run; nil if run is not running
 
@@ -71,9 +71,9 @@ type activityLogger struct {
 	untracked     bool // a disk has no dirty bitmap yet
 }
 
-// newActivityLogger creates a logger and removes any activity log of a previous agent. That log
-// would become incomplete: QEMU's write filter is still installed, and this agent acknowledges its
-// requests without logging them there.
+// newActivityLogger creates a logger and removes any activity log that a previous agent left. That
+// log would miss writes from now on, because this agent lets the writes that QEMU announces proceed
+// without adding them to it.
 func newActivityLogger(p *Protector) (*activityLogger, error) {
 	a := &activityLogger{ActivityLogConfig: *p.config.Activity, p: p, log: p.log}
 	a.reason.Store(new("it is being started"))
@@ -89,7 +89,8 @@ func (a *activityLogger) server() *nbd.Server {
 }
 
 // intentDevice is the NBD target of a disk's copy-before-write filter, through which QEMU announces
-// each write to a cold extent. It logs the range of the write and discards the data.
+// each write to an extent that is not yet in the activity log. It logs the range of the write and
+// discards the data.
 type intentDevice struct {
 	a    *activityLogger
 	disk int
@@ -120,7 +121,8 @@ func (a *activityLogger) onWrite(disk int, off, length int64) {
 	}
 }
 
-// start runs the logger in the background. It must run only while the mirrors are active.
+// start runs the logger in the background. The logger may run only while QEMU's mirror jobs are
+// active.
 func (a *activityLogger) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -277,9 +279,9 @@ func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) 
 	}
 }
 
-// rotate saves the contents of QEMU's dirty bitmaps in the ledger and starts new bitmaps. If log is
-// not nil, rotate also installs new write filters and completes the removal of extents that cool
-// has begun.
+// rotate stores the ledger, which then covers the writes in QEMU's dirty bitmaps, and replaces the
+// bitmaps with empty ones. If log is not nil, rotate also installs new write filters and finishes
+// the removal of extents from the activity log that log.BeginHotExtentEviction started.
 func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, coolTimeout)
 	defer cancel()
@@ -287,7 +289,9 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 	a.wrote.Store(false)
 	var exports []string
 	var bitmap string
-	maybeIncomplete := false // set while a disk's first bitmap exists but the mirror, the only record of earlier writes, is unchecked
+	// Before a disk gets its first dirty bitmap, only its mirror job reports its writes.
+	// maybeIncomplete is set from the creation of that bitmap until the job is known to be intact.
+	maybeIncomplete := false
 	defer func() {
 		if maybeIncomplete {
 			err = errors.Join(err, a.Ledger.Invalidate("a mirror failed before QEMU had a dirty bitmap"))

@@ -6,20 +6,19 @@ import (
 	"time"
 )
 
-// reconnectTimeout is how long a guest write may wait for QEMU to reconnect to an agent that has
-// just started. QEMU retries after 1, 2, 4 and 8 s. An agent that was down for less than the first
-// delay must not miss the first retry, so the timeout covers that delay plus the time to connect
-// and resend the write.
+// reconnectTimeout is how long a restarted agent waits for QEMU to reconnect a disk mirror that
+// blocks a guest write. QEMU retries after 1, 2, 4 and 8 s. The timeout covers the first retry,
+// plus the time to connect and resend the write.
 const (
 	reconnectTimeout      = firstReconnectDelay + 250*time.Millisecond
 	firstReconnectDelay   = time.Second
 	reconnectPollInterval = 20 * time.Millisecond
 )
 
-// AdoptDiskMirrors continues with the mirrors of a previous agent whose dirty map has been loaded. It
-// succeeds only if no write has bypassed the mirrors; after an error the caller must call
-// StartDiskMirrors. The replica must be durably outdated, because writes that QEMU has blocked are
-// recorded and complete immediately, without waiting for a link.
+// AdoptDiskMirrors takes over the QEMU mirror jobs of a previous agent, whose resync bitmap must
+// have been loaded. It succeeds only if no write has bypassed the jobs; after an error the caller
+// must call StartDiskMirrors. The replica must be durably outdated, because blocked guest writes
+// now complete without reaching the peer.
 //
 // QEMU blocks a write while its mirror is disconnected, and resends the write to the next process
 // that serves the socket. If QEMU times out first, the job fails permanently, which Check detects.

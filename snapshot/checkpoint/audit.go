@@ -16,13 +16,13 @@ const (
 	auditRate             = 32 << 20         // bytes per second: 16 GiB in 9 minutes, at about 1 % of a core
 	auditStepBytes        = 4 << 20          // bytes per step; delays a checkpoint by at most a millisecond
 	auditTimeDivisor      = 25               // a slow or busy host spends at most 1/25 of its time on the audit
-	minAuditSweepInterval = 10 * time.Second // minimum time between the starts of two sweeps
+	minAuditSweepInterval = 10 * time.Second // minimum time between the starts of two passes over guest memory
 )
 
 // auditor is the progress of the background audit, which hashes guest memory to find writes that
 // the dirty-page tracker missed. Only the checkpoint loop uses it.
 type auditor struct {
-	spentUntil time.Time // the audit has used up its auditRate allowance until this time
+	spentUntil time.Time // the next step is measured from this time, to keep the hashing at auditRate
 	sweepStart time.Time // start of the current pass over all of guest memory
 	sweeps     int       // number of completed passes over all of guest memory
 	missed     bool      // the tracker has missed a page at least once
@@ -72,9 +72,10 @@ type MemoryVerifyResult struct {
 	Missed             bool // the dirty-page tracker had missed a page
 }
 
-// VerifyMemory audits all guest memory and then compares the replica's memory with what was sent to
-// it. Checkpoints continue meanwhile, and a checkpoint has repaired any differences by the time
-// VerifyMemory returns. progress is called after each step.
+// VerifyMemory hashes all guest memory to find writes that dirty page tracking missed. It then
+// compares the replica's memory with what was sent to it. Checkpoints continue meanwhile, and a
+// checkpoint has repaired any differences by the time VerifyMemory returns. progress is called
+// after each step.
 func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerifyResult)) (v MemoryVerifyResult, err error) {
 	if p.sender == nil {
 		return v, nil
@@ -105,7 +106,9 @@ func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerify
 			return c.Differed > 0, err
 		})
 	}
-	if err == nil && (v.Missed || v.Differed > 0) { // an empty task waits for the repairing checkpoint
+	// The loop runs this empty task only after the checkpoint that repairs the replica, so the call
+	// waits for the repair.
+	if err == nil && (v.Missed || v.Differed > 0) {
 		err = p.runBetweenCheckpoints(ctx, func(context.Context) (bool, error) { return false, nil })
 	}
 	return v, err

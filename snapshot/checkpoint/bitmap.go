@@ -50,8 +50,9 @@ func MoveDirtyBitmapsToLedger(ctx context.Context, tracker *vm.DiskWriteTracker,
 	for _, d := range tracker.Disks {
 		disks = append(disks, d.Name)
 	}
-	// Save the ledger before starting new bitmaps. A new bitmap would make a disk that had none
-	// look tracked, so the ledger must first record that the disk was untracked.
+	// absorb adds QEMU's dirty bitmaps to the ledger and saves it. It must also run before new
+	// bitmaps are started: the ledger must learn of a disk without a bitmap, whose earlier writes
+	// are unknown, before that disk gets one.
 	absorb := func() error {
 		written, err := ReadDirtyBitmaps(ctx, tracker, "absorb")
 		if err != nil {
@@ -98,7 +99,9 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	} else if err := p.replicator.AfterMirrorJobsStart(written); err != nil {
 		return err
 	}
-	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked { // record the untracked disk now; once it gets a bitmap, it looks tracked
+	// A disk without a dirty bitmap needs a full resync. Store that now, because it cannot be
+	// detected once the disk has a bitmap.
+	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked {
 		if err := p.activity.Ledger.Save(); err != nil {
 			return err
 		}

@@ -34,7 +34,7 @@ type Stats struct {
 	Throttled     float64       // fraction of time that the guest was paused during pre-copy
 
 	rates  rates
-	wasted time.Duration // time that a failed attempt cost the guest
+	wasted time.Duration // how long a failed checkpoint paused or throttled the guest
 }
 
 // checkpointLoop takes checkpoints one after another until ctx ends or the link fails.
@@ -106,7 +106,9 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 		}
 		if !synced && !transient {
 			synced = true
-			if gated { // output is buffered, so keep taking checkpoints while Synced runs
+			// Buffered output needs checkpoints, so run the Synced callback in the background and
+			// keep taking them.
+			if gated {
 				syncResult = make(chan error, 1)
 				take = func(ctx context.Context) (Stats, error) { return takeCheckpoint(ctx, p, nil) }
 				syncCall.Go(func() { syncResult <- p.config.Synced(ctx) })
@@ -116,7 +118,9 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 		}
 		if syncResult != nil {
 			p.outputWaitingSince = began
-			select { // skip waitForNextCheckpoint: no switchover may start yet
+			// Wait here rather than in waitForNextCheckpoint, which could start a switchover before
+			// the Synced call has returned.
+			select {
 			case err := <-syncResult:
 				if err != nil {
 					return err
@@ -154,7 +158,8 @@ func isOutputStarved(p *Protector, since time.Time) bool {
 const migrationDecisionDelay = 5 * time.Millisecond
 
 // waitForNextCheckpoint waits until the next checkpoint is due, which is sooner during a migration.
-// Meanwhile it serves the other requests that need the sender. An error closes the link.
+// Meanwhile it serves requests for a switchover, an invalidation or a memory verification. An error
+// closes the link to the peer.
 func (p *Protector) waitForNextCheckpoint(ctx context.Context, next func() time.Time) error {
 	if p.pace().Interval > 0 {
 		earliest, due := time.Now().Add(migrationDecisionDelay), next
@@ -251,8 +256,8 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 		}
 		return Stats{wasted: wasted}, fmt.Errorf("take a checkpoint: %w", err)
 	}
-	// A failed mirror stays failed, so the check can run after the pause and in parallel with the
-	// transfer.
+	// Check that no write has bypassed QEMU's mirror jobs. A failed job stays failed, so the check
+	// can run after the pause, in parallel with the transfer.
 	var mirrorCheck sync.WaitGroup
 	defer mirrorCheck.Wait()
 	var checkErr error

@@ -33,7 +33,7 @@ func (p *Protector) pace() MigrationThrottle {
 }
 
 // extendPause prolongs a pause by as much as MigrationThrottle.Slowdown requires. Waiting uses no
-// CPU, so extendPause first lets other guests take their checkpoints.
+// CPU, so other guests on this node may pause for their checkpoints meanwhile.
 func (p *Protector) extendPause(ctx context.Context, captured *capturedState) {
 	fraction := p.pace().Slowdown
 	if !captured.wasRunning || fraction <= 0 || p.cpu.resumedAt.IsZero() {
@@ -56,7 +56,8 @@ func (p *Protector) extendPause(ctx context.Context, captured *capturedState) {
 	captured.slowdownTime = remaining
 }
 
-// publishReport stores the report of the newest committed checkpoint and wakes watchers.
+// publishReport stores the statistics of the newest committed checkpoint and wakes the callers of
+// WatchCheckpoints.
 func (p *Protector) publishReport(r Stats) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -33,7 +33,7 @@ type capturedState struct {
 	pausedAt                   time.Time        // when the guest was paused
 	pause                      time.Duration    // from the request until the guest resumed
 	slowdownTime               time.Duration    // part of pause added to slow the guest down
-	releaseSlot                func()           // lets other guests on this node pause; nil if the GuestPauseSerializer is not involved
+	releaseSlot                func()           // lets the next guest on this node pause; nil if pauses are not serialized
 	memory                     memory.CopyStats // pages copied during the pause
 	deviceTime, resumeTime     time.Duration    // parts of pause spent saving devices and resuming
 
@@ -44,8 +44,8 @@ type capturedState struct {
 
 	// copyMemory copies the dirty pages of the paused guest.
 	copyMemory func(context.Context) (memory.CopyStats, error)
-	// captureDisks captures the local disks for a snapshot. If it is nil, a marker is sent through
-	// the mirrors instead.
+	// captureDisks captures the local disks for a snapshot. If it is nil, a rollback marker is sent
+	// to the replica's disks instead.
 	captureDisks func(context.Context) error
 }
 
@@ -171,8 +171,9 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	return nil
 }
 
-// abortPause calls EndPause after AnnouncePause has failed. If only the guard's reply was late, the
-// guard considers the pause begun and would refuse all further pauses until this agent exits.
+// abortPause tells the guard that a pause is over, after AnnouncePause has failed. The announcement
+// may have arrived although its reply timed out. The guard would then refuse all further pauses
+// until this agent exits.
 func (p *Protector) abortPause(ctx context.Context, id uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortPauseTimeout)
 	defer cancel()
@@ -252,8 +253,9 @@ func (p *Protector) resumeGuest(ctx context.Context, captured *capturedState) (e
 	began := time.Now()
 	err = m.Continue(resumeCtx)
 	captured.resumeTime = time.Since(began)
-	// EndPause gets its own timeout, because Continue may have used up the first: QEMU hangs while
-	// a disk write waits for the peer. A pause left open would block all later pauses.
+	// Use a new timeout for EndPause. Continue may have used up the first one, because QEMU hangs
+	// while a disk write waits for the peer. Without EndPause, the guard would refuse all later
+	// pauses.
 	endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)
 	defer cancel()
 	expired, endErr := m.EndPause(endCtx, captured.Sequence)

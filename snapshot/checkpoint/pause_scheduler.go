@@ -15,8 +15,10 @@ const pauseSlotTimeout = 200 * time.Millisecond
 // for CPUs and all take longer. It is safe for concurrent use, and a nil *GuestPauseSerializer
 // imposes no limit.
 type GuestPauseSerializer struct {
-	slot      chan struct{}
-	lastLight atomic.Pointer[lightCheckpoint] // the last guest with small checkpoints that had buffered output waiting, and when
+	slot chan struct{}
+	// lastLight records which guest with small checkpoints most recently had network output waiting
+	// for a checkpoint, and when.
+	lastLight atomic.Pointer[lightCheckpoint]
 }
 
 type lightCheckpoint struct {
@@ -47,8 +49,9 @@ func (t *GuestPauseSerializer) acquire(ctx context.Context) (release func()) {
 	return func() {}
 }
 
-// yieldPeriod is how long guests with large checkpoints (see heavyBytes) postpone them after a
-// guest with small checkpoints has had buffered output waiting.
+// yieldPeriod is how long a guest with small checkpoints keeps its priority after its network
+// output last waited for a checkpoint. Meanwhile, guests with large checkpoints (see heavyBytes)
+// take them less often.
 const yieldPeriod = time.Second
 
 // shouldYield reports whether guest should postpone its checkpoints. It should if its checkpoints

@@ -9,10 +9,10 @@ import (
 )
 
 // SwitchOverPostCopy performs the switchover of a post-copy migration. It pauses the guest and
-// calls the first callback to load the device state on the peer; guest memory stays on this host.
-// wasRunning tells whether the peer should resume the guest. The second callback then makes the
-// peer the owner and terminates the local QEMU. If any step fails, including the ownership
-// transfer, the guest resumes on this host.
+// calls loadOnPeer to load the device state on the peer; guest memory stays on this host.
+// wasRunning tells whether the peer should resume the guest. transferOwnership then makes the peer
+// the owner and terminates the local QEMU. If any step fails, including the ownership transfer, the
+// guest resumes on this host.
 func (p *Protector) SwitchOverPostCopy(ctx context.Context, loadOnPeer func(ctx context.Context, devices []byte, wasRunning bool) error, transferOwnership func(context.Context) error) error {
 	postCopy := func(ctx context.Context) error {
 		if err := p.switchOverPostCopy(ctx, loadOnPeer, transferOwnership); err != nil {

@@ -21,8 +21,9 @@ var (
 	// errOverflow means that a pause was abandoned because its dirty pages did not fit in the
 	// buffer.
 	errOverflow = errors.New("the guest had more dirty pages in the pause than the buffer holds")
-	// errNoMemory closes the link to an older peer that does not accept pre-copy data. Checkpoints
-	// are retried later.
+	// errNoMemory means that this host cannot buffer all dirty pages of a checkpoint, as it must
+	// for an older peer that does not accept pre-copy data. The error closes the link, and
+	// checkpoints are retried later.
 	errNoMemory = errors.New("too little memory for checkpoints")
 )
 
@@ -40,7 +41,8 @@ const (
 	unknownPages = math.MaxUint64
 )
 
-// bufferSize returns the buffer size that is always allowed for a guest with the given RAM size.
+// bufferSize returns the size of the dirty page buffer that is always allowed for a guest with the
+// given RAM size.
 func bufferSize(ram int64) int64 { return min(max(ram/50, 32<<20), 256<<20) }
 
 // burstSize returns the buffer size allowed for one checkpoint of a busy guest, if the host can
@@ -48,8 +50,8 @@ func bufferSize(ram int64) int64 { return min(max(ram/50, 32<<20), 256<<20) }
 func burstSize(ram int64) int64 { return max(ram/8, 64<<20) }
 
 // HostMemoryOverhead returns the memory that the owner needs to checkpoint a guest with the given
-// RAM size: the buffer, plus 0.2 % of RAM each for page hashes, the garbage they create, and QEMU's
-// page tables.
+// RAM size: the dirty page buffer, plus 0.2 % of RAM each for the page hashes, the Go garbage
+// collector's headroom for those hashes, and QEMU's page tables.
 func HostMemoryOverhead(guestRAM int64) (bytes int64) {
 	return min(bufferSize(guestRAM), guestRAM) + 3*guestRAM/512
 }
@@ -126,8 +128,8 @@ func (c *convergence) next(remaining uint64, sending time.Duration) precopyStep 
 // precopyHistory summarizes the previous pre-copy and pause. The checkpoint loop owns it.
 type precopyHistory struct {
 	buffer  bufferLevel
-	quiet   bool   // the previous round read few pages
-	changed uint64 // changed pages in that round; the estimate for a guest without a tracker
+	quiet   bool   // the previous checkpoint read few pages
+	changed uint64 // pages that changed in the previous checkpoint; an estimate for the next if dirty pages are not tracked
 }
 
 // rates holds the dirty rate and the link rate, in bytes per second, of a pass that waited for the
@@ -156,8 +158,9 @@ func (p *Protector) bufferLimit(level bufferLevel) int64 {
 	return max(guaranteed, limit)
 }
 
-// remainingPages collects the dirty pages and returns their number. For a guest without a
-// dirty-page tracker it returns the argument changed as an estimate.
+// remainingPages collects the dirty pages and returns their number. Without a dirty page tracker
+// that number is unknown, so it returns changed, the number of pages that changed in the previous
+// pass.
 func (p *Protector) remainingPages(changed uint64) uint64 {
 	if pending := p.copy.CollectDirty(); p.copy.HasDirtyTracker() {
 		return pending
@@ -222,8 +225,9 @@ func (p *Protector) maxThrottle() float64 {
 	return defaultMaxThrottle
 }
 
-// pass reads all pending pages. It uses one thread so as not to take CPUs from the guest, and
-// leaves a quarter of the buffer free for the pause.
+// pass is one pre-copy pass: it reads all collected dirty pages into the buffer, and sends the
+// buffer to the peer whenever it fills up. It uses one thread so as not to take CPUs from the
+// guest, and leaves a quarter of the buffer free for the pause.
 func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) (sum memory.CopyStats, flushed bool, err error) {
 	for {
 		if err := p.sender.CheckPeerHasRoomForRAM(ctx, outdated); err != nil {
@@ -239,7 +243,7 @@ func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) 
 		}
 		if !p.sender.CanSendPreCopy() {
 			if p.copy.Buffer().UsedBytes() < p.bufferLimit(level)/4*3 {
-				continue // a peer on release 74ae0454 accepts no more pre-copy data, so fill the rest of the buffer
+				continue // an older peer (release 74ae0454) accepts no more pre-copy data, so fill the rest of the buffer
 			}
 			if p.sender.FallBackToFullImage() {
 				continue
@@ -253,8 +257,8 @@ func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) 
 	}
 }
 
-// precopyForSwitchover shortens the downtime of a live migration. As long as the passes shrink, it
-// sends their pages before the guest is paused.
+// precopyForSwitchover shortens the downtime of a live migration. It sends dirty pages while the
+// guest still runs, for as long as each pass has fewer pages than the one before.
 func (p *Protector) precopyForSwitchover(ctx context.Context) error {
 	p.writeBehind(ctx)
 	previous, changed := uint64(p.LastCheckpoint().PageBytes/memory.PageSize), p.lastPrecopy.changed
@@ -297,14 +301,15 @@ func (p *Protector) sendOverflow(ctx context.Context, out replica.OutgoingCheckp
 	return nil
 }
 
-// updatePrecopyHistory records a pause that copied all dirty pages.
+// updatePrecopyHistory records the page counts and buffer use of a successful capture, from which
+// the next checkpoint's pre-copy starts.
 func (p *Protector) updatePrecopyHistory(captured *capturedState) {
 	p.lastPrecopy = precopyHistory{
 		quiet:   captured.precopy.Read+captured.memory.Read <= 2*convergedPages,
 		changed: max(captured.precopy.Pages, captured.memory.Pages),
 	}
-	// The next round starts at the buffer level that this round needed, so throttling that did not
-	// help is not tried again.
+	// Start the next checkpoint with the buffer size that this one needed. Otherwise pre-copy would
+	// again throttle the guest in vain before it enlarges the buffer.
 	switch used := p.copy.Buffer().UsedBytes(); {
 	case captured.buffer == bufferUnlimited && used > burstSize(p.config.RAMSize)/4*3:
 		p.lastPrecopy.buffer = bufferUnlimited

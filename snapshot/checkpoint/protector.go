@@ -48,17 +48,18 @@ type DiskMirror interface {
 	// Check returns nil if every write to every disk has been mirrored since Start, and the mirrors
 	// are still active.
 	Check(ctx context.Context) error
-	// BlockedDisk performs Check and returns one of the disks in missing that has a write in
-	// flight, or "" if there is none. missing names the disks whose mirrors have not reconnected.
+	// BlockedDisk returns a disk whose guest write is waiting for its mirror job to reconnect, or
+	// "" if there is none. missing names the disks whose jobs have not reconnected. BlockedDisk
+	// also fails if Check would.
 	BlockedDisk(ctx context.Context, missing []string) (disk string, err error)
 }
 
 // OutputBuffer buffers a guest's outgoing network traffic until the peer has the checkpoint that
 // produced it.
 type OutputBuffer interface {
-	// StartBuffering starts output buffering. needsCheckpoint reports whether output that has
-	// already left may be newer than the last checkpoint. The replica is then in sync only from the
-	// next checkpoint on.
+	// StartBuffering starts output buffering. needsCheckpoint is true if the guest may have sent
+	// packets since the last checkpoint. A failover would roll those back, so the replica counts as
+	// in sync only after the next checkpoint.
 	StartBuffering(ctx context.Context) (needsCheckpoint bool, err error)
 	// AssignToCheckpoint is called while the guest is paused, and assigns the output so far to the
 	// checkpoint with the given sequence number. It reports whether later output is buffered.
@@ -107,7 +108,8 @@ type ProtectorConfig struct {
 	// Budget returns the allowed cost of output buffering, which determines when checkpoints are
 	// taken. Nil means that output is not buffered.
 	Budget func() OutputBufferingBudget
-	// Pace returns the throttle settings of the current migration. Nil means normal checkpointing.
+	// Pace returns the checkpoint interval and throttling for a live migration in progress. If Pace
+	// is nil, checkpoints always use the normal settings.
 	Pace func() MigrationThrottle
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte
@@ -122,14 +124,15 @@ type ProtectorConfig struct {
 	// SpareMemory returns how many bytes of memory this host can spare. It is nil if that is
 	// unknown.
 	SpareMemory func() int64
-	// Degrade marks the peer's replica durably outdated; see mirror.Options.
+	// Degrade durably marks the peer's replica outdated, so that the guest may continue without it;
+	// see mirror.Options.Degrade.
 	Degrade func(ctx context.Context) error
 	// Synced is called when the replica is in sync: after the first checkpoint is committed or, for
 	// a guest without checkpoints, after the disks are resynced.
 	Synced func(ctx context.Context) error
 	Log    *slog.Logger
 
-	ackDeadline    time.Duration // for tests; see mirror.Options; 0 for the default
+	ackDeadline    time.Duration // for tests; sets mirror.Options.AckTimeout; 0 for the default
 	testAckTimeout time.Duration // for tests; replaces ackTimeout unless 0
 }
 
@@ -158,7 +161,7 @@ type Protector struct {
 	switchovers        chan switchoverRequest
 	invalidations      chan invalidateRequest
 	tasks              chan loopTask
-	captureLock        chan struct{} // held while assigning a pause ID and pausing the guest, or while using the copy field
+	captureLock        chan struct{} // lock that serializes checkpoints and snapshots, and guards copy
 	closed             chan struct{}
 	writing            atomic.Bool // writeBehind is writing back the disks' page cache
 
@@ -268,9 +271,9 @@ func (p *Protector) StartDiskMirrors(ctx context.Context) error {
 	return p.afterMirrorsStart(ctx, false)
 }
 
-// StopDiskMirrors stops QEMU's mirrors, after which writes go only to the local disks. Writes that
-// are waiting for the lost link complete immediately, so the replica must be durably outdated and
-// no link may be replicating.
+// StopDiskMirrors stops QEMU's mirrors, after which writes go only to the local disks. Guest writes
+// that are waiting for an unreachable peer complete immediately, so the replica must be durably
+// outdated and no link may be replicating.
 func (p *Protector) StopDiskMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
@@ -312,7 +315,7 @@ func (p *Protector) onDisksSynced(ctx context.Context) error {
 		return err
 	}
 	if p.sender != nil {
-		return nil // with checkpoints, the replica is in sync only after the first one
+		return nil // the replica is in sync only after the first checkpoint is committed
 	}
 	return p.config.Synced(ctx)
 }
@@ -443,6 +446,7 @@ func (p *Protector) Close() error {
 	return p.closeMemory()
 }
 
-// HasSwitchedOver reports whether the guest has been switched over, so that killing QEMU cannot
-// interrupt a write.
+// HasSwitchedOver reports whether a live migration is transferring, or has transferred, the guest
+// to the peer. The local guest is then paused with no write in flight, so QEMU can be killed
+// safely.
 func (p *Protector) HasSwitchedOver() bool { return p.quiesced.Load() }

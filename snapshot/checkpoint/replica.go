@@ -61,7 +61,7 @@ type Replica struct {
 	identity      *mirror.ReplicaStateFile
 	receiver      *mirror.Receiver // nil if the guest has no disks
 	replica       *replica.Replica
-	mergeReported bool // markers were merged since the last commit; guarded by the commit lock
+	mergeReported bool // the event about merged undo logs was emitted since the last commit; guarded by the commit lock
 }
 
 // OpenReplica opens a replica, or creates an empty replica if none exists.
@@ -162,8 +162,8 @@ func (r *Replica) PrepareDiskHandshake() (mirror.ReplicaInfo, error) {
 }
 
 // MarkDisksConsistent durably records that the disks hold the guest's consistent state as of the
-// given time. It is for disks that were the guest's primary disks and that no owner has written to
-// since.
+// given time. Use it when the disks on which this host ran the guest become the replica, before the
+// new owner has written to them.
 func (r *Replica) MarkDisksConsistent(asOf time.Time) error {
 	if r.receiver == nil {
 		return nil

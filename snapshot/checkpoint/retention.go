@@ -2,19 +2,20 @@ package checkpoint
 
 import "vmctl/snapshot/undo"
 
-// DivergedBlockLogConfig preserves the diverged content of a former owner's disks when they are
-// reused as the replica.
+// DivergedBlockLogConfig configures the logs that save a former owner's disk blocks before a resync
+// overwrites them. After a failover, those blocks may hold writes that exist nowhere else.
 type DivergedBlockLogConfig struct {
 	Log     func(disk string) string   // path of the log of the disk's diverged blocks; empty if it has none
 	Limit   func(diskSize int64) int64 // size at which a log is abandoned; 0 for no limit
-	Abandon func(why error) error      // called before a write that cannot be logged; an error fails the write, and nil ends logging
+	Abandon func(why error) error      // called if a block cannot be logged; an error fails the write, and nil ends logging
 	// Resynced is called with the total size of the logs when the first resync is complete. From
 	// then on, Limit must return more than 0.
 	Resynced func(bytes int64) error
 }
 
-// retain opens the logs that preserve the disks' diverged blocks. It returns the function that the
-// receiver calls after the first resync, or nil if that resync is already complete.
+// retain starts logging the blocks that replication overwrites in a former owner's disks. It
+// returns a function to call after the first resync, which applies the logs' size limit. The
+// function is nil if there are no logs to configure or that resync is already complete.
 func (r *Replica) retain() (resynced func() error, err error) {
 	retention := r.config.Retention
 	if retention == nil {
@@ -45,7 +46,8 @@ func (r *Replica) retain() (resynced func() error, err error) {
 	}, nil
 }
 
-// StopLoggingDivergedBlocks closes the logs that preserve the disks' diverged blocks.
+// StopLoggingDivergedBlocks stops saving the blocks that replication overwrites in a former owner's
+// disks. The logs are not deleted.
 func (r *Replica) StopLoggingDivergedBlocks() {
 	for _, disk := range r.disks {
 		disk.CloseDivergedBlockLog()

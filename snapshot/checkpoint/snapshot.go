@@ -21,8 +21,8 @@ type GuestCapture struct {
 	// Since names an earlier capture. Memory then holds only the pages that may have changed since
 	// that capture. If Since is empty, Memory is complete.
 	Since string
-	// Baseline holds the page hashes that let the next capture be incremental. Close closes
-	// Baseline unless the caller has taken it and set the field to nil.
+	// Baseline holds the page hashes that let the next capture be incremental. To keep the hashes
+	// after GuestCapture.Close, the caller must take them and set this field to nil.
 	Baseline *memory.SnapshotPageHashes
 }
 
@@ -111,7 +111,7 @@ func CaptureWithoutProtector(ctx context.Context, config CaptureConfig) (result 
 	return p.CaptureSnapshot(ctx, config.CaptureOptions, config.RAM != "")
 }
 
-// Close releases the captured memory and the baseline.
+// Close releases the captured memory and its page hashes.
 func (s *GuestCapture) Close() (err error) {
 	s.Baseline.Close()
 	if s.Baseline = nil; s.Memory != nil {
@@ -146,8 +146,8 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 	return result, err
 }
 
-// precopyToSpool copies the running guest's memory to the spool for as long as each pass leaves
-// fewer dirty pages.
+// precopyToSpool copies the running guest's memory to the snapshot's temporary file for as long as
+// each pass leaves fewer dirty pages.
 func precopyToSpool(ctx context.Context, spool *memory.SnapshotSpool) error {
 	var c convergence
 	for changed := uint64(unknownPages); ; {

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// backoff returns the wait after a failed attempt that paused or throttled the guest for the
-// duration cost. The wait starts at cost and doubles with each further failure, up to a limit.
+// backoff returns how long to wait after a failed checkpoint. cost is how long that checkpoint
+// paused or throttled the guest. The wait starts at cost and doubles with each further failure, up
+// to a limit.
 func backoff(cost time.Duration, failures int) time.Duration {
 	return min(cost*time.Duration(min(1<<min(failures-1, 5), pauseDivisor)), max(cost, time.Minute))
 }

@@ -20,8 +20,9 @@ const (
 // waiting.
 const idleOutputInterval = 200 * time.Millisecond
 
-// maxYieldDelay is the longest that a guest's output waits so that other guests can meet their
-// latency targets. It is exceeded if the guest's own checkpoints are slow.
+// maxYieldDelay limits how long a guest with large checkpoints postpones them, and thus its
+// buffered output, in favour of other guests' latency. A guest whose own checkpoints are slow may
+// wait longer.
 const maxYieldDelay = time.Second
 
 // OutputBufferingBudget limits the cost of output buffering.
@@ -30,8 +31,8 @@ type OutputBufferingBudget struct {
 	Slowdown float64       // fraction of time that the guest may be paused; 0 for the default
 }
 
-// medianWindow holds the most recent durations. A single sample says more about other load on the
-// host than about the guest.
+// medianWindow computes the median of the last five durations. A single duration would reflect
+// other load on the host more than the guest's behaviour.
 type medianWindow struct {
 	samples [5]time.Duration
 	n       int
@@ -93,9 +94,9 @@ func (r *checkpointTiming) minInterval(budget OutputBufferingBudget) time.Durati
 	return shortest
 }
 
-// baseInterval returns the checkpoint interval while no output is waiting. The result is at least
-// interval, unless migrationInterval is set and shorter. With output buffering, the result is short
-// enough to keep the next checkpoint quick.
+// baseInterval returns the checkpoint interval while no network output is waiting. Normally that is
+// interval, or a shorter migrationInterval, lengthened if the pauses are long. With output
+// buffering the interval is much shorter, so that a reply never waits for a large checkpoint.
 func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duration, budget OutputBufferingBudget) time.Duration {
 	switch {
 	case budget.Latency > 0:

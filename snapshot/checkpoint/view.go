@@ -54,9 +54,9 @@ func (r *Replica) OpenPointInTimeView(ctx context.Context, opts PointInTimeViewO
 	return result, nil
 }
 
-// IncrementalBaseCandidates returns the snapshots that may serve as the base of an incremental
-// snapshot, best candidate first. The blocks changed since a candidate may still turn out to be
-// unknown.
+// IncrementalBaseCandidates returns the IDs of the earlier snapshots on which an incremental
+// snapshot may build, best first. The caller must still check with ChangedSince that the changes
+// since a candidate are known.
 func (s *ReplicaPointInTimeView) IncrementalBaseCandidates() (names []string) {
 	if last, known := s.LastStoredSnapshot(); known {
 		names = append(names, last)
@@ -114,7 +114,8 @@ func (s *ReplicaPointInTimeView) MarkStoredAsSnapshot(ctx context.Context) error
 	return errors.Join(err, s.source.replica.MarkStoredAsSnapshot(ctx, s.id))
 }
 
-// track makes the ledger record the blocks changed since the view, across restarts.
+// track makes the ledger record the disk blocks that change after this view's checkpoint, so that
+// the next snapshot can be incremental even after a restart.
 func (s *ReplicaPointInTimeView) track() error {
 	changes := s.source.config.Ledger
 	if changes == nil {

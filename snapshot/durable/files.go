@@ -10,7 +10,7 @@ import (
 // FileOperation is the type of a file operation, such as a write, sync or rename.
 type FileOperation string
 
-// The kinds of changes.
+// These are the operations that FileSystem.Watch can observe.
 const (
 	Create   FileOperation = "create"
 	Mkdir    FileOperation = "mkdir"

@@ -39,8 +39,8 @@ type ActivityLog struct {
 	content []byte
 	dirty   map[int64]bool // sectors that differ from the file
 	hot     map[extent]*hotExtent
-	marked  uint64 // number of the latest batch of bit changes
-	synced  uint64 // number of the latest durable batch
+	marked  uint64 // counts the batches of changes to the in-memory bitmap
+	synced  uint64 // number of the latest batch that is durable in the file
 	era     uint64 // incremented whenever QEMU gets a new write filter
 	armed   bool   // every guest write goes through QEMU's write filter
 	failure error  // why the log was invalidated
@@ -58,8 +58,8 @@ type hotExtent struct {
 	unlocked bool // QEMU's current write filter lets writes to the extent pass
 }
 
-// readAhead is how many extents (64 MiB) ahead of a sequential writer are marked hot in the same
-// sync.
+// readAhead is how many extra extents (64 MiB) are marked hot in the activity log ahead of a guest
+// that writes sequentially, so that the guest does not wait for one sync per extent.
 const readAhead = 16
 
 // DropActivityLog durably removes the activity log. Call it before QEMU writes without the log.
@@ -70,9 +70,9 @@ func (l *Ledger) DropActivityLog() error {
 	return l.remove(l.logPath())
 }
 
-// NewActivityLog creates an empty activity log, which crash recovery trusts only after the first
-// EndHotExtentEviction call. The limit is the size, in bytes, allowed for the hot (recently
-// written) extents.
+// NewActivityLog creates an empty activity log. Crash recovery trusts the log only after the first
+// EndHotExtentEviction call. maxHotBytes is the allowed total size of the extents that the log
+// marks as recently written (hot).
 func (l *Ledger) NewActivityLog(disks []Disk, maxHotBytes int64) (*ActivityLog, error) {
 	a := &ActivityLog{
 		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, maxHotBytes/ExtentSize/8),
@@ -229,9 +229,9 @@ func (a *ActivityLog) HotBytes(idleSince time.Time) (all, idle int64) {
 	return int64(len(a.hot)) * ExtentSize, idle
 }
 
-// TakeNewlyHotExtents returns, for each disk, the extents that are durably marked hot but whose
-// writes QEMU's write filter still intercepts. The caller may let those writes pass. Each extent is
-// returned once per filter.
+// TakeNewlyHotExtents returns, for each disk, the extents that are durably marked in the activity
+// log but whose writes QEMU's write filter still delays. The caller may exempt these extents from
+// the filter. An extent is returned again only after a new filter is installed.
 func (a *ActivityLog) TakeNewlyHotExtents() []DiskChunkBitmap {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -245,9 +245,9 @@ func (a *ActivityLog) TakeNewlyHotExtents() []DiskChunkBitmap {
 	return sets
 }
 
-// BeginHotExtentEviction starts to shrink the set of hot extents. It selects the extents that stay
-// hot: the most recently used ones that were written since the given time, up to the given number
-// of bytes.
+// BeginHotExtentEviction starts to shrink the activity log by selecting the extents that stay in
+// it. It selects the most recently written extents, up to keepHotBytes in total, and none whose
+// last write is older than keepWrittenSince.
 //
 // Before EndHotExtentEviction, the caller must install a new write filter in QEMU, and wait until
 // every write that passed the old filter is recorded in the ledger.
@@ -266,8 +266,8 @@ func (a *ActivityLog) BeginHotExtentEviction(keepHotBytes int64, keepWrittenSinc
 	}
 }
 
-// EndHotExtentEviction stores the ledger, and then removes from the activity log the extents that
-// BeginHotExtentEviction did not select and that were not marked hot since.
+// EndHotExtentEviction stores the ledger and then shrinks the activity log. An extent stays in the
+// log only if BeginHotExtentEviction selected it or it has been marked hot since that call.
 func (a *ActivityLog) EndHotExtentEviction() error {
 	l := a.ledger
 	err := l.update(func() bool {

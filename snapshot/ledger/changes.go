@@ -8,8 +8,8 @@ import (
 // that the other host took.
 const maxSnapshots = 4
 
-// snapshot tracks where this host's disks may differ from one snapshot. The changes of a disk that
-// is missing from the changed map are unknown.
+// snapshot tracks where this host's disks may differ from one snapshot. If a disk has no entry in
+// changed, its differences are unknown.
 type snapshot struct {
 	id      string
 	changed ChunksByDisk
@@ -51,9 +51,9 @@ func (l *Ledger) TrackChangesSinceSnapshot(id string, disks []string) {
 	l.snapshots = append(l.snapshots, s)
 }
 
-// CommitSnapshot marks a tracked snapshot as completed and stores the ledger. The given writes,
-// which happened between the snapshot's point in time and the start of tracking, are added to the
-// snapshot's changed blocks.
+// CommitSnapshot marks a tracked snapshot as completed and stores the ledger. It adds
+// writesBeforeTracking to the snapshot's changed blocks: these are the writes between the
+// snapshot's point in time and the TrackChangesSinceSnapshot call.
 func (l *Ledger) CommitSnapshot(id string, writesBeforeTracking ChunksByDisk) error {
 	l.mu.Lock()
 	tracked := l.find(id) >= 0
@@ -126,9 +126,9 @@ func (l *Ledger) ChangedSinceSnapshot(snapshotID, disk string) (changed DiskChun
 	return changed.Clone(), known
 }
 
-// AddDirtyBitmaps records the guest writes that QEMU's dirty bitmaps list (written). A disk that is
-// listed in disks but missing from written had no bitmap, so the ledger drops its metadata. Unless
-// mirrored is set, the writes are also marked out of sync.
+// AddDirtyBitmaps records the guest writes in written, which holds the contents of QEMU's dirty
+// bitmaps. Unless mirrored is set, the writes are also marked out of sync. If one of disks has no
+// entry in written, its writes are unknown, and the ledger drops that disk's metadata.
 func (l *Ledger) AddDirtyBitmaps(disks []string, written ChunksByDisk, mirrored bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

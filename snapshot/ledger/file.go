@@ -28,7 +28,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // header holds the scalar fields of a ledger.
 type header struct {
 	Generation string `msgpack:"generation"` // ID that both hosts stored after flushing their disks; empty if there is none
-	// Proposed is a newer generation that the replica may have stored already.
+	// Proposed is the ID of the next generation while the owner waits for the replica to confirm
+	// it. The replica may have stored this ID already.
 	Proposed string `msgpack:"proposed"`
 	State    state  `msgpack:"state"`
 	Replica  bool   `msgpack:"replica"`
@@ -97,7 +98,8 @@ func (l *Ledger) decode(raw []byte) (err error) {
 	return l.importChanges(r.Snapshots)
 }
 
-// encode returns the file's content, or nil if there is nothing worth storing.
+// encode returns the content of the ledger file, or nil if the ledger has neither a generation ID
+// nor a tracked snapshot.
 func (l *Ledger) encode(promoted bool) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +125,9 @@ func (l *Ledger) save() error {
 	promoted := l.promoted && l.State != receiving
 	l.mu.Unlock()
 	var err error
-	if promoted { // flush first: unlike a replica's ledger, the new one implies no lost writes after a crash
+	// Flush the images before the file stops describing a replica. After a crash, only a replica's
+	// ledger is assumed to have lost writes.
+	if promoted {
 		err = l.FlushImages()
 	}
 	var content []byte

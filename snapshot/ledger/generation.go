@@ -7,7 +7,8 @@ import (
 	"slices"
 )
 
-// ReplicaResyncState is the ledger state that a replica sends to the owner before a stream opens.
+// ReplicaResyncState is the ledger state that a replica sends to the owner before disk replication
+// starts. The owner uses it to decide which blocks to resync.
 type ReplicaResyncState struct {
 	Generation  string              `msgpack:"generation"`
 	Proposed    string              `msgpack:"proposed,omitempty"`
@@ -70,7 +71,7 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 	case m.Generation != "":
 	case r.Generation == "":
 		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the replica is new, or was written by a version without disk generations")}
-	case l.Generation == "": // an invalidated ledger is removed, so a restart loses its reason
+	case l.Generation == "": // m.Reason may be empty: it is not stored when a ledger is invalidated
 		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the owner's disk ledger is missing or was invalidated")}
 	default:
 		return ReplicaComparison{Reason: cmp.Or(m.Reason, "the replica has another generation than the owner's disks")}
@@ -97,9 +98,9 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 	return m
 }
 
-// DropGenerationIfMismatched must be called on the replica before a replication stream writes, with
-// the generation that the owner sent. If the replica does not have that generation, no ledger
-// records the stream's writes, so the replica drops its own generation.
+// DropGenerationIfMismatched drops the replica's generation ID unless it matches ownerGeneration,
+// the ID that the owner sent. Without a common ID, no ledger would record the writes that the
+// replica is about to receive. Call it on the replica before a replication stream writes.
 func (l *Ledger) DropGenerationIfMismatched(ownerGeneration string) error {
 	return l.update(func() bool {
 		if ownerGeneration == "" || ownerGeneration != l.Generation && ownerGeneration != l.Proposed {
@@ -153,8 +154,9 @@ func (l *Ledger) PrepareGeneration() (generation string, err error) {
 // nil if the generation was dropped meanwhile. The caller must queue the message before any further
 // write.
 //
-// outOfSync is the owner's current out-of-sync map. The flag says whether the replica reported that
-// it may have lost writes. The message includes the changed blocks of the listed snapshots.
+// outOfSync is the owner's current out-of-sync map. replicaLostWrites is set if the replica
+// reported that it may have lost writes. The message includes the changed blocks of the snapshots
+// in snapshotIDs.
 func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, replicaLostWrites bool, snapshotIDs []string) *DataGenerationProposal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -188,9 +190,9 @@ func (l *Ledger) MergeProposedChangedBlocks(p *DataGenerationProposal) error {
 	return l.importChanges(p.Snapshots)
 }
 
-// AcceptGeneration stores a generation that the owner proposed in the replica's ledger. The caller
-// must have flushed the replica's images. The replica's out-of-sync and unconfirmed maps are
-// cleared, because the owner's ledger has everything that the replica reported.
+// AcceptGeneration stores, in the replica's ledger, the new generation ID that the owner proposed.
+// The caller must have flushed the replica's images. The replica's lists of chunks that may differ
+// are cleared, because the owner has merged them into its own ledger.
 func (l *Ledger) AcceptGeneration(generation string) (accepted bool, err error) {
 	err = l.update(func() bool {
 		if accepted = l.State == receiving && l.Replica && !l.promoted; !accepted {

@@ -26,8 +26,9 @@ type Options struct {
 	// files, which QEMU writes to, and backing files.
 	ReferencedFiles func(disk string) (data, backing []string)
 	// HasRun is set if this host has run the guest from these image files since they were last a
-	// replica. A ledger file that still describes a replica is then invalid. A failover stores this
-	// flag in the node's database anyway, so it need not also wait for the ledger to be stored.
+	// replica. Open then discards a ledger file that still describes a replica. The flag comes from
+	// the node's database, which a failover updates anyway, so a failover need not wait for the
+	// ledger file to be rewritten.
 	HasRun bool
 	Log    *slog.Logger
 
@@ -57,16 +58,19 @@ type Ledger struct {
 	disks       map[string]*entry
 	outOfSync   ChunksByDisk
 	unconfirmed ChunksByDisk
-	written     ChunksByDisk // recent writes, not yet added to unconfirmed, next and snapshots
-	next        ChunksByDisk // replaces unconfirmed once the proposed generation is confirmed; nil if none is proposed
-	snapshots   []*snapshot
-	promoted    bool // the replica was promoted, but the stored record does not show that yet
-	exact       bool // outOfSync and written cover every write of the QEMU that just exited
+	written     ChunksByDisk // recent writes, which fold has not yet added to the other maps
+	// next lists the chunks that may differ since a new generation was proposed. It replaces
+	// unconfirmed once both hosts have flushed and stored that generation. It is nil if no
+	// generation is proposed.
+	next      ChunksByDisk
+	snapshots []*snapshot
+	promoted  bool // the replica was promoted, but the ledger file does not show that yet
+	exact     bool // outOfSync and written cover every write of the QEMU that just exited
 }
 
 // entry is the ledger's metadata for one image.
 type entry struct {
-	Size int64            `msgpack:"size"` // size that the maps cover; everything beyond it differs
+	Size int64            `msgpack:"size"` // disk size when last recorded; anything beyond it is out of sync
 	Seal ImageFingerprint `msgpack:"seal"`
 }
 
@@ -179,8 +183,9 @@ func (l *Ledger) RecordUnreplicatedWrite(disk string, off, length int64) {
 	}
 }
 
-// fold moves the recent writes from l.written to the maps that accumulate them: the unconfirmed
-// chunks and each snapshot's changed blocks. The caller holds mu.
+// fold adds the recent writes in l.written to the chunks that both hosts have yet to flush
+// (unconfirmed) and to each snapshot's changed blocks. It then clears l.written. The caller holds
+// mu.
 func (l *Ledger) fold() {
 	for disk, s := range l.written {
 		l.unconfirmed.union(disk, s)
@@ -292,7 +297,8 @@ func (l *Ledger) RecordQEMUExit(clean bool) error {
 	return errors.Join(failed, l.remove(l.logPath()))
 }
 
-// recover marks the chunks that may differ after an unclean exit. The caller holds mu.
+// recover marks the chunks that may differ after QEMU exited uncleanly as out of sync: the extents
+// in the activity log (hot) and the chunks that may not have been flushed. The caller holds mu.
 func (l *Ledger) recover(hot ChunksByDisk) {
 	l.fold()
 	for disk := range l.disks {
@@ -337,8 +343,9 @@ func (l *Ledger) EndReplicaWrites() error {
 	})
 }
 
-// PromoteReplica must be called before a replica's images are rolled back or used to run the guest.
-// It does no I/O, because Options.HasRun covers a crash before the ledger is next stored.
+// PromoteReplica records in memory that the images are no longer a replica. Call it before the
+// images are rolled back or used to run the guest. It does no I/O: if the agent crashes before the
+// ledger is next stored, Options.HasRun makes Open discard the stale file.
 func (l *Ledger) PromoteReplica() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,6 +13,6 @@ const (
 	trustPromoted             // a replica's ledger stays valid after the guest has run
 	runSealed                 // the guest starts before the ledger records that QEMU is running
 	forgetRollback            // rolled-back blocks are not marked out of sync
-	confirmLaterWrites        // a generation confirms writes that came after its flush
+	confirmLaterWrites        // writes that follow a generation's flush are treated as flushed
 	coolUnsaved               // extents leave the activity log before the ledger has stored their writes
 )

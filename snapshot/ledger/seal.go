@@ -32,7 +32,9 @@ func (l *Ledger) stat(disk string) ImageFingerprint {
 		other := l.opts.Stat(path)
 		seal = ImageFingerprint{seal.File + " " + other.File, max(seal.Changed, other.Changed)}
 	}
-	for _, path := range backing { // uses mtime, since ctime changes when another guest is granted access
+	// Backing files are compared by mtime, because their ctime also changes when another guest is
+	// granted access to them.
+	for _, path := range backing {
 		var info unix.Stat_t
 		_ = unix.Stat(path, &info) // a missing file differs from any other
 		seal.File += fmt.Sprintf(" %d %d", info.Ino, info.Mtim.Nano())
@@ -76,9 +78,9 @@ func modifiedReason(disk string) string {
 	return fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk)
 }
 
-// checkSinceBoot drops the metadata of images that were modified after a host crash, which left no
-// recorded change time to compare with. vmctl has not written to the images since the boot, so any
-// newer change came from outside.
+// checkSinceBoot detects images that were modified outside vmctl after a host crash, and drops
+// their metadata. A crash leaves no recorded ctime to compare with. But vmctl has not written to
+// the images since the boot, so a ctime after the boot reveals an outside change.
 func (l *Ledger) checkSinceBoot() {
 	booted := l.opts.Booted.UnixNano()
 	if l.Saved >= booted { // the clock was set back, so change times are meaningless

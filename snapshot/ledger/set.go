@@ -135,8 +135,8 @@ func (s DiskChunkBitmap) runs(yield func(first, end int64) bool) {
 	}
 }
 
-// encode serializes the set as pairs of gap and run length. If that takes more than limit
-// bytes, it fills the smallest gaps, so the result may be a superset.
+// encode serializes the set as pairs of gap length and run length. If the result would exceed limit
+// bytes, encode joins runs across the smallest gaps, so the encoded set may contain extra chunks.
 func (s DiskChunkBitmap) encode(limit int) (raw []byte) {
 	for fill := int64(0); ; fill = 2*fill + 1 {
 		raw = raw[:0]

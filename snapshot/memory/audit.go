@@ -2,11 +2,11 @@ package memory
 
 import "fmt"
 
-// CheckDirtyTracking checks roughly the given number of bytes of the running guest's memory against
-// their hashes. It reports whether it reached the end of memory, in which case the next call starts
-// over. If a page has changed that the tracker reports as clean, CheckDirtyTracking returns
-// ErrMissedWrite and disables the tracker. Every Copier of the guest then hashes all memory, which
-// repairs its destination.
+// CheckDirtyTracking looks for guest writes that the dirty page tracker has missed, by hashing
+// about maxBytes more of the guest's memory. After the end of memory, the next call starts over. If
+// a supposedly clean page has changed, CheckDirtyTracking returns ErrMissedWrite and disables the
+// tracker. From then on every Copier of the guest hashes all memory, which also finds the missed
+// pages.
 func (c *Copier) CheckDirtyTracking(maxBytes int64) (reachedEnd bool, err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()

@@ -14,7 +14,7 @@ type DirtyPageBuffer struct {
 	slots     map[uint64]int // page number to offset in data; a page without a slot is all zeros
 	data      []byte
 	used      int
-	warm      int // bytes that recent checkpoints have used, which stay allocated
+	warm      int // recent peak of used; this much memory stays allocated
 	allocated atomic.Int64
 }
 

@@ -9,14 +9,15 @@ import (
 	"time"
 )
 
-// Copier incrementally copies a guest's RAM for one destination, a replica or a snapshot. Its page
-// hashes describe the destination as it will be after receiving the buffer. It is not safe for
-// concurrent use.
+// Copier incrementally copies a guest's RAM for one destination, a replica or a snapshot. It
+// collects changed pages in a buffer. To detect changes, it keeps a hash of each page that the
+// destination has or will get from the buffer. It is not safe for concurrent use.
 //
-// While the guest runs, callers alternately collect the dirty pages and fill the buffer. Pages
-// copied then may be torn, but such pages are dirty again. Finally the caller pauses the guest,
-// calls CollectDirtyWhilePaused and fills the buffer until no page is pending. The destination plus
-// the buffer then equal the guest's RAM at that point in time.
+// While the guest runs, callers alternately collect the dirty pages and fill the buffer. A page
+// that the guest writes during the copy may be torn, but that write also marks the page dirty
+// again. Finally the caller pauses the guest, calls CollectDirtyWhilePaused and fills the buffer
+// until no page is pending. The destination plus the buffer then equal the guest's RAM at that
+// point in time.
 type Copier struct {
 	image   *Image
 	log     *DirtyLog
@@ -26,8 +27,9 @@ type Copier struct {
 	pending *PageSet // pages that may differ from their hashes
 	all     bool     // every page is pending
 
-	// units is set for an incremental snapshot, whose repository stores memory only in complete 64
-	// KiB units. It holds the pages of the units that were copied so far.
+	// units holds the pages copied so far for an incremental snapshot, and is nil for other copies.
+	// A snapshot repository stores memory in 64 KiB units, so one changed page makes the Copier
+	// copy its whole unit.
 	units *PageSet
 
 	auditNext uint64 // block at which the next CheckDirtyTracking starts
@@ -168,7 +170,8 @@ func (c *Copier) FillBuffer(ctx context.Context, maxBytes int64, threads int) (C
 	return f.stats, f.err
 }
 
-// expandAll replaces c.all by explicit entries in c.pending. It skips holes that were never read.
+// expandAll turns the flag c.all (every page may have changed) into explicit entries in c.pending.
+// It leaves out holes in the RAM file that never held data.
 func (c *Copier) expandAll() (err error) {
 	for block := uint64(0); c.all; block++ {
 		if block, err = c.hashes.nextUsed(c.image, block); err != nil {
@@ -210,9 +213,9 @@ func (f *fillJob) work(ctx context.Context) {
 	}
 }
 
-// take removes the next block from pending and returns a bitmap of its pending pages, or 0 if the
-// job is done. present is a bitmap of the block's pages whose 64 KiB units need not be copied
-// whole.
+// take removes the next 256 KiB block from f.pending, and returns a bitmap of the block's pages to
+// read, or 0 if the job is done. If a page outside the bitmap present has changed, its whole 64 KiB
+// unit must be copied; this happens only for an incremental snapshot.
 func (f *fillJob) take(ctx context.Context) (block, pages, present uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -43,7 +43,7 @@ func NewDecoder(pages uint64) (*Decoder, error) {
 func (d *Decoder) Close() { d.decompressor.Close() }
 
 // Check validates a chunk without writing it. A chunk that passes can fail in Apply only because of
-// the target. If visit is not nil, Check calls it for each run.
+// the target. If onRun is not nil, Check calls it for each run of consecutive pages.
 func (d *Decoder) Check(chunk Chunk, onRun func(DecodedPageRun) error) error {
 	return d.CheckAndApply(chunk, onRun, nil)
 }

@@ -23,13 +23,14 @@ type DirtyPageTracker interface {
 // hashed.
 const Hashing = "hashing"
 
-// ErrMissedWrite is returned when an audit finds a changed page that the tracker reports as clean.
+// ErrMissedWrite is returned when Copier.CheckDirtyTracking finds a changed page that the dirty
+// page tracker reports as clean.
 var ErrMissedWrite = errors.New("the audit found a changed page that dirty page tracking had missed")
 
 // DirtyTrackingStatus describes how a guest's dirty pages are found.
 type DirtyTrackingStatus struct {
 	Name   string // the tracker's name or Hashing; empty if no Copier exists
-	Reason error  // why Hashing is used
+	Reason error  // why all memory is hashed instead of tracked
 }
 
 // DirtyLog shares one DirtyPageTracker among all Copiers of a guest, for the lifetime of its QEMU.
@@ -43,7 +44,9 @@ type DirtyLog struct {
 	mu      sync.Mutex
 	tracker DirtyPageTracker // if nil, every page is dirty
 	failed  error            // why tracking is permanently disabled
-	retries int              // attempts to start the tracker, which fails until QEMU has cleaned up after a post-copy migration
+	// retries counts the chances to retry starting the tracker. After a post-copy migration, the
+	// tracker cannot start until QEMU has cleaned up.
+	retries int
 	copiers int
 	cursors map[*cursor]struct{}
 }
@@ -67,7 +70,8 @@ func NewAlwaysDirtyLog(pages uint64) *DirtyLog {
 	return NewDirtyLog(pages, func() (DirtyPageTracker, error) { return nil, errors.New("there is no tracker") }, nil)
 }
 
-// NewManualDirtyLog returns a log for an image whose only writer marks the pages that it writes.
+// NewManualDirtyLog returns a log without automatic tracking. Whoever writes to the image must call
+// MarkDirty.
 func NewManualDirtyLog(pages uint64) *DirtyLog {
 	l := NewDirtyLog(pages, nil, nil)
 	l.tracker, l.copiers = manualTracker{}, 1
@@ -117,9 +121,9 @@ func (l *DirtyLog) add(first, count uint64) {
 	}
 }
 
-// subscribe starts the tracker if necessary and returns a new cursor. The cursor inherits the dirty
-// pages of the cursor from, if that cursor belongs to this log. Otherwise all pages of the new
-// cursor are dirty.
+// subscribe starts the tracker if necessary, and returns a cursor that collects dirty pages for one
+// Copier. If from is a cursor of this log, the new cursor starts with a copy of its dirty pages.
+// Otherwise every page starts dirty.
 func (l *DirtyLog) subscribe(from *cursor) *cursor {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -149,7 +153,8 @@ func (l *DirtyLog) start() {
 	l.tracking.Store(&DirtyTrackingStatus{Hashing, err})
 }
 
-// release ends a Copier's use of the tracker. The Copier's cursor stays until remove is called.
+// release stops the dirty page tracker if the calling Copier was its last user. The Copier's set of
+// dirty pages (its cursor) remains until remove is called.
 func (l *DirtyLog) release() (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -208,7 +213,8 @@ func (l *DirtyLog) dirtyIn(c *cursor, block uint64) (pages uint64) {
 	return pages | c.dirty.words[block]
 }
 
-// disableTracker falls back to hashing, unless there is no tracker.
+// disableTracker stops the dirty page tracker, if one is running. Changed pages are then found by
+// hashing all memory.
 func (l *DirtyLog) disableTracker(reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

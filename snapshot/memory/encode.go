@@ -21,7 +21,8 @@ type EncodeOptions struct {
 	UseS2 func() bool
 }
 
-// EncodeSummary describes an encoded sequence of chunks. It is sent in the trailer that follows them.
+// EncodeSummary describes an encoded sequence of chunks. The sender transmits it after the last
+// chunk, so that the receiver can verify what it got.
 type EncodeSummary struct {
 	Chunks   uint64
 	Pages    uint64 // pages with data

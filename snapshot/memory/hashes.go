@@ -19,8 +19,9 @@ const (
 // hashKey is random, so that a guest cannot craft pages whose hashes collide.
 var hashKey = rand.Uint64()
 
-// hashes holds a 64-bit hash for each page of every block that was ever read, which costs 0.2% of
-// the RAM in use. Different blocks may be used concurrently.
+// hashes holds a 64-bit hash of each guest page, grouped by 256 KiB block. A block that was never
+// read has a nil entry, so the hashes cost 0.2% of the RAM in use. Different blocks may be used
+// concurrently.
 type hashes []*[blockPages]uint64
 
 func (h hashes) of(block uint64) *[blockPages]uint64 {
@@ -64,7 +65,7 @@ func (h hashes) nextUsed(image *Image, from uint64) (uint64, error) {
 // its checksum as XXH64.
 type blockReader struct {
 	key    uint64
-	hasher *xxh3.Hasher // reused, because expanding the key is a fifth of the work per page
+	hasher *xxh3.Hasher // reused, because seeding a new hasher would be a fifth of the work per page
 	zero   uint64       // the raw hash of a zero page
 	data   []byte
 	sums   [blockPages]uint64

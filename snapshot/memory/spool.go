@@ -35,8 +35,8 @@ func (b *SnapshotPageHashes) Close() {
 	}
 }
 
-// ChangedPages returns the pages of the 64 KiB units in which image differs from the baseline. The
-// image must not be written during the call.
+// ChangedPages returns the pages of the 64 KiB units in which image differs from the snapshot that
+// b describes. The image must not be written during the call.
 func (b *SnapshotPageHashes) ChangedPages(ctx context.Context, image *Image) (*PageSet, error) {
 	if b.size != image.Size() {
 		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrSize)
@@ -55,7 +55,8 @@ func (b *SnapshotPageHashes) ChangedPages(ctx context.Context, image *Image) (*P
 	return parts[0], errors.Join(errs...)
 }
 
-// compare adds the differing units of every n-th block, starting at block first, to changed.
+// compare is one of n threads that compare image with the snapshot's hashes. It checks every n-th
+// block, starting at block first, and adds each differing 64 KiB unit to changed.
 func (b *SnapshotPageHashes) compare(ctx context.Context, image *Image, first, n uint64, changed *PageSet) (err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()
@@ -104,8 +105,8 @@ type SnapshotSpool struct {
 	baseID string
 }
 
-// NewSnapshotSpool creates a spool. The caller must call Finish or Close, and keeps ownership of
-// image.
+// NewSnapshotSpool creates the temporary file that receives a guest's memory for a snapshot. The
+// caller must call Finish or Close, and keeps ownership of image.
 func NewSnapshotSpool(image *Image, dirtyLog *DirtyLog, opts SnapshotSpoolOptions) (s *SnapshotSpool, err error) {
 	used, err := image.AllocatedBytes()
 	if err != nil {
@@ -153,8 +154,8 @@ func (s *SnapshotSpool) create(dir string) (*os.File, error) {
 // if the spool receives all memory.
 func (s *SnapshotSpool) BaseSnapshotID() string { return s.baseID }
 
-// PreCopyPass writes all pending pages to the file. It uses one thread, to leave the CPUs to the
-// running guest.
+// PreCopyPass writes all collected dirty pages to the temporary file. It uses one thread, to leave
+// the CPUs to the running guest.
 func (s *SnapshotSpool) PreCopyPass(ctx context.Context) (CopyStats, error) {
 	stats, err := s.CopyPendingPages(ctx, spoolBatch, 1)
 	if err == nil {
@@ -163,8 +164,8 @@ func (s *SnapshotSpool) PreCopyPass(ctx context.Context) (CopyStats, error) {
 	return stats, err
 }
 
-// CopyPendingPages reads all pending pages. It writes to the file only when the buffer reaches
-// limit bytes.
+// CopyPendingPages copies all collected dirty pages into the buffer. It writes the buffer to the
+// temporary file only when the buffer reaches bufferLimit bytes.
 func (s *SnapshotSpool) CopyPendingPages(ctx context.Context, bufferLimit int64, threads int) (sum CopyStats, err error) {
 	for {
 		stats, err := s.FillBuffer(ctx, bufferLimit, threads)
@@ -241,7 +242,7 @@ func (s *SnapshotSpool) Finish(snapshotID string) (*CapturedRAM, *SnapshotPageHa
 	return content, baseline, nil
 }
 
-// Close abandons a spool. After Finish it does nothing.
+// Close discards the copied memory and its temporary file. After Finish it does nothing.
 func (s *SnapshotSpool) Close() error {
 	if s.Copier == nil {
 		return nil

@@ -50,8 +50,8 @@ func (d *diskBitmap) mask(word int) uint64 {
 	return ^uint64(0)
 }
 
-// bytesOf returns the total size of the chunks whose bits are 1 in set, a value of the bitmap word
-// with this index.
+// bytesOf returns how many bytes of the disk the bits in set stand for. word is the index of set in
+// the bitmap, which matters because the disk's last chunk may be short.
 func (d *diskBitmap) bytesOf(word int, set uint64) int64 {
 	sum := int64(bits.OnesCount64(set)) * chunkSize
 	if last := chunksOf(d.size) - 1; last/64 == int64(word) && set&(1<<(last%64)) != 0 {
@@ -61,8 +61,8 @@ func (d *diskBitmap) bytesOf(word int, set uint64) int64 {
 }
 
 // add marks the chunks of a non-empty byte range dirty, and returns the number of newly dirty
-// bytes. An error means that the bitmap's file lacks these chunks, and that a restarted agent would
-// still load it.
+// bytes. An error means that the bitmap's file could be neither updated nor invalidated, so a
+// restarted agent would load a bitmap that lacks these chunks.
 func (w *resyncBitmap) add(disk int, off, length int64) (added int64, err error) {
 	first, last := off/chunkSize, (off+length-1)/chunkSize
 	from, to := int(first/64), int(last/64)+1
@@ -174,9 +174,9 @@ func (w *resyncBitmap) take() (disk int, off, length int64, ok bool) {
 	return 0, 0, 0, false
 }
 
-// extend enlarges a batch that is being compared and ends at from. It dequeues the complete chunks
-// in [from, to), stopping at the first chunk that is not queued, and returns the number of bytes
-// that the batch gains.
+// extend adds the chunks in [from, to) to a resync batch that ends at from, by removing them from
+// the queue. It takes only complete chunks and stops at the first chunk that is not queued. It
+// returns the number of bytes added.
 func (w *resyncBitmap) extend(disk int, from, to int64) (more int64) {
 	d := &w.disks[disk]
 	for at := from; at+chunkSize <= to; at += chunkSize {

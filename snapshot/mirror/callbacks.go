@@ -8,8 +8,9 @@ import (
 // progressInterval is how often OnChange is called during a resync.
 const progressInterval = 250 * time.Millisecond
 
-// callbackLoop runs the callbacks in Options one at a time and in order. Options.Degrade, which
-// outdates the replica, therefore never overtakes a running Options.InSync.
+// callbackLoop runs the callbacks in Options one at a time and in order. The replica is therefore
+// never marked outdated (Options.Degrade) while an earlier call that marks it in sync
+// (Options.InSync) is still running.
 func (r *Replicator) callbackLoop(ctx context.Context) {
 	const minBackoff, maxBackoff = 50 * time.Millisecond, time.Second
 	pause := minBackoff // backoff after a failed callback
@@ -106,9 +107,10 @@ func (r *Replicator) declareInSync(l *link, round int) error {
 	return nil
 }
 
-// clearOutdated clears the outdated flag and returns true, unless l is not the current link or
-// needs another resync. Once the flag is cleared, the replica may be eligible for failover even if
-// Options.InSync fails. Losing the link then requires a new Options.Degrade call.
+// clearOutdated clears r.outdated after a resync and returns true. It returns false if l is no
+// longer the current connection to the peer, or if another resync is needed. From here on the
+// replica may be eligible for failover, even if Options.InSync fails, so a lost connection requires
+// a new Options.Degrade call.
 func (r *Replicator) clearOutdated(l *link, round int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -107,8 +107,8 @@ func (l *link) deliverConsistent(m ResyncEnd) error {
 }
 
 // beginHold tells the peer that a resync starts with the next frame. keep asks the peer to preserve
-// its last consistent content during the resync. keep may be set only while the replica is
-// outdated, because an automatic failover never checks for preserved content. r.mu must be held.
+// its last consistent disk content in an undo log. Set keep only while the replica is outdated,
+// because an automatic failover would not restore that content. r.mu must be held.
 func (l *link) beginHold(keep bool) {
 	if l.peer.SupportsHold {
 		l.push(frame{KindResyncBegin, &ResyncBegin{Keep: keep}})

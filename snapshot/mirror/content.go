@@ -17,7 +17,7 @@ import (
 type ReplicaConsistency struct {
 	Consistent  bool // the disks are consistent as they are
 	Replicating bool // an owner's stream is being applied
-	Held        bool // an undo log can restore the consistent content as of Time
+	Held        bool // a resync is incomplete, and an undo log can restore the consistent content as of Time
 	// Unflushed is set if the replica was consistent and replicating when this host crashed or lost
 	// power. Some writes from the second before Time may be missing.
 	Unflushed bool

@@ -19,8 +19,8 @@ type ResyncBitmapFileOptions struct {
 	// Path is the map file, preferably on a tmpfs. If it is empty, the bitmap is kept only in
 	// memory.
 	Path string
-	// Instance identifies the host boot and the QEMU process whose mirrors fill the map. A map from
-	// another instance is never used.
+	// Instance identifies the host's current boot and the guest's QEMU process. A file that was
+	// written for another boot or process is never loaded.
 	Instance string
 	// Load reuses the map of a previous agent if it is intact and matches the guest, epoch,
 	// instance and disks. Set it only if QEMU's mirror jobs have run without interruption since
@@ -40,8 +40,8 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// dirtyMap is the file copy of the resync bitmap. A nil dirtyMap stores nothing. It is guarded by
-// Replicator.mu.
+// dirtyMap is the file copy of the resync bitmap, which lets a restarted agent avoid a full resync.
+// A nil dirtyMap stores nothing. It is guarded by Replicator.mu.
 type dirtyMap struct {
 	file      *os.File
 	path      string
@@ -138,7 +138,7 @@ func (m *dirtyMap) create(disks []Disk) (err error) {
 }
 
 // store writes words [from, to) of a disk's bitmap. If the write fails, store invalidates the map
-// so that the next agent cannot load it. An error means that an incomplete map remains loadable.
+// so that the next agent cannot load it. It returns an error only if the invalidation fails too.
 func (m *dirtyMap) store(disk int, dirty []uint64, from, to int) error {
 	if m == nil {
 		return nil
@@ -163,7 +163,8 @@ func (m *dirtyMap) setReplica(replica []byte) error {
 	return nil
 }
 
-// suspend prevents the next agent from loading the map while writes bypass the mirrors.
+// suspend erases the file's header, so that a restarted agent cannot load the bitmap. Call it while
+// QEMU's mirror jobs are stopped, because the bitmap then misses guest writes.
 func (m *dirtyMap) suspend() error {
 	if m == nil {
 		return nil
@@ -226,7 +227,8 @@ func (m *dirtyMap) invalidate() error {
 	return nil
 }
 
-// isStale reports whether an incomplete map remains loadable because invalidate failed.
+// isStale reports whether the file misses writes but could not be invalidated, so that a restarted
+// agent would still load it.
 func (m *dirtyMap) isStale() bool { return m != nil && m.invalid && m.file != nil }
 
 func (m *dirtyMap) close() {

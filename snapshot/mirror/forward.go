@@ -46,8 +46,9 @@ func (r *Replicator) forwardAsync(disk int, off int64, data []byte, done func(er
 	go r.finishAsync(disk, off, data, since, done)
 }
 
-// finishAsync completes, in a new goroutine, an asynchronous write that has to block. Nothing waits
-// for that goroutine, because the caller of forwardAsync already waits for done.
+// finishAsync replicates a write that forwardAsync could not complete without blocking, and then
+// calls done. It runs in its own goroutine. That goroutine needs no WaitGroup, because the caller
+// of forwardAsync waits for done.
 func (r *Replicator) finishAsync(disk int, off int64, data []byte, since time.Time, done func(error)) {
 	r.mu.Lock()
 	err := r.replicateWrite(disk, off, int64(len(data)), data, since)

@@ -45,8 +45,9 @@ func (l *link) requestGeneration() {
 	}
 }
 
-// renewGenerations makes both hosts store a new ledger generation when the link comes up, and then
-// periodically or on request.
+// renewGenerations makes both hosts flush their disks and store a new generation ID in their
+// ledgers, which shortens a later resync. It does so when the peer connects, and then periodically
+// or on request.
 func (l *link) renewGenerations() error {
 	diskLedger, report := l.r.opts.Ledger, l.peer.Ledger
 	if diskLedger == nil || report == nil {

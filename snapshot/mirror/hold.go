@@ -26,9 +26,10 @@ func (r *Receiver) isHolding() bool {
 	return r.holding
 }
 
-// RecoverPreResyncUndoLogs must be called at startup, before Serve. After a crash, the identity
-// file and the disks' undo logs may disagree on whether the content from before a resync is
-// preserved. It keeps that content only if the file records it and every disk has a usable log.
+// RecoverPreResyncUndoLogs decides whether the disks' content from before an unfinished resync can
+// still be restored. After a crash, the replica's state file and the undo logs may disagree on
+// that. The logs are kept only if the state file records them and every disk has a usable log. Call
+// it at startup, before Serve.
 func (r *Receiver) RecoverPreResyncUndoLogs() error {
 	r.holdMu.Lock()
 	defer r.holdMu.Unlock()
@@ -205,7 +206,7 @@ func (r *Receiver) recordEvent(format string, args ...any) {
 
 // commitConsistent durably marks the replica consistent and discards its preserved content from
 // before the resync. It returns false if the stream was replaced, or if another resync has started
-// since holdCount was read.
+// since the caller read holdCount from r.holdCount.
 func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool, err error) {
 	if err := r.Sync(); err != nil {
 		return false, err

@@ -17,10 +17,9 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// ReplicaStateFile is a random ID for the content of a replica. While the ID is unchanged, only the
-// replication streams that were admitted under that ID have modified the disks. The ID is stored in
-// a file next to the replica. RotateContentID replaces the ID, and so does OpenReplicaStateFile in
-// two cases:
+// ReplicaStateFile is the file that stores a replica's identity, a random ID for the content of its
+// disks. An unchanged ID tells the owner that only replication has modified the disks.
+// RotateContentID replaces the ID, and so does OpenReplicaStateFile in two cases:
 //   - The host has rebooted and the replica was not marked clean (see MarkClean), so applied writes
 //     may have been lost.
 //   - An image was replaced by another file.
@@ -76,7 +75,9 @@ func OpenReplicaStateFile(files durable.FileSystem, path, bootID string, imagePa
 	switch {
 	case err != nil || len(i.rec.ID) == 0 || !slices.Equal(i.rec.Images, inodes):
 		i.rec = identityRecord{ID: newID()}
-	case i.rec.Boot != bootID && !i.rec.Rests: // unflushed writes may be lost, but the preserved content survives
+	// The host crashed, so unflushed writes may be lost. The undo log of an unfinished resync
+	// (Held) is always synced and stays valid.
+	case i.rec.Boot != bootID && !i.rec.Rests:
 		previous := i.rec
 		i.rec = identityRecord{ID: newID(), Held: previous.Held}
 		if previous.Whole {
@@ -95,7 +96,8 @@ func newID() []byte {
 	return id
 }
 
-// ContentID returns the identity, or nil if it has not been stored yet. MarkDirty stores it.
+// ContentID returns the random ID of the replica's disk content, or nil until MarkDirty has stored
+// the ID.
 func (i *ReplicaStateFile) ContentID() []byte {
 	if i == nil {
 		return nil
@@ -108,8 +110,8 @@ func (i *ReplicaStateFile) ContentID() []byte {
 	return slices.Clone(i.rec.ID)
 }
 
-// RotateContentID replaces the identity because the content has changed in an unknown way. An error
-// means that the next agent may still load the old identity.
+// RotateContentID gives the replica a new random ID, which tells the owner that the disks have
+// changed in an unknown way. After an error, a restarted agent may still load the old ID.
 func (i *ReplicaStateFile) RotateContentID() error {
 	if i == nil {
 		return nil
@@ -117,7 +119,7 @@ func (i *ReplicaStateFile) RotateContentID() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.rec.ID, i.rec.Rests, i.rec.Whole = newID(), false, false
-	return i.writeOrRemove() // on a full disk there is no file until MarkDirty
+	return i.writeOrRemove() // on a full disk this removes the file, and MarkDirty recreates it
 }
 
 // writeOrRemove replaces the file, or removes it if the write fails.
@@ -132,9 +134,9 @@ func (i *ReplicaStateFile) writeOrRemove() error {
 	return nil
 }
 
-// RotateContentIDWithoutSync replaces the identity when the disks stop being a replica. Unlike
-// RotateContentID, it does not wait for a sync. That is safe: only a reboot of this host could
-// bring the old identity back, and the former owners that know the old identity are fenced.
+// RotateContentIDWithoutSync gives the disks a new content ID when they stop being a replica.
+// Unlike RotateContentID, it does not wait for a sync. That is safe: only a reboot of this host
+// could bring the old ID back, and the former owners that know the old ID are fenced.
 func (i *ReplicaStateFile) RotateContentIDWithoutSync() error {
 	if i == nil {
 		return nil

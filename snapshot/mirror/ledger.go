@@ -96,7 +96,9 @@ func (r *Replicator) BeforeMirrorJobsChange() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.loaded, r.mirrored = false, false
-	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // some disks may miss writes that others get
+	// The mirror jobs stop and start one by one, so a replica that was ever connected may get the
+	// writes of only some disks.
+	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil
 	for i := range r.expected {
 		r.expected[i] = true
 	}

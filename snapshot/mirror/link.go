@@ -59,14 +59,14 @@ type link struct {
 	requests      map[uint64]*peerRequest
 	lastRequestID uint64
 	batches       map[*batch]struct{} // batches being compared
-	round         int                 // number of full resyncs requested
+	round         int                 // counts the full resyncs requested, to detect one that starts during a callback
 	began         time.Time           // when the latest resync started
 	full          bool                // the resync covers all disks completely
 	resyncBytes   int64               // bytes that the resync covers
 	nextBatchAt   time.Time           // earliest start of the next batch
 	ready         bool                // Options.InSync returned nil after the latest resync
 	sent          int64
-	sentRanges    []DiskRange // the first maxRanges ranges that the resync sent
+	sentRanges    []DiskRange // ranges that the resync sent, for reports; at most maxRanges
 	skipped       int64       // part of resyncBytes that was a hole on both hosts
 	reason        string      // why a full resync is needed
 
@@ -97,7 +97,9 @@ type ReplicaInfo struct {
 // attached. It closes the stream and always returns a non-nil error with the reason. The resync
 // starts immediately, so call AttachStream only when the mirror jobs of all disks are running.
 func (r *Replicator) AttachStream(ctx context.Context, stream Stream, peer ReplicaInfo) error {
-	if r.opts.Ledger != nil { // save now, or install may flush the images while it blocks guest writes
+	// After a failover, storing the ledger flushes the images. Do that now, because install would
+	// do it under r.mu, which blocks guest writes.
+	if r.opts.Ledger != nil {
 		if err := r.opts.Ledger.PersistReplicaPromotion(); err != nil {
 			stream.Close()
 			return err
@@ -209,8 +211,9 @@ func (r *Replicator) detach(l *link) {
 	}
 }
 
-// failPending wakes all writes that wait for an ack on l. Their buffers are free by then: sendLoop
-// has exited, and failPending waits for any writer that is sending its own frame.
+// failPending wakes all writes that wait for an ack on l. A woken write may reuse its buffer, so no
+// frame may still be in transmission: sendLoop must have exited, and failPending waits for any
+// sendNow call.
 func (r *Replicator) failPending(l *link) {
 	r.mu.Lock()
 	for l.sending {

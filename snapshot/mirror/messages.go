@@ -56,17 +56,17 @@ type DiskInfo struct {
 	Size int64
 }
 
-// Hello opens a stream. Replica is the replica identity that the owner expects, or empty to accept
-// any. Holds is set if the owner announces the start and end of each resync, which owners running
-// the previous release do not.
+// Hello is the owner's first message on a disk replication stream. Replica is the content ID that
+// the owner expects the replica to have, or empty to accept any. Holds is set if the owner sends
+// ResyncBegin and ResyncEnd, which the previous release does not.
 type Hello struct {
 	Guest   string
 	Epoch   uint64
 	Disks   []DiskInfo
 	Replica []byte `msgpack:",omitempty"`
 	Holds   bool   `msgpack:",omitempty"`
-	// Generation is the generation shared by the owner's and the replica's ledgers, or empty if
-	// there is none.
+	// Generation is the ID of the last state that both hosts flushed and recorded in their ledgers,
+	// or empty if the ledgers have no ID in common.
 	Generation string `msgpack:",omitempty"`
 }
 
@@ -136,8 +136,8 @@ type Ack struct {
 
 // ResyncBegin starts a resync, during which the replica is inconsistent. If Keep is set and the
 // replica's current content is consistent, the replica preserves that content in an undo log. If
-// Keep is not set, the current content is not trustworthy, but content that is already preserved
-// remains valid.
+// Keep is not set, the replica starts no such log, but keeps a log from an earlier, unfinished
+// resync.
 type ResyncBegin struct {
 	Keep bool
 }

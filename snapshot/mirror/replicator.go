@@ -60,9 +60,9 @@ type Options struct {
 	// CheckMirrors, if set, returns nil if QEMU's mirror jobs have forwarded every guest write.
 	CheckMirrors func(ctx context.Context) error
 
-	AckTimeout     time.Duration // longest silence of the peer while writes wait (1 s)
-	MaxStall       time.Duration // longest wait of one write on a slow but live link (5 s)
-	DegradeTimeout time.Duration // timeout for one Degrade call (3 s)
+	AckTimeout     time.Duration // how long the peer may stay silent while guest writes wait (default 1 s)
+	MaxStall       time.Duration // how long one write may wait for a slow but responsive peer (default 5 s)
+	DegradeTimeout time.Duration // timeout for one Degrade call (default 3 s)
 
 	// Outdated is set if, at startup, the replica is durably outdated or does not exist.
 	Outdated bool
@@ -99,7 +99,7 @@ type State struct {
 	Total    int64     // bytes that the resync covers; without a link, the size of all disks
 	Full     bool      // the resync covers everything, not only the dirty chunks
 	Sent     int64     // bytes that differed in the current resync
-	Skipped  int64     // part of Compared that is a hole on both hosts
+	Skipped  int64     // bytes of Compared that were skipped as holes on both hosts
 	Reason   string    // why a full resync is needed
 	Dirty    int64     // bytes that may differ, rounded up to chunks
 	Waiting  int       // guest writes that are not acknowledged yet
@@ -152,9 +152,9 @@ type Replicator struct {
 	bitmap            resyncBitmap  // chunks that may differ from the replica
 	replica           []byte        // identity of the replica that bitmap applies to; nil if unknown
 	maybeInconsistent bool          // the replica may have content that the guest's disks never had
-	loaded            bool          // bitmap was loaded from a previous agent's dirty map
+	loaded            bool          // bitmap was loaded from the file of a previous agent
 	expected          []bool        // per disk: its mirror job is about to connect, which needs no full resync
-	mirrored          bool          // bitmap covers every write of this QEMU that the replica lacks
+	mirrored          bool          // QEMU's mirror jobs are running, so bitmap has every write that the replica lacks
 	stalled           stalledWrites
 	waiting           int
 }
@@ -188,8 +188,8 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	return r, r.initBitmap()
 }
 
-// initBitmap loads the resync bitmap from a previous agent's dirty map, or else from the ledger.
-// Without either it marks everything dirty.
+// initBitmap loads the resync bitmap from the file that a previous agent left, or else from the
+// ledger. Without either, it marks everything dirty.
 func (r *Replicator) initBitmap() error {
 	r.bitmap, r.expected = newResyncBitmap(r.opts.Disks), make([]bool, len(r.opts.Disks))
 	file, known, replica, err := openDirtyMap(r.opts.DirtyMap, r.opts.Guest, r.opts.Epoch, r.opts.Disks)
@@ -230,7 +230,7 @@ func (r *Replicator) matchReplica(peer ReplicaInfo) (match ledger.ReplicaCompari
 	same := len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica)
 	if r.opts.Ledger != nil {
 		r.opts.Ledger.SetOutOfSync(r.outOfSync())
-		if _, err := r.addDirty(r.bindLedger()); err != nil { // the ledger may have dropped a disk
+		if _, err := r.addDirty(r.bindLedger()); err != nil { // if the ledger has dropped a disk's metadata, that whole disk becomes dirty
 			return match, err
 		}
 		if match, err = r.opts.Ledger.CompareWithReplica(peer.Ledger, same); err != nil {
@@ -307,7 +307,8 @@ func (r *Replicator) RequestFullResync() error {
 	clear(r.expected)
 	const reason = "writes may have bypassed a disk mirror"
 	err := errors.Join(r.bitmap.addAll(), r.dropGeneration(reason))
-	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // some disks may have missed writes that others got
+	// A replica that was ever connected may have received the writes of only some disks.
+	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil
 	if l := r.link; l != nil {
 		l.beginHold(false)
 		l.ready, l.sent, l.sentRanges, l.began = false, 0, nil, time.Now()

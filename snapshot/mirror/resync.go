@@ -7,11 +7,12 @@ import (
 )
 
 const (
-	// resyncWorkers is the number of batches compared concurrently. It hides the round trip, and
-	// limits the resync data queued ahead of a guest write to 4 MiB.
+	// resyncWorkers is the number of 1 MiB batches that a resync compares concurrently. Several
+	// workers hide the network round trip, but a guest write may have to queue behind one batch per
+	// worker.
 	resyncWorkers = 4
-	// mergeThreshold is the number of guest-written ranges that a batch records before merging
-	// them.
+	// mergeThreshold limits the list of guest writes that overlap a resync batch. Above this
+	// length, adjacent and overlapping ranges in the list are merged.
 	mergeThreshold = 512
 	// sourceRetryDelay is the pause after a failed read of the live disk.
 	sourceRetryDelay = 200 * time.Millisecond
@@ -34,7 +35,8 @@ type peerRequest struct {
 	done   chan struct{}
 }
 
-// touch records a forwarded write in every batch that it overlaps. r.mu must be held.
+// touch records a guest write in every overlapping batch that a resync or Verify is comparing,
+// because the data read for that batch may now be stale. r.mu must be held.
 func (l *link) touch(disk int, off, length int64) {
 	touchIn(l.batches, disk, off, length)
 	touchIn(l.watched, disk, off, length)
@@ -128,7 +130,8 @@ func (l *link) waitForWork(wait time.Duration) {
 	}
 }
 
-// rateBurst is how much unused time the rate limiter credits to later batches.
+// rateBurst limits how far a rate-limited resync may catch up after an idle period: by this much
+// time's worth of data.
 const rateBurst = 50 * time.Millisecond
 
 // maxYield limits a single pause that a resync or verification makes for guest writes.

@@ -102,15 +102,17 @@ func (r *Replicator) Serve(ctx context.Context, listeners NBDListeners) error {
 	return <-failures
 }
 
-// onConnect returns the function to call when a QEMU mirror job connects to a disk's NBD export.
-// The writes between two connections are unknown, so an unexpected connection triggers a full
-// resync. If a previous agent's resync bitmap was loaded, each of its jobs is expected to reconnect
-// once. The agent must check that those jobs are healthy; see ResyncBitmapLoaded.
+// onConnect returns the function to call when a QEMU mirror job connects to a disk's NBD export. An
+// unexpected connection triggers a full resync, because guest writes may have been missed before
+// it. After an agent restart that loaded the resync bitmap, each job is expected to reconnect once;
+// see ResyncBitmapLoaded for the check that the agent must then make.
 func (r *Replicator) onConnect(disk int) func() {
 	return func() {
 		r.log.Info("mirror connected", "disk", r.opts.Disks[disk].Name)
 		r.mu.Lock()
-		expected := r.expected[disk] || r.opts.Ledger != nil && !r.mirrored && !r.loaded // QEMU's dirty bitmaps cover the writes before the jobs start
+		// With a ledger, the mirror jobs may connect freely while they are being started, because
+		// QEMU's dirty bitmaps record the writes until then.
+		expected := r.expected[disk] || r.opts.Ledger != nil && !r.mirrored && !r.loaded
 		r.expected[disk] = false
 		r.mu.Unlock()
 		if expected {

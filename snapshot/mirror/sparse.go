@@ -8,8 +8,8 @@ import (
 
 // A range that is a hole on both hosts is equal and needs no hashing. The two hosts may look for
 // holes at different times, because only guest writes change the disks, and those reach both hosts
-// while the link is up. A discard is the exception: it increments link.requeues, and the holes
-// found meanwhile are ignored.
+// while the link is up. A guest discard is the exception, because it is not forwarded. If one
+// happens during a search, which link.requeues reveals, the search's result is ignored.
 
 const (
 	holeWindow = 1 << 30 // bytes covered by one HoleMapRequest
@@ -20,7 +20,7 @@ const (
 )
 
 // skipHoles clears the holes common to both hosts from the resync bitmap. It runs before the
-// workers, so that resync progress counts only data.
+// comparison starts, so that the reported resync progress counts only data.
 func (l *link) skipHoles(sources *sources) {
 	r := l.r
 	for disk, d := range r.opts.Disks {

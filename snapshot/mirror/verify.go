@@ -26,7 +26,7 @@ type DiskRange struct {
 // VerifyResult is the progress or final result of a Verify.
 type VerifyResult struct {
 	Compared, Total int64       // in bytes
-	Skipped         int64       // part of Compared that is a hole on both hosts
+	Skipped         int64       // bytes of Compared that were skipped as holes on both hosts
 	Differs         []DiskRange // confirmed differences; Verify stops at the first ones
 	Unsettled       int64       // bytes in chunks that were written too often to be verified
 }
@@ -163,7 +163,7 @@ func (p *verification) reportMismatch(ctx context.Context) error {
 	select {
 	case <-p.l.exited:
 		return nil
-	case <-ctx.Done(): // callbackLoop still outdates the replica
+	case <-ctx.Done(): // the replica is marked outdated even though the caller stops waiting
 		return ctx.Err()
 	}
 }

@@ -8,8 +8,8 @@ import (
 // These constants control how Verify confirms that a chunk differs.
 const (
 	comparesPerRound = 5  // comparisons of a chunk per round; one match shows that the chunk is equal
-	roundsToConfirm  = 2  // consecutive rounds with a mismatch and no guest write that confirm a difference
-	maxVerifyRounds  = 30 // after that many rounds, the chunk counts in VerifyResult.Unsettled
+	roundsToConfirm  = 2  // a chunk differs if it mismatches in this many consecutive rounds without a guest write
+	maxVerifyRounds  = 30 // after this many rounds, Verify gives up on the chunk and reports it as unsettled
 )
 
 // suspect is a chunk whose hash differed in the first comparison.
@@ -128,8 +128,8 @@ func (p *verification) compareOnce(ctx context.Context, b *batch) ([]diffRun, er
 	}
 }
 
-// watchChunk starts recording the writes to b. It returns l.requeues, or -1 if a resync is in
-// progress.
+// watchChunk starts recording the guest writes to b. It returns l.requeues, from which the caller
+// can later tell whether a resync was queued meanwhile, or -1 if a resync is already in progress.
 func (l *link) watchChunk(b *batch) int {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()

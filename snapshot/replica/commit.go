@@ -51,8 +51,8 @@ func (r *Replica) admit(b beginMessage) error {
 	return nil
 }
 
-// admitNew admits a checkpoint and records that it has started, so that its sequence number cannot
-// be used again. The caller holds the commit lock.
+// admitNew checks that a checkpoint may start and records that it has started, so that its sequence
+// number cannot be used again. The caller holds the commit lock.
 func (r *Replica) admitNew(b beginMessage) error {
 	if err := r.admit(b); err != nil {
 		return err
@@ -64,7 +64,8 @@ func (r *Replica) admitNew(b beginMessage) error {
 	return nil
 }
 
-// stage admits a checkpoint and creates its staging files.
+// stage checks that a checkpoint may start, and creates the files that hold its pages until the
+// commit.
 func (r *Replica) stage(ctx context.Context, b beginMessage) (*staged, error) {
 	if err := r.acquire(ctx); err != nil {
 		return nil, err
@@ -104,9 +105,9 @@ func (r *Replica) stage(ctx context.Context, b beginMessage) (*staged, error) {
 	return s, nil
 }
 
-// mergeAbandonedMarkers limits the growth of the undo logs when checkpoints keep being started but
-// not committed. Only b can be committed now, so the markers between the committed checkpoint and b
-// are useless. The caller holds the commit lock.
+// mergeAbandonedMarkers removes the disk rollback markers of checkpoints that were started after
+// the last commit and before b. Those checkpoints can no longer be committed, and their markers
+// would make the undo logs grow without limit. The caller holds the commit lock.
 func (r *Replica) mergeAbandonedMarkers(b beginMessage) {
 	c := r.rec.Commit
 	if c == nil || c.Begin.Epoch != b.Epoch {
@@ -123,7 +124,8 @@ func (r *Replica) checkCommittable(s *staged) error {
 	if err := r.admit(s.begin); err != nil {
 		return err
 	}
-	if later := r.highestStarted; s.begin.isBefore(later.Epoch, later.Sequence) { // once a later checkpoint has started, the disk marker of s may be gone
+	// The start of a later checkpoint may have removed the disk rollback marker of this one.
+	if later := r.highestStarted; s.begin.isBefore(later.Epoch, later.Sequence) {
 		return fmt.Errorf("checkpoint %d/%d is superseded by %d/%d: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errSequenceUsed)
 	}
 	if s.loads != r.loads {
@@ -142,9 +144,10 @@ func (r *Replica) precheckCommit(ctx context.Context, s *staged) error {
 	return r.checkCommittable(s)
 }
 
-// commit makes a staged checkpoint the current checkpoint. If buffered output is waiting for the
-// checkpoint and its record goes to tmpfs (see volatile.go), commit calls committed right after the
-// commit point. The remaining steps take time, and a crash during them is harmless.
+// commit makes a fully received checkpoint the current checkpoint. If the guest's buffered output
+// is waiting for it, the record may go to tmpfs instead of disk (see volatile.go). commit then
+// calls committed as soon as the record is in place, so that the acknowledgement does not wait for
+// the remaining steps, which are safe to interrupt.
 func (r *Replica) commit(ctx context.Context, s *staged, end *endMessage, committed func()) error {
 	if err := s.verify(end); err != nil {
 		return err
@@ -221,7 +224,8 @@ func (r *Replica) finishCommit(s *staged, old *record) error {
 		}
 	} else {
 		r.views.markReplaced()
-		// This also removes a prepared RAM file that the image did not use.
+		// Remove the previous checkpoint's RAM, and any file from PrepareRAMFile that the new full
+		// image did not use.
 		if err := r.removeFiles(append(r.rec.ramFiles(), filepath.Base(r.volatilePath()))...); err != nil {
 			return fmt.Errorf("remove the RAM of the previous checkpoint: %w", err)
 		}

@@ -3,24 +3,25 @@ package replica
 import "time"
 
 const (
-	// sampleBytes is the number of page bytes in one throughput sample. A smaller checkpoint counts
-	// as a sample if it has at least minSampleBytes.
+	// sampleBytes is how many bytes of guest pages are sent for one throughput measurement (a
+	// sample). A smaller checkpoint counts as a sample if it has at least minSampleBytes.
 	sampleBytes    = 4 << 20
 	minSampleBytes = 1 << 20
 	// fastLinkRate, in bytes per second, is faster than any encoder. Compression is never tried on
 	// a link that reaches this rate without compression.
 	fastLinkRate = 1 << 30
-	// slowLinkRate is the link rate, in bytes per second, that zstd can saturate.
+	// slowLinkRate is the link rate, in bytes per second, below which pages are compressed with
+	// zstd rather than the faster S2. zstd can keep such a link busy.
 	slowLinkRate = 40 << 20
-	// bufferedSamples is how many samples at the start of a checkpoint may fit in the connection's
-	// buffers. Such samples make a new link look fast.
+	// bufferedSamples is how many throughput samples at the start of a checkpoint are unreliable.
+	// Their data may only have filled the socket buffers, which makes the link look fast.
 	bufferedSamples = 2
 	// probeSamples is the length of a probe, in throughput samples. A probe briefly turns
 	// compression on if it is off, or off if it is on, to measure that mode. Between minProbeGap
 	// and maxProbeGap samples pass between two probes.
 	probeSamples    = 4
-	probeRetryGap   = 2   // samples until the next probe after an inconclusive probe
-	probeAbortRatio = 1.2 // a probe ends early if its mode is this many times slower
+	probeRetryGap   = 2   // samples to wait before repeating an inconclusive compression trial
+	probeAbortRatio = 1.2 // a trial ends early if the tried mode is this many times slower
 	minProbeGap     = 4
 	maxProbeGap     = 256
 )
@@ -107,9 +108,9 @@ func (p *compressionTuner) startSample(now time.Time) {
 	p.samples++
 }
 
-// skipIncompressible discards a sample of incompressible pages. Such pages come in runs and the
-// encoder barely works on them, so the sample says nothing about other pages. Any probe ends, and
-// another is scheduled soon.
+// skipIncompressible discards a throughput sample whose pages did not compress, because it says
+// nothing about the benefit of compression for other pages. A running trial of the other
+// compression mode ends, and is repeated soon.
 func (p *compressionTuner) skipIncompressible(now time.Time) {
 	p.startSample(now)
 	if p.probeLeft > 0 {
@@ -158,7 +159,8 @@ func (p *compressionTuner) decide() {
 	}
 }
 
-// otherMode returns the index in cost of the mode opposite to on.
+// otherMode returns the index in compressionTuner.cost of the mode not selected by on: 0
+// (uncompressed) if on is true, and 1 (compressed) otherwise.
 func otherMode(on bool) int {
 	if on {
 		return 0

@@ -13,8 +13,9 @@ import (
 // checkpoint.
 var ErrCompareUnavailable = errors.New("the replica's memory is being replaced")
 
-// adopt reuses the RAM that the replica received from a previous agent. The next checkpoint is then
-// a delta of the differing pages instead of a full image.
+// adopt avoids sending all guest RAM again after an agent restart. It imports the hashes of the
+// pages that the replica already has, so that the next checkpoint contains only the pages that
+// differ.
 func (s *Sender) adopt(ctx context.Context, ready ReceiverHandshake) error {
 	for first, last := uint64(0), false; !last; {
 		answer, err := s.listHashes(ctx, first)
@@ -43,9 +44,10 @@ type RAMCompareResult struct {
 	Last            bool
 }
 
-// CompareRAM checks one batch of the replica's RAM against what was sent to it, starting at the given
-// block (0 for the first batch). Differing pages are sent with the next checkpoint. Nothing is
-// compared if the peer runs release 74ae0454.
+// CompareRAM checks one batch of the replica's RAM against what was sent to it, starting at the
+// given block (0 for the first batch). Differing pages are sent with the next checkpoint. Nothing
+// is compared if the peer runs an older vmctl (release 74ae0454), which cannot list its page
+// hashes.
 func (s *Sender) CompareRAM(ctx context.Context, firstBlock uint64) (result RAMCompareResult, err error) {
 	if !s.peerAcceptsPrecopy {
 		return RAMCompareResult{Last: true}, nil

@@ -36,15 +36,15 @@ type Stream interface {
 // ReceiverHandshake is the receiver's first message. It describes the replica's state and
 // capabilities. Older releases omit the omitempty fields.
 type ReceiverHandshake struct {
-	Floor    uint64 `msgpack:"floor"`    // lower epochs are refused
+	Floor    uint64 `msgpack:"floor"`    // lowest ownership epoch that the replica accepts
 	Epoch    uint64 `msgpack:"epoch"`    // epoch of the committed checkpoint; 0 if there is none
 	Sequence uint64 `msgpack:"sequence"` // sequence of the committed checkpoint
-	Root     uint64 `msgpack:"root"`     // sequence of the full image that its RAM started from
-	Highest  uint64 `msgpack:"highest"`  // highest sequence seen in epoch Newest
+	Root     uint64 `msgpack:"root"`     // sequence of the last checkpoint that carried all RAM (a full image)
+	Highest  uint64 `msgpack:"highest"`  // highest checkpoint sequence number seen in the epoch in the Newest field
 	Newest   uint64 `msgpack:"newest"`   // highest epoch seen
 	Memory   bool   `msgpack:"memory"`   // the replica has the checkpoint's RAM
-	// Room is the number of bytes available for a full image if the current RAM is discarded, or 0
-	// if unknown.
+	// Room is how many bytes of memory the receiver has for a full copy of guest RAM if it discards
+	// its current copy, or 0 if that is unknown.
 	Room int64 `msgpack:"room,omitempty"`
 	// Listens means that the receiver accepts KindConnections frames.
 	Listens bool `msgpack:"listens,omitempty"`
@@ -54,9 +54,9 @@ type ReceiverHandshake struct {
 	Quick bool `msgpack:"quick,omitempty"`
 	// Drafts means that the receiver accepts pre-copy data before a full image.
 	Drafts bool `msgpack:"drafts,omitempty"`
-	// Precopy means that the receiver answers KindListHashes and accepts more pre-copy data than
-	// Drafts promises: before a delta, in several passes, and as a replacement for earlier pre-copy
-	// data. Release 74ae0454 does not set it.
+	// Precopy means that the receiver answers KindListHashes and accepts pre-copy data before any
+	// checkpoint, not only before a full image. It also accepts several passes, and new pre-copy
+	// data that replaces earlier data. An older vmctl (release 74ae0454) does not set it.
 	Precopy bool `msgpack:"precopy,omitempty"`
 	// RAMSize and Spec describe the committed checkpoint. They are sent only together with Precopy.
 	RAMSize int64  `msgpack:"ram_size,omitempty"`
@@ -68,7 +68,7 @@ type beginMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Base     uint64 `msgpack:"base"`      // last acknowledged sequence; 0 for a full image
-	Root     uint64 `msgpack:"root"`      // sequence of the full image that a delta builds on; a full image has its own Sequence here
+	Root     uint64 `msgpack:"root"`      // sequence of the latest checkpoint that carries all RAM, which may be this one
 	RAMSize  int64  `msgpack:"ram_size"`  // bytes
 	RunState string `msgpack:"run_state"` // QEMU's run state before the pause
 	Time     int64  `msgpack:"time"`      // wall-clock time of the pause, in Unix nanoseconds
@@ -88,10 +88,11 @@ type beginMessage struct {
 	// Held means that the guest's network output after this checkpoint is buffered until the next
 	// checkpoint.
 	Held bool `msgpack:"held,omitempty"`
-	// Lost is the time that the guest's clock had lost in earlier pauses, as of Time.
+	// Lost is how far the guest's clock had fallen behind at this checkpoint because of earlier
+	// pauses.
 	Lost time.Duration `msgpack:"lost,omitempty"`
-	// Draft marks pre-copy data. Its chunks are followed by the checkpoint's own KindBegin frame
-	// instead of KindEnd; see precopy.go.
+	// Draft marks pre-copy data: pages sent while the guest runs, ahead of a checkpoint. No KindEnd
+	// frame follows these pages, but the KindBegin frame of that checkpoint; see precopy.go.
 	Draft bool `msgpack:"draft,omitempty"`
 }
 
@@ -148,7 +149,7 @@ type endMessage struct {
 	Checksum uint64 `msgpack:"checksum"` // memory.ChunkStreamChecksum over the chunks
 	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 of the uncompressed device state
 	// Packed means that the device state was sent compressed. It may be set only if the receiver
-	// has announced Unpacks.
+	// has set ReceiverHandshake.Unpacks.
 	Packed bool `msgpack:"packed,omitempty"`
 }
 

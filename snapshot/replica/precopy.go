@@ -14,8 +14,8 @@ import (
 // its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
 // CheckPeerHasRoomForRAM checks that the peer has enough memory for a full image, before the first
-// page is copied. The flag tells whether the replica is durably outdated, in which case the peer
-// may discard its current image to make space.
+// page is copied. replicaOutdated tells whether the replica is durably outdated, in which case the
+// peer may discard its current image to make space.
 func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated bool) (err error) {
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
@@ -34,7 +34,7 @@ func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated boo
 		s.fullImageSize = size
 		return nil
 	}
-	s.wantFull = false // a delta may fit once the guest is less busy
+	s.wantFull = false // a full image does not fit, but a delta may once the guest dirties less memory
 	if s.peerHasStalePrecopy {
 		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the peer has %d of the %d MiB for a full image", errNoMemory, s.peerSpace>>20, size>>20)
 	}
@@ -52,14 +52,16 @@ func (s *Sender) CheckPeerHasRoomForRAM(ctx context.Context, replicaOutdated boo
 // IsNextCheckpointFull reports whether the next checkpoint is a full image.
 func (s *Sender) IsNextCheckpointFull() bool { return s.root == 0 }
 
-// CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. Release
-// 74ae0454 accepts pre-copy data only for a full image, and only slightly more than one pass of it.
+// CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. An older
+// vmctl (release 74ae0454) accepts pre-copy data only for a full image, and only slightly more than
+// one pass of it.
 func (s *Sender) CanSendPreCopy() bool {
 	return s.stream != nil && (s.peerAcceptsPrecopy || s.peerAcceptsFullPrecopy && s.root == 0 && !s.precopyExceedsRAM())
 }
 
-// FallBackToFullImage abandons a delta in favour of a full image if the peer accepts pre-copy data
-// for full images. It reports whether it did so.
+// FallBackToFullImage makes the next checkpoint carry all RAM instead of only the changed pages,
+// and reports whether it did so. This helps with an older peer that accepts pre-copy data only for
+// such full images.
 func (s *Sender) FallBackToFullImage() (fellBack bool) {
 	if !s.peerAcceptsFullPrecopy || s.root == 0 {
 		return false
@@ -74,9 +76,9 @@ func (s *Sender) precopyExceedsRAM() bool {
 	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.Copy.Buffer().UsedBytes() > s.cfg.Copy.Image().Size()
 }
 
-// SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint. The given Sequence
-// must be 0 while the guest runs, and the checkpoint's sequence number during a pause. After an
-// error the stream is closed.
+// SendPreCopy sends the buffered pages as pre-copy data for the next checkpoint.
+// checkpoint.Sequence must be 0 while the guest runs, and the checkpoint's sequence number during a
+// pause. After an error the stream is closed.
 func (s *Sender) SendPreCopy(ctx context.Context, checkpoint OutgoingCheckpoint) (err error) {
 	if !s.CanSendPreCopy() {
 		return fmt.Errorf("send pre-copy pages: no stream accepts them: %w", ErrLink)
@@ -119,7 +121,8 @@ func (s *Sender) SendPreCopy(ctx context.Context, checkpoint OutgoingCheckpoint)
 	return nil
 }
 
-// excludeIdleTime keeps the time between two flushes out of the measured link speed.
+// excludeIdleTime excludes the idle time between two batches of pre-copy data from the measured
+// link speed.
 func (s *Sender) excludeIdleTime(flow *transfer) {
 	if !flow.idleSince.IsZero() {
 		s.compression.excludeIdle(time.Since(flow.idleSince))
@@ -149,7 +152,8 @@ func (in *receiver) continueFromPrecopy(ctx context.Context, b beginMessage) err
 	return nil
 }
 
-// convertToCheckpoint admits checkpoint b and assigns the staged pre-copy data to it.
+// convertToCheckpoint checks that checkpoint b may start, and assigns the staged pre-copy data to
+// it.
 func (s *staged) convertToCheckpoint(ctx context.Context, r *Replica, b beginMessage) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
@@ -159,7 +163,7 @@ func (s *staged) convertToCheckpoint(ctx context.Context, r *Replica, b beginMes
 		return err
 	}
 	admit := r.admitNew
-	if b.Sequence == s.begin.Sequence { // the transfer started during this checkpoint's own pause
+	if b.Sequence == s.begin.Sequence { // the pre-copy data already used this sequence number, so it is not new
 		admit = r.admit
 	}
 	if err := admit(b); err != nil {

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// PrepareRAMFile creates the file that will receive the first full image, so that QEMU can be
-// started on the file during the transfer. It does nothing if the replica already has memory or
-// such a file.
+// PrepareRAMFile creates the file that will receive the first full copy of guest RAM, so that the
+// standby QEMU can be started on the file during the transfer. It does nothing if the replica
+// already has memory or such a file.
 func (r *Replica) PrepareRAMFile(ctx context.Context) error {
 	if r.cfg.MaxRAM == nil {
 		return nil
@@ -57,7 +57,9 @@ func (r *Replica) imageFile(b beginMessage) (*ramFile, error) {
 	}
 	name := r.fileName(b, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), b.RAMSize)
-	if err == nil && b.Outdated { // offer the file to a standby only if outdated; otherwise a failover may still need the current image
+	// Let a standby QEMU start on the new file only if the replica is outdated. Otherwise a
+	// failover may still need the standby on the current RAM file.
+	if err == nil && b.Outdated {
 		r.incomingFile, r.incomingUnused = name, false
 	}
 	return ram, err

@@ -11,25 +11,27 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// A delta overwrites the RAM of the previous checkpoint. The overwritten pages are saved as a
-// reverse delta. Together with the previous checkpoint's record and disk marker, the reverse delta
-// makes that checkpoint resumable too. It uses as much memory as the pages of the newest
+// An incremental checkpoint (a delta) overwrites pages of the previous checkpoint's RAM. The old
+// pages are first saved in a file, the reverse delta, so that the previous checkpoint can still be
+// resumed from its record and disk marker. The file takes as much memory as the pages of the newest
 // checkpoint.
 //
-// No reverse delta is saved for a checkpoint whose commit releases buffered output. Reverting would
-// undo writes that clients have already seen acknowledged, whereas a boot preserves them.
+// No reverse delta is saved for a checkpoint whose commit releases buffered output. Resuming the
+// previous checkpoint would undo disk writes that clients have seen acknowledged. Booting the guest
+// from its disks preserves them.
 
-// reverseDeltaDivisor limits a reverse delta to 1/8 of guest RAM. The previous checkpoint is not
-// retained after a larger delta or after a full image.
+// reverseDeltaDivisor limits the old pages that are saved for reverting to the previous checkpoint
+// to 1/8 of guest RAM. If a checkpoint changes more, or carries all RAM, the previous checkpoint is
+// not retained.
 const reverseDeltaDivisor = 8
 
-// errReverseDeltaTooLarge means that a reverse delta would exceed the size limit.
+// errReverseDeltaTooLarge means that a checkpoint overwrites too many pages for the previous
+// checkpoint to be retained.
 var errReverseDeltaTooLarge = errors.New("too many pages changed")
 
-// savePrevious writes the reverse delta from a staged checkpoint to the committed checkpoint. It
-// returns the entry for record.Before, or nil if the previous checkpoint is not retained. The RAM
-// must still be that of the committed checkpoint: the caller holds the commit lock and has not
-// reached the commit point.
+// savePrevious saves the pages that checkpoint s is about to overwrite, so that the committed
+// checkpoint can still be resumed afterwards. It returns the entry for record.Before, or nil if
+// that checkpoint is not retained. The caller holds the commit lock and has not yet committed s.
 func (r *Replica) savePrevious(s *staged) *commit {
 	c := r.rec.Commit
 	if s.delta == nil || c == nil || s.begin.Awaited {
@@ -63,7 +65,7 @@ func (r *Replica) writeReverseDelta(s *staged, previous *commit) (err error) {
 	return errors.Join(err, file.Close())
 }
 
-// removeReverseDelta removes the reverse delta of a record that is no longer needed.
+// removeReverseDelta removes the saved pages that allowed a revert to the checkpoint old.Before.
 func (r *Replica) removeReverseDelta(old *record) {
 	if old.Before == nil {
 		return

@@ -27,7 +27,7 @@ type Checkpoint struct {
 
 	Connections    []byte        // connections open at the checkpoint or since; empty if none are known
 	OutputBuffered bool          // the guest's network output after this checkpoint was buffered
-	ClockLag       time.Duration // time that the guest's clock had lost in earlier pauses
+	ClockLag       time.Duration // how far the guest's clock had fallen behind because of earlier pauses
 }
 
 // FenceOlderEpochs durably refuses all epochs below epoch. A commit that has started to write its
@@ -68,8 +68,9 @@ func (r *Replica) fenceLocked(epoch uint64) error {
 	return r.store(&next)
 }
 
-// store durably writes next as the replica's record, but only if next raises the lowest accepted
-// epoch (Floor) or changes Rolling. The caller holds the commit lock.
+// store durably writes next as the replica's record. It does nothing unless next raises the lowest
+// accepted epoch (Floor), or starts or ends a disk rollback (Rolling). The caller holds the commit
+// lock.
 func (r *Replica) store(next *record) error {
 	if r.rec.Floor >= next.Floor && r.rec.Rolling == next.Rolling {
 		return nil
@@ -131,11 +132,11 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	return c, ram.Close()
 }
 
-// ActivatePromotedCheckpoint must be called after Promote, immediately before the guest runs. It
-// rolls the disks back to the checkpoint and releases them, so a process that has the disks open
-// must not have read them yet. It renames the RAM file to RAMDir/Name.ram, the name for a running
-// guest, and returns that path. A QEMU that has the file open is unaffected. The RAM then no longer
-// holds the checkpoint, and no later Promote offers it.
+// ActivatePromotedCheckpoint hands the checkpoint's disks and RAM to the guest. Call it after
+// Promote, immediately before the guest runs. It rolls the disks back to the checkpoint and
+// releases them, so QEMU must not have read them yet. It renames the RAM file to RAMDir/Name.ram,
+// which does not affect a QEMU that has the file open, and returns the new path. Afterwards the
+// checkpoint cannot be promoted again.
 func (r *Replica) ActivatePromotedCheckpoint(ctx context.Context) (ramPath string, _ error) {
 	if err := r.acquire(ctx); err != nil {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)

@@ -20,15 +20,16 @@ import (
 // record is the complete durable state of a replica. It is stored in one file that is replaced by
 // rename, so its fields are always consistent with each other.
 type record struct {
-	Floor  uint64               `msgpack:"floor"` // lower epochs are refused
+	Floor  uint64               `msgpack:"floor"` // lowest ownership epoch that the replica accepts
 	Void   *invalidationMessage `msgpack:"void"`
 	Commit *commit              `msgpack:"commit"`
-	Before *commit              `msgpack:"before,omitempty"` // previous checkpoint; its Delta is the reverse delta
+	Before *commit              `msgpack:"before,omitempty"` // previous checkpoint; its Delta file holds the pages that Commit overwrote
 	// Rolling is the checkpoint that a promotion is rolling all disks back to, or 0. While it is
 	// set, no disk may be used until the rollback is complete.
 	Rolling uint64 `msgpack:"rolling,omitempty"`
-	// Beside means that the volatile record on tmpfs is authoritative; see volatile.go. Older
-	// releases ignore the field and treat the memory as lost.
+	// Beside means that this record is superseded by a record on tmpfs, which is updated without
+	// disk syncs; see volatile.go. Older releases ignore the field and treat the checkpoint's
+	// memory as lost.
 	Beside bool `msgpack:"beside,omitempty"`
 }
 
@@ -128,8 +129,8 @@ func readRecordFile(path string) (*record, error) {
 	return r, nil
 }
 
-// errRecordUncertain marks a failure after the rename. Only rereading the record shows which
-// version is in effect.
+// errRecordUncertain means that the new record file was renamed into place, but its directory could
+// not be synced. The caller must reread the record to learn which version is in effect.
 var errRecordUncertain = errors.New("record may or may not be in place")
 
 // writeRecord durably replaces the record. A failure leaves the old record in place, unless the

@@ -29,14 +29,13 @@ type Disks interface {
 	Sync() error
 	// Rollback refuses further writes, makes the undo logs durable and calls ready. If ready
 	// succeeds, Rollback restores every disk to its state at the marker. If all disks are already
-	// in that state, it may skip the sync and ready.
+	// in that state, it may skip both the sync and the call of ready.
 	Rollback(sequence uint64, ready func() error) error
-	// DropMarkers discards the undo data for all markers with a sequence number less than the
-	// argument before.
+	// DropMarkers discards the rollback markers numbered less than before, and their undo data.
 	DropMarkers(before uint64) error
-	// MergeRollbackMarkers removes the markers of abandoned checkpoints whose sequence numbers lie
-	// between the two arguments. The disks can still be rolled back to the marker keep. The newest
-	// marker may remain.
+	// MergeRollbackMarkers removes the rollback markers numbered greater than keep and less than
+	// before, which belong to abandoned checkpoints. The disks can still be rolled back to marker
+	// keep. The newest marker may remain.
 	MergeRollbackMarkers(keep, before uint64) error
 	// Close releases the images so that another program can write to them.
 	Close() error
@@ -70,7 +69,9 @@ type Replica struct {
 	cfg   Config
 	files files
 	flock *os.File
-	floor atomic.Uint64 // lowest accepted epoch; raised before taking the lock, so frames waiting for the lock are refused too
+	// floor is the lowest ownership epoch that the replica accepts. Fencing raises it before taking
+	// the commit lock, so that a commit that is waiting for the lock is refused too.
+	floor atomic.Uint64
 
 	committed atomic.Bool // a checkpoint has been committed since Open
 
@@ -80,8 +81,8 @@ type Replica struct {
 	hasMemory      bool         // the RAM file holds rec.Commit
 	promoted       bool         // this process has called Promote
 	rolledBack     bool         // the disks have been rolled back and released
-	broken         error        // a commit failed after its rename, so load must run again
-	loads          uint64       // how often load has cleaned the RAM directory
+	broken         error        // a commit failed after replacing the record file, so load must run again
+	loads          uint64       // counts the calls of load, each of which deletes the files of uncommitted checkpoints
 	volatile       bool         // rec is stored on tmpfs rather than durably; see volatile.go
 	views          viewState
 
@@ -184,8 +185,9 @@ func (r *Replica) load() error {
 	return nil
 }
 
-// recoverIfBroken completes a commit that failed after its rename, as Open would. This removes
-// anything that other streams have staged. The caller holds the commit lock.
+// recoverIfBroken completes a commit that failed after it replaced the record file, by reloading
+// the replica as Open does. That also deletes any uncommitted checkpoints of other streams. The
+// caller holds the commit lock.
 func (r *Replica) recoverIfBroken() error {
 	if r.broken == nil {
 		return nil

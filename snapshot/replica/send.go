@@ -36,9 +36,9 @@ type transfer struct {
 	memory.EncodeSummary
 	begin        beginMessage
 	digest       *memory.ChunkStreamChecksum
-	bulk         bool          // the transfer yields to other guests' deltas
+	bulk         bool          // the transfer is large, so other guests' small checkpoints have priority on the link
 	urgent       bool          // the guest is paused for the transfer, so the rate limit does not apply
-	took, waited time.Duration // duration and rate-limit wait of pre-copy
+	took, waited time.Duration // time spent sending pre-copy data, and the part of it spent in the rate limiter
 	idleSince    time.Time     // when the last batch of pre-copy data was sent
 }
 
@@ -127,8 +127,9 @@ func (s *Sender) SendGuestNetworkConnections(ctx context.Context, connections []
 	return nil
 }
 
-// offerEmptyImage begins and immediately ends a full image that does not fit on the peer. The peer
-// replies with a refusal and may discard its outdated image.
+// offerEmptyImage tells the peer how much memory a full copy of guest RAM needs, when that copy
+// does not fit there. It does so by sending a checkpoint without pages. The peer refuses the
+// checkpoint, and may discard its outdated copy to make space.
 func (s *Sender) offerEmptyImage(b beginMessage) error {
 	if err := s.stream.Send(KindBegin, b); err != nil {
 		return err

@@ -39,32 +39,33 @@ type SenderConfig struct {
 // Sender sends the checkpoints of one guest in one epoch. A single goroutine owns it. A Sender
 // outlives its streams: after ErrLink, call Attach with a new stream.
 //
-// A failed checkpoint loses no pages. The Sender remembers the pages it has sent until the commit
-// is confirmed, by an acknowledgement or by the first message of the next stream. If the checkpoint
-// was not committed, the memory.Copier forgets the hashes of those pages. The next checkpoint then
-// has the same base and includes the pages with their current content.
+// A failed checkpoint loses no pages. The Sender remembers which pages it has sent until it learns
+// the outcome, from the peer's reply or from the handshake of the next stream. If the checkpoint
+// was not committed, the next checkpoint includes those pages again, with their current content.
 type Sender struct {
-	cfg                        SenderConfig
-	stream                     Stream
-	encoder                    *memory.Encoder
-	unconfirmed                *memory.PageSet // pages sent but not confirmed
-	pending                    beginMessage    // header of the checkpoint that has the unconfirmed pages; Sequence is 0 if there is none
-	base                       uint64          // last sequence known to be committed
-	root                       uint64          // full image that deltas build on; 0 if a full image is next
-	lastSequence               atomic.Uint64   // last number issued; atomic because a snapshot may take one while checkpoints are being invalidated
-	peerHighest                uint64          // highest sequence that the peer has seen
-	peerSpace                  int64           // bytes that the peer has for a full image; 0 if unknown
-	peerAcceptsConnections     bool            // the peer announced Listens
-	peerAcceptsCompressedState bool            // the peer announced Unpacks
-	peerAcceptsS2              bool            // the peer announced Quick
-	peerAcceptsFullPrecopy     bool            // the peer announced Drafts: pre-copy data before a full image
-	peerAcceptsPrecopy         bool            // the peer announced Precopy: pre-copy data before any checkpoint
-	peerHasImage               bool            // the peer keeps its current image while a new full image arrives
-	fullImageSize              int64           // size of the next full image, once it is known to fit on the peer
-	wantFull                   bool            // the peer has refused a delta
-	precopyTransfer            *transfer       // pre-copy transfer for the next checkpoint; nil if there is none
-	peerHasStalePrecopy        bool            // the peer still holds abandoned pre-copy data
-	idleTimer                  *time.Timer     // progress timeout of the current transfer
+	cfg         SenderConfig
+	stream      Stream
+	encoder     *memory.Encoder
+	unconfirmed *memory.PageSet // pages sent but not confirmed
+	pending     beginMessage    // header of the checkpoint that has the unconfirmed pages; Sequence is 0 if there is none
+	base        uint64          // last sequence known to be committed
+	root        uint64          // sequence of the last checkpoint that carried all RAM; 0 if the next one must
+	// lastSequence is the last sequence number issued. It is atomic because a snapshot may request
+	// a number while another goroutine invalidates the checkpoints.
+	lastSequence               atomic.Uint64
+	peerHighest                uint64      // highest sequence that the peer has seen
+	peerSpace                  int64       // bytes that the peer has for a full image; 0 if unknown
+	peerAcceptsConnections     bool        // the peer accepts lists of the guest's open network connections
+	peerAcceptsCompressedState bool        // the peer accepts compressed device state
+	peerAcceptsS2              bool        // the peer accepts pages compressed with S2
+	peerAcceptsFullPrecopy     bool        // the peer accepts pre-copy data before a checkpoint that carries all RAM
+	peerAcceptsPrecopy         bool        // the peer accepts pre-copy data before any checkpoint
+	peerHasImage               bool        // the peer keeps its current image while a new full image arrives
+	fullImageSize              int64       // size of the next full image, once it is known to fit on the peer
+	wantFull                   bool        // an incremental checkpoint was refused or grew too large, so all RAM must be sent
+	precopyTransfer            *transfer   // pre-copy transfer for the next checkpoint; nil if there is none
+	peerHasStalePrecopy        bool        // the peer still holds abandoned pre-copy data
+	idleTimer                  *time.Timer // progress timeout of the current transfer
 	compression                compressionTuner
 	limiter                    rateLimiter
 	progress                   progress
@@ -157,7 +158,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 }
 
 // reconcile determines whether the last checkpoint was committed and whether the replica still
-// holds the base for the next delta.
+// holds the RAM that the next incremental checkpoint builds on.
 func (s *Sender) reconcile(ready ReceiverHandshake) {
 	same := ready.Epoch == s.cfg.Epoch && ready.Memory
 	if ready.Newest == s.cfg.Epoch {

@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// bulkShareDivisor lets full images send one byte for every eight bytes that deltas send.
+	// bulkShareDivisor divides a contended link: transfers of all guest RAM (full images) may send
+	// one byte for every eight bytes that incremental checkpoints (deltas) send.
 	bulkShareDivisor = 8
 	// maxBulkCredit limits how many bytes full images may save up and then send in one burst, so
 	// that a delta never waits for more than a chunk or two.
@@ -15,14 +16,15 @@ const (
 	// maxBulkWait is the longest that a full image waits to send one chunk. It is shorter than
 	// every stream timeout.
 	maxBulkWait = 500 * time.Millisecond
-	// bulkPages is the size (64 MiB) above which a delta is treated like a full image.
+	// bulkPages is the number of pages (64 MiB) above which an incremental checkpoint gets the same
+	// low priority on the link as a transfer of all guest RAM.
 	bulkPages = 16 << 10
 )
 
-// BandwidthArbiter divides the link to the peer among all senders of a node. Full images yield to
-// deltas, because a late delta increases the work that a protected guest would lose in a failover.
-// Full images still get at least an eighth of the deltas' rate. Deltas do not wait for each other;
-// their connections share the link evenly.
+// BandwidthArbiter divides the link to the peer among all senders of a node. Transfers of all guest
+// RAM (full images) yield to incremental checkpoints (deltas), because a late delta increases the
+// work that a protected guest would lose in a failover. Full images still get at least an eighth of
+// the deltas' rate. Deltas do not wait for each other; their connections share the link evenly.
 //
 // BandwidthArbiter is safe for concurrent use. A nil *BandwidthArbiter imposes no limit.
 type BandwidthArbiter struct {

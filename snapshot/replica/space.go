@@ -33,10 +33,10 @@ func (r *Replica) spaceForImage() int64 {
 	return max(1, available)
 }
 
-// ensureMemory checks that there is enough memory for a new checkpoint, and discards an outdated
-// image if necessary. Negative spare memory means that this host needs the current image's memory
-// back. The checkpoint is then refused, and the image is discarded once the owner has marked the
-// replica outdated. The caller holds the commit lock.
+// ensureMemory checks that this host has enough memory for a new checkpoint. If the replica is
+// outdated, it may discard the previous checkpoint's RAM to make space. If the host is short of
+// memory (SpareMemory is negative), the checkpoint is refused, and the previous RAM is discarded
+// once the replica is outdated. The caller holds the commit lock.
 func (r *Replica) ensureMemory(b beginMessage) error {
 	if r.cfg.SpareMemory == nil || b.Base == 0 && b.Needs <= 0 {
 		return nil

@@ -18,7 +18,7 @@ import (
 type staged struct {
 	files       files
 	begin       beginMessage
-	loads       uint64        // Replica.loads when staging started
+	loads       uint64        // Replica.loads at the start; a later reload deletes this checkpoint's files
 	ram         *ramFile      // the RAM image; a new file for a full image
 	delta       *durable.File // chunks of a delta; nil for a full image
 	path        string        // file to remove if the checkpoint is discarded
@@ -81,8 +81,9 @@ func (s *staged) addChunk(m *chunkMessage) error {
 // memoryCheckBytes is the number of delta bytes between two checks of the host's free memory.
 const memoryCheckBytes = 64 << 20
 
-// checkSize limits the amount of staged data. The pre-copy data of a full image is written in
-// place, so it may have any number of passes.
+// checkSize fails if the checkpoint being received has grown much larger than guest RAM, or the
+// host is running out of memory. Pre-copy data for a full image is exempt, because each pass
+// overwrites the same file.
 func (s *staged) checkSize(added int64) error {
 	switch {
 	case s.delta == nil && s.begin.Draft:

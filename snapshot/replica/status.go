@@ -11,16 +11,16 @@ import (
 
 // Status describes a replica and its committed checkpoint.
 type Status struct {
-	Floor            uint64 // lower epochs are refused
+	Floor            uint64 // lowest ownership epoch that the replica accepts
 	Epoch            uint64 // epoch of the committed checkpoint
 	Sequence         uint64 // sequence of the committed checkpoint; 0 if there is none
-	Root             uint64 // sequence of the full image that the checkpoint builds on
+	Root             uint64 // sequence of the last checkpoint that carried all RAM
 	Time             int64  // wall-clock time of the pause, in Unix nanoseconds
 	RunState         string // QEMU's run state before the pause
 	HasMemory        bool   // the checkpoint's RAM is available
 	Complete         bool   // the guest can be resumed from the checkpoint
 	InvalidReason    string // why there is no checkpoint, if the checkpoints were invalidated
-	RAMPath          string // the checkpoint's RAM file; changes with every full image
+	RAMPath          string // the checkpoint's RAM file; changes whenever all RAM is sent again
 	IncomingRAMPath  string // RAM file of an incoming image, if no valid image exists; see PrepareRAMFile
 	RAMSize          int64  // bytes
 	Bytes            int64  // memory allocated to the RAM file

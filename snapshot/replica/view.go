@@ -27,11 +27,11 @@ var errReplaced = errors.New("a full image has replaced the replica's memory")
 
 // viewState is the state that OpenCheckpointCopy keeps between calls. The commit lock guards it.
 type viewState struct {
-	log                *memory.DirtyLog           // pages overwritten by deltas; nil before the first view
+	log                *memory.DirtyLog           // pages that checkpoints have overwritten; nil before the first snapshot
 	busy               bool                       // OpenCheckpointCopy is in progress
 	replaced           bool                       // the memory was replaced since OpenCheckpointCopy started
-	stored             *memory.SnapshotPageHashes // the last view that was stored as a snapshot
-	pending            *memory.SnapshotPageHashes // a later view that may still be stored
+	stored             *memory.SnapshotPageHashes // page hashes of the last copy that was stored as a snapshot
+	pending            *memory.SnapshotPageHashes // page hashes of a later copy that may still be stored
 	testMaxLockedPages uint64                     // for tests; overrides maxLockedPages
 }
 
@@ -50,12 +50,12 @@ func (l *viewState) markReplaced() {
 }
 
 const (
-	// maxLockedPages is how many pages (64 MiB) may be copied while the next checkpoint waits for
-	// the commit lock.
+	// maxLockedPages is how many pages (64 MiB) a snapshot may copy while it holds the commit lock,
+	// which delays the next checkpoint.
 	maxLockedPages = 16 << 10
-	// maxViewPasses limits the passes that copy memory without the commit lock while more than
-	// maxLockedPages remain dirty. After the last pass, four times as many pages are accepted, but
-	// no more, because a failover would also wait for the lock.
+	// maxViewPasses limits the passes in which a snapshot copies the replica's memory without the
+	// commit lock. After the last pass, up to 4*maxLockedPages may be copied under the lock. If
+	// more pages remain, the snapshot fails, because it would delay a failover too long.
 	maxViewPasses = 6
 )
 
@@ -63,11 +63,11 @@ const (
 var errBusy = errors.New("the guest changes too much of its memory")
 
 // OpenCheckpointCopy copies the last checkpoint for a snapshot with the given ID. Checkpoints
-// continue during the copy, except in the final step, in which the second callback opens the disks
-// at the checkpoint's sequence number.
+// continue during the copy, except in the final step, in which openDisks opens the disks at the
+// checkpoint's sequence number.
 //
-// If the first callback accepts the last stored snapshot as a base, the copy holds only the pages
-// that may have changed since, and the result's Since field names that snapshot. OpenCheckpointCopy
+// If isUsableBase accepts the last stored snapshot as a base, the copy holds only the pages that
+// may have changed since, and the result's Since field names that snapshot. OpenCheckpointCopy
 // returns ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
 func (r *Replica) OpenCheckpointCopy(ctx context.Context, snapshotID string, isUsableBase func(string) bool, openDisks func(sequence uint64) error) (view CheckpointCopy, err error) {
 	defer func() {
@@ -135,7 +135,8 @@ func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Snapshot
 		if err := r.acquire(ctx); err != nil {
 			return err
 		}
-		// While the lock is held, no delta has marked pages that it has not yet written.
+		// A commit marks its pages dirty before it writes them. With the commit lock held, no
+		// commit is between those two steps.
 		limit := cmp.Or(r.views.testMaxLockedPages, maxLockedPages)
 		if remaining := spool.CollectDirty(); r.views.replaced || remaining <= limit || pass >= maxViewPasses && remaining <= 4*limit {
 			return nil
@@ -147,8 +148,8 @@ func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Snapshot
 	}
 }
 
-// MarkStoredAsSnapshot records that the view with the given ID has been stored as a snapshot, so
-// that the next view can be incremental.
+// MarkStoredAsSnapshot records that the checkpoint copy with the given ID has been stored as a
+// snapshot, so that the next OpenCheckpointCopy can be incremental.
 func (r *Replica) MarkStoredAsSnapshot(ctx context.Context, snapshotID string) error {
 	if err := r.acquire(ctx); err != nil {
 		return err

@@ -28,9 +28,8 @@ func (s *changeTracker) recordWrite(off, length int64) {
 // reset discards the tracking after a rollback.
 func (s *changeTracker) reset() { s.savedView, s.latestView = "", "" }
 
-// MarkViewSavedAsSnapshot records that the named PointInTimeView was saved as a snapshot. From then
-// on, changed blocks are tracked relative to that PointInTimeView instead of the previously saved
-// one.
+// MarkViewSavedAsSnapshot records that the named point-in-time view of the disk was saved as a
+// snapshot. From then on, ChangedSinceSavedSnapshot reports the blocks written since that view.
 func (d *Disk) MarkViewSavedAsSnapshot(viewName string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -62,9 +61,9 @@ func (d *Disk) ChangedSinceSavedSnapshot(viewName string) (spans []ByteRange, kn
 	return d.spans(d.changes.sinceSaved), true
 }
 
-// ChangedSincePointInTimeView returns the ranges written since the point in time of the most
-// recently opened PointInTimeView. known is false if that PointInTimeView has another name, or if
-// the changes since then are not tracked.
+// ChangedSincePointInTimeView returns the ranges in which the disk has been written since the state
+// that the named view shows. known is false unless that view is the most recently opened one and
+// its changes are still tracked.
 func (d *Disk) ChangedSincePointInTimeView(viewName string) (spans []ByteRange, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -25,8 +25,8 @@ type DivergedBlockLogOptions struct {
 	// Limit is the size in bytes at which logging is abandoned. If it is 0, the log is unlimited,
 	// and each block is durable in the log before it is overwritten.
 	Limit int64
-	// Abandon is called before a write that cannot be logged. If it returns nil, logging stops and
-	// the write proceeds. Otherwise the write fails.
+	// Abandon is called with the reason when the old content of a block cannot be logged. If it
+	// returns nil, logging stops and the block is overwritten. Otherwise the write fails.
 	Abandon func(why error) error
 }
 
@@ -37,7 +37,8 @@ type retention struct {
 	checked int64 // log size at the last free space check
 }
 
-// CreateDivergedBlockLog durably creates an empty diverged-block log for a disk of the given size.
+// CreateDivergedBlockLog durably creates an empty log for the blocks that replication will
+// overwrite in a former owner's disk of the given size.
 func CreateDivergedBlockLog(files durable.FileSystem, path string, diskSize int64) error {
 	s, err := createHold(files, path, diskSize)
 	if err != nil {
@@ -60,7 +61,8 @@ func (d *Disk) StartDivergedBlockLog(options DivergedBlockLogOptions) error {
 	return nil
 }
 
-// DivergedBlockLogBytes returns the size of the diverged-block log, or 0 if there is none.
+// DivergedBlockLogBytes returns the size of the log that saves the overwritten blocks of a former
+// owner's disk, or 0 if there is no such log.
 func (d *Disk) DivergedBlockLogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -70,8 +72,8 @@ func (d *Disk) DivergedBlockLogBytes() int64 {
 	return d.retained.log.end
 }
 
-// LimitDivergedBlockLog sets the limit of the diverged-block log. From then on the log is flushed
-// by Sync rather than before each write.
+// LimitDivergedBlockLog sets the size at which the disk stops saving a former owner's overwritten
+// blocks. A log with a limit is flushed by Sync rather than before each write.
 func (d *Disk) LimitDivergedBlockLog(maxBytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -80,7 +82,8 @@ func (d *Disk) LimitDivergedBlockLog(maxBytes int64) {
 	}
 }
 
-// CloseDivergedBlockLog closes the diverged-block log without deleting it.
+// CloseDivergedBlockLog stops saving the overwritten blocks of a former owner's disk. The log file
+// is not deleted.
 func (d *Disk) CloseDivergedBlockLog() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -186,8 +189,9 @@ func (v *DivergedBlockLogReader) OldDiskSize() int64 { return v.disk.size }
 // Close closes the log.
 func (v *DivergedBlockLogReader) Close() error { return v.log.file.Close() }
 
-// RestoreOldBlocks writes the retained blocks to image. If image is a copy of the replica, the copy
-// must be complete before the call, so that the log has every block that changed during the copy.
+// RestoreOldBlocks writes the logged blocks to image, which then has the content of the former
+// owner's disk again. If image is a copy of the replica, finish the copy first, so that the log has
+// every block that changed during the copy.
 func (v *DivergedBlockLogReader) RestoreOldBlocks(image *os.File) error {
 	info, err := v.log.file.Stat()
 	if err != nil {

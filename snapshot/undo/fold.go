@@ -15,9 +15,10 @@ import (
 // segment that is being appended to, for recovery after a crash.
 const foldName = "fold"
 
-// MergeMarkers removes the markers between keep and before, except the newest marker. It merges
-// their undo records into the segment of marker keep, so that a rollback to keep remains possible.
-// However many markers are removed, their records take no more space than the size of the disk.
+// MergeMarkers removes the rollback markers whose numbers are greater than keep and less than
+// before, but never the newest marker. Their undo records move into the log segment of marker keep,
+// so the disk can still be rolled back to keep. The merged records take no more space than the
+// disk's size.
 //
 // The merge does not block writes. If it is interrupted or fails, for example on a full disk, the
 // log stays valid and the call may be repeated. It does nothing if marker keep does not exist.
@@ -53,9 +54,9 @@ func (d *Disk) foldable(keep, before uint64) (into *segment, between []*segment)
 	return into, between
 }
 
-// fold copies the records of the between segments to the into segment, and then removes the between
-// segments. A rollback undoes segments newest first, so a block that is temporarily in two segments
-// is harmless.
+// fold appends the undo records of the segments in between to the older segment into, and then
+// removes the merged segments. Meanwhile a block may be in two segments. That is harmless, because
+// a rollback applies the oldest segment last.
 func (d *Disk) fold(into *segment, between []*segment) error {
 	intent := filepath.Join(d.undoPath(), foldName)
 	if err := d.writeIntent(intent, into.sequence); err != nil {
@@ -115,7 +116,7 @@ func (d *Disk) copyMissing(into, from *segment, saved blockSet) error {
 				piece = append(piece, content[off-r.offset:stop-r.offset]...)
 			}
 			putHeader(piece, magic, into.sequence, off, stop-off, piece[headerSize:])
-			d.mu.Lock() // LogBytes reads into.end
+			d.mu.Lock() // append changes into.end, which LogBytes reads concurrently
 			err := into.append(piece)
 			d.mu.Unlock()
 			if err != nil {
@@ -153,5 +154,7 @@ func (d *Disk) finishFold() error {
 			}
 		}
 	}
-	return d.files.Remove(path) // also if the file is torn, because nothing was appended yet in that case
+	// Remove the file even if it cannot be parsed: the crash then came before the merge appended
+	// anything.
+	return d.files.Remove(path)
 }

@@ -14,10 +14,9 @@ import (
 // A disk grows only while it is closed, and only if the caller states the old size. An image that
 // is too short for any other reason is damaged.
 //
-// Undo records written before the disk grew stay valid. The new part was empty at every earlier
-// time, so a rollback leaves it empty, and it is logged like any other part from then on. If the
-// old size was not a multiple of the block size, the last block was logged only in part; see
-// record.fullBlocks.
+// Undo records written before the disk grew stay valid: the new part counts as zeroes at every
+// earlier marker, and writes to it are logged like any others. If the old size was not a multiple
+// of the block size, old records cover only part of the last block; see record.fullBlocks.
 
 // GrowImage durably extends the image at path from one size to another. The new part reads as
 // zeroes. The image may already have the new size, so an interrupted GrowImage is simply repeated.
@@ -65,8 +64,8 @@ func isValidSegmentHeader(head []byte, sequence uint64, diskSize int64) bool {
 	return [headerSize]byte(head) == want
 }
 
-// fullBlocks returns the range of blocks that a record covers completely. It excludes a partial
-// block that was the end of the disk before the disk grew.
+// fullBlocks returns the range of blocks that an undo record covers completely. A record can end
+// within a block if the disk ended there and has since grown. That block is excluded.
 func (r record) fullBlocks(diskSize int64) (first, end int64) {
 	first, end = r.blocks()
 	if last := r.offset + r.length; last%blockSize != 0 && last < diskSize {

@@ -9,22 +9,23 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// The pre-resync undo log preserves one state of the disk, the pre-resync content, so that the disk
-// can be rolled back to it. Unlike a marker, that content survives a power loss, because a block's
-// old content is durable in the log before the block is first overwritten. The log does not affect
-// the markers, but a Rollback to a marker makes the log invalid.
+// A replica's disk is inconsistent during a resync. The pre-resync undo log saves the blocks that
+// the resync overwrites, so that the disk can be rolled back to its content before the resync. This
+// works even after a power loss, because a block's old content is durable in the log before the
+// block is overwritten. The log does not affect the rollback markers, but a Rollback to a marker
+// makes the log invalid.
 //
-// Each record stores how much of the log was durable when the record was written. Anything that a
-// power loss tore or dropped lies beyond that offset and belongs to blocks that were not
-// overwritten, so it is truncated. Corruption before that offset is reported as damage.
+// Each record stores the log's durable size at the time of writing. Damage beyond the largest such
+// size comes from a power loss and affects only blocks that were not yet overwritten, so the log is
+// truncated there. Damage before that size is reported as an error.
 
 const holdName = "hold.log"
 
 func (d *Disk) holdPath() string { return filepath.Join(d.undoPath(), holdName) }
 
-// PreservePreResyncContent preserves the disk's current content in the durable pre-resync undo log,
-// so that the content can be restored even after a power loss. All earlier writes are durable when
-// it returns. It does nothing if the disk already has pre-resync content.
+// PreservePreResyncContent starts a durable undo log, so that the disk's current content can be
+// restored if the coming resync does not finish, even after a power loss. All earlier writes are
+// durable when it returns. It does nothing if the disk already has such a log.
 func (d *Disk) PreservePreResyncContent() error {
 	if d.HasPreResyncContent() {
 		return nil
@@ -67,16 +68,17 @@ func createHold(files durable.FileSystem, path string, diskSize int64) (*segment
 	return s, nil
 }
 
-// HasPreResyncContent reports whether an earlier content of the disk is preserved in a pre-resync
-// undo log, even a damaged one.
+// HasPreResyncContent reports whether the disk has an undo log, even a damaged one, that preserves
+// its content from before a resync.
 func (d *Disk) HasPreResyncContent() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
 }
 
-// CheckPreResyncContent returns ErrMarker if no earlier content is preserved in a pre-resync undo
-// log, and ErrDamaged if that log is known to be damaged. It does no I/O.
+// CheckPreResyncContent checks, without I/O, the undo log that preserves the disk's content from
+// before a resync. It returns ErrMarker if there is no such log, and ErrDamaged if the log is known
+// to be damaged.
 func (d *Disk) CheckPreResyncContent() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -86,8 +88,8 @@ func (d *Disk) CheckPreResyncContent() error {
 	return d.held.damage
 }
 
-// PreResyncLogBytes returns the size of the log that preserves the pre-resync content, or 0 if
-// there is none.
+// PreResyncLogBytes returns the size of the log that preserves the disk's content from before a
+// resync, or 0 if there is no such log.
 func (d *Disk) PreResyncLogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -97,10 +99,10 @@ func (d *Disk) PreResyncLogBytes() int64 {
 	return d.held.end
 }
 
-// PreserveBlocksBeforeWrite saves the blocks that a write to the range will overwrite in the
-// pre-resync undo log and the diverged-block log, without syncing them. One SyncPreservedBlocks
-// call can then cover many ranges, and the writes themselves need not wait for a sync. If the disk
-// has neither log, both methods do nothing.
+// PreserveBlocksBeforeWrite copies the current content of a range into the two logs that may need a
+// sync before a write: the pre-resync undo log and the diverged-block log. It does not sync them,
+// so that one SyncPreservedBlocks call can cover many writes. If the disk has neither log, both
+// methods do nothing.
 func (d *Disk) PreserveBlocksBeforeWrite(off, length int64) error {
 	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
@@ -116,8 +118,8 @@ func (d *Disk) PreserveBlocksBeforeWrite(off, length int64) error {
 	return d.preserveIn(d.held, off, length)
 }
 
-// SyncPreservedBlocks makes the pre-resync undo log and the diverged-block log durable without
-// blocking writes.
+// SyncPreservedBlocks makes the old content that PreserveBlocksBeforeWrite has logged durable. It
+// does not block writes.
 func (d *Disk) SyncPreservedBlocks() error {
 	d.syncMu.Lock() // keeps the log from being deleted or closed during the sync
 	defer d.syncMu.Unlock()
@@ -175,10 +177,10 @@ func (d *Disk) VerifyPreResyncContent() error {
 	return err
 }
 
-// RestorePreResyncContent durably rolls the image back to the content that the pre-resync undo log
-// preserves. The log remains, so the call can be repeated, even after a power loss, provided that
-// nothing is written in between. After ErrDamaged, or ErrMarker if there is no pre-resync undo log,
-// nothing has changed.
+// RestorePreResyncContent durably rolls the image back to its content before the resync. The undo
+// log remains, so the call can be repeated, even after a power loss, if nothing is written in
+// between. The image is unchanged if the call returns ErrDamaged (the log is damaged) or ErrMarker
+// (there is no log).
 func (d *Disk) RestorePreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
@@ -204,9 +206,9 @@ func (d *Disk) RestorePreResyncContent() error {
 	return nil
 }
 
-// DropPreResyncContent deletes the pre-resync undo log, and with it the preserved content. The
-// deletion is not synced: after a crash, the log may reappear at the next Open with stale content.
-// The caller must therefore record the release durably itself.
+// DropPreResyncContent deletes the undo log that preserves the disk's content from before a resync.
+// The deletion is not synced, so a stale log may reappear after a crash. The caller must therefore
+// record durably elsewhere that the log is no longer valid.
 func (d *Disk) DropPreResyncContent() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()

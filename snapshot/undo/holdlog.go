@@ -57,10 +57,9 @@ func (d *Disk) resumeHold(s *segment) error {
 }
 
 // durableRecords returns the intact records of a pre-resync undo log or a diverged-block log, and
-// the offset at which they end. A power loss can tear only the records written after the last sync,
-// so it reads and checks the content of those alone, and stops at the first torn one. It learns how
-// far the log was synced from the record headers, which store the synced size at the time of
-// writing.
+// the offset at which they end. Each record header stores how much of the log was synced when the
+// record was written. A power loss can tear only later records, so durableRecords verifies the data
+// of those alone, and stops at the first torn one.
 func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 	var listed []record
 	var durableEnd int64
@@ -93,8 +92,9 @@ func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 	return all, end, nil
 }
 
-// checkTornTail scans the log beyond end, the end of the last readable record. It returns
-// ErrDamaged if an intact record there shows that the log was durable past end.
+// checkTornTail distinguishes a write torn by a power loss from corruption. It scans the log beyond
+// end, where the readable records stop. If an intact record there shows that the log had been
+// synced past end, checkTornTail returns ErrDamaged.
 func (d *Disk) checkTornTail(s *segment, end int64, buf []byte) error {
 	magic := binary.LittleEndian.AppendUint32(nil, magicData)
 	zeroMagic := binary.LittleEndian.AppendUint32(nil, magicZero)

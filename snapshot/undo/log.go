@@ -137,9 +137,9 @@ func (d *Disk) DropRollbackMarkersBefore(marker uint64) error {
 	return nil
 }
 
-// preserve saves the old content of a range before it is overwritten, in every active log that
-// lacks it: the diverged-block log, the pre-resync undo log (durably), the newest marker's segment
-// and the open PointInTimeView's log. d.mu must be held.
+// preserve saves the old content of a range before the range is overwritten. Up to four logs may
+// need that content: the diverged-block log, the pre-resync undo log (which is synced), the newest
+// rollback marker's segment, and the log of an open PointInTimeView. d.mu must be held.
 func (d *Disk) preserve(off, length int64) error {
 	if d.closed {
 		return fmt.Errorf("write %s: %w", d.path, ErrClosed)
@@ -180,7 +180,8 @@ func (d *Disk) preserveIn(s *segment, off, length int64) error {
 	}
 }
 
-// seekThreshold is the run length from which looking for holes is cheaper than reading.
+// seekThreshold is the length of a range from which it is cheaper to look for holes with SEEK_DATA
+// than to read the range.
 const seekThreshold = 256 << 10
 
 // preserveRun logs the block-aligned range [off, end), none of which is in s yet.
@@ -212,7 +213,9 @@ func (d *Disk) preserveRun(s *segment, off, end int64) error {
 	return nil
 }
 
-// preservePiece logs one record. A hole may have any length, and data at most maxRecord bytes.
+// preservePiece appends one undo record with the current content of [off, end) to s, and reports
+// whether that content is all zeroes. Unless the range is a hole, it may be at most maxRecord bytes
+// long.
 func (d *Disk) preservePiece(s *segment, off, end int64, hole bool) (zero bool, err error) {
 	length := end - off
 	if !hole {

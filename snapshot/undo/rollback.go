@@ -82,8 +82,9 @@ func (d *Disk) rollback(to uint64) error {
 		}
 		d.segments = d.segments[:last]
 	}
-	// The target marker's segment keeps its records, which now match the image. With them, the
-	// rollback can be repeated after a power loss, whichever of the newer segments reappear.
+	// Keep the undo records of the target marker, although they now match the image. A power loss
+	// may bring back some of the deleted newer segments, and a repeated rollback then needs these
+	// records.
 	if err := d.segments[first].resume(d.size); err != nil {
 		return err
 	}

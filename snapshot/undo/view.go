@@ -18,19 +18,20 @@ import (
 // closed, or there was no space for the overwritten blocks.
 var errViewInvalid = errors.New("the view of the disk is no longer valid")
 
-// PointInTimeView is a read-only image of a disk at a marker. It stays valid while writes continue
-// and markers are set or dropped. It reads older content from the segment files, which it keeps
-// open. Blocks overwritten after the view was opened go to an unlinked file of its own.
+// PointInTimeView is a read-only image of a disk as it was at a rollback marker. It stays valid
+// while writes continue and markers are set or dropped. Blocks overwritten before the view was
+// opened are read from the undo log's segment files, which the view keeps open. Blocks overwritten
+// later are first saved in the view's own unlinked file.
 type PointInTimeView struct {
 	disk      *Disk
 	size      int64
-	files     []*durable.File // segment files, oldest first, followed by the file of the log field
+	files     []*durable.File // undo segment files, oldest first, then the view's own file
 	log       *segment        // blocks overwritten since the view was opened; appended to under Disk.mu
 	checkedAt int64           // size of log at the last free space check
 
 	mu         sync.RWMutex
 	locations  map[int64]*[regionSpan]location // keyed by region number
-	partial    map[location]int64              // logged bytes of a block that was the partial last block of the disk
+	partial    map[location]int64              // length of each saved block that is short because the disk ended there
 	invalidErr error
 }
 
@@ -77,7 +78,7 @@ func (d *Disk) OpenPointInTimeView(marker uint64, name string) (_ *PointInTimeVi
 			}
 		}
 		d.mu.Unlock()
-		for _, r := range slices.Backward(all) { // a block has two records if the disk grew within it
+		for _, r := range slices.Backward(all) { // a block has two records if it was the disk's short last block and the disk then grew
 			v.index(i, r.offset, r.length, r.data, r.magic == magicZero)
 		}
 	}
@@ -183,8 +184,9 @@ func (v *PointInTimeView) find(block int64) location {
 func (v *PointInTimeView) Size() int64 { return v.size }
 
 // ReadAt reads the disk's content as of the view's marker. It reads the current image first, and
-// then replaces the overwritten blocks with their old content. In this order, the old content of a
-// block that is overwritten concurrently is indexed by the time it is looked up.
+// then replaces the overwritten blocks with their old content. The order matters: a concurrent
+// write saves the old content before it changes the image, so any block that the first step read
+// with new content is replaced in the second.
 func (v *PointInTimeView) ReadAt(p []byte, off int64) (n int, err error) {
 	if off < 0 || off > v.size {
 		return 0, fmt.Errorf("read: %w", ErrRange)
@@ -240,7 +242,7 @@ func (v *PointInTimeView) overlaysFor(p []byte, off int64) (pieces []overlay, er
 		case zeroLocation:
 			clear(part)
 		default:
-			if logged, ok := v.partial[from]; ok { // the rest was added later, when the disk grew
+			if logged, ok := v.partial[from]; ok { // the disk ended within this block then, so the rest reads as zeroes
 				n := min(max(logged-at%blockSize, 0), int64(len(part)))
 				clear(part[n:])
 				part = part[:n]
@@ -266,7 +268,7 @@ func (v *PointInTimeView) NextDataRange(from int64) (start, end int64, err error
 	if v.invalidErr != nil {
 		return 0, 0, v.invalidErr
 	}
-	// Blocks before the image's first data may have held data at the marker.
+	// A block that is a hole in the current image may have held data at the view's marker.
 	for block := from / blockSize; block*blockSize < start; block++ {
 		region := v.locations[block/regionSpan]
 		if region == nil {

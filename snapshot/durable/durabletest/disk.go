@@ -147,7 +147,7 @@ func (p *CrashSimulator) record(c durable.FileChange) {
 	case durable.Mkdir:
 		in.pending = append(in.pending, map[string]*inode{name: {dir: true}})
 		p.dirs[c.Path] = &directory{names: map[string]*inode{}}
-	case durable.Rename: // within one directory
+	case durable.Rename: // only renames within one directory are supported
 		in.pending = append(in.pending, map[string]*inode{name: nil, filepath.Base(c.To): in.entriesAfter(len(in.pending))[name]})
 	case durable.Remove:
 		in.pending = append(in.pending, map[string]*inode{name: nil})
