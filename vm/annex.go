@@ -15,9 +15,9 @@ import (
 // annex holds data that belongs to a device state but that QEMU does not save: the guest's CPUID
 // and its SynIC pages.
 //
-// The annex is stored in the first section of the state, as JSON after an empty nested migration
-// stream. QEMU skips those bytes, so vmctl release 74ae0454, which knows no annex, can load such a
-// state. States saved by that release have no annex.
+// The annex is stored as JSON in the first section of the state, after an empty nested migration
+// stream, where QEMU skips it. The older vmctl release 74ae0454 can therefore load a state that has
+// an annex. States saved by that release have none.
 type annex struct {
 	CPU host.CPUID `json:"cpu"`
 	// SynIC holds the Hyper-V SynIC pages, keyed by RAM block name.
@@ -30,16 +30,17 @@ const (
 	// packagedCommand is the encoding of QEMU's MIG_CMD_PACKAGED without its argument, the length
 	// of the nested stream.
 	packagedCommand = "\x08\x00\x07\x00\x04"
-	// annexMark ends the nested stream and identifies the bytes that follow.
+	// annexMark precedes the JSON that vmctl adds to a device state. Its zero byte is QEMU's
+	// end-of-stream marker, so QEMU ignores the JSON.
 	annexMark = "\x00vmctl"
-	// maxAnnex is large enough for the SynIC pages of 255 vCPUs. A limit is needed because a state
-	// may come from an untrusted export file.
+	// maxAnnex limits the bytes that vmctl adds to a device state, because a state may come from an
+	// untrusted export file. The limit has room for the Hyper-V SynIC pages of 255 vCPUs.
 	maxAnnex = 4 << 20
 )
 
 var errAnnex = errors.New("the record of the guest's CPU is damaged")
 
-// addTo returns state with the annex inserted.
+// addTo returns a copy of QEMU's device state with a, encoded as JSON, inserted after the header.
 func (a annex) addTo(state []byte) ([]byte, error) {
 	body, err := json.Marshal(a)
 	if err != nil {
@@ -49,7 +50,8 @@ func (a annex) addTo(state []byte) ([]byte, error) {
 	return slices.Concat(state[:streamHeader], []byte(packagedCommand), length, []byte(annexMark), body, state[streamHeader:]), nil
 }
 
-// cutAnnex splits state into QEMU's part and the annex. The annex is empty if the state has none.
+// cutAnnex splits a device state into QEMU's part and the annex, which holds the CPUID and SynIC
+// pages that vmctl added. The annex is empty if the state has none.
 func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 	nested, ok := bytes.CutPrefix(state[min(streamHeader, len(state)):], []byte(packagedCommand))
 	if !ok {
@@ -86,8 +88,9 @@ func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err 
 	return a, err
 }
 
-// acceptState splits a saved device state into QEMU's part and the annex that vmctl added. It fails
-// with ErrDeviceState if this machine's CPU lacks a feature that the saved guest has seen.
+// acceptState splits a saved device state into QEMU's part and the annex, which holds the CPUID and
+// SynIC pages that vmctl added. It fails with ErrDeviceState if this machine's CPU lacks a feature
+// that the saved guest has seen.
 func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
 	state, a, err := cutAnnex(state)
 	if err == nil && a.CPU.Words != nil {

@@ -11,9 +11,10 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// DiskWriteTracker controls the two ways in which QEMU records writes to a guest's disks. Dirty
-// bitmaps last as long as the QEMU process. The activity log filter reports writes to the agent,
-// whose activity log survives a crash.
+// DiskWriteTracker controls the two ways in which QEMU records a guest's disk writes for a later
+// resync. Dirty bitmaps are lost when QEMU exits. The activity log filter is a block node that
+// reports writes to the agent, which stores them in a DRBD-style activity log that survives a
+// crash.
 type DiskWriteTracker struct {
 	Monitor           qmp.Executor
 	Disks             []BlockDevice
@@ -21,13 +22,13 @@ type DiskWriteTracker struct {
 	NBDSocket         string // QEMU's NBD server
 }
 
-// writtenPrefix is the prefix of the tracker's bitmap names. The union of these bitmaps covers
-// every write since the oldest was added.
+// writtenPrefix starts the name of each dirty bitmap that DiskWriteTracker adds to a disk.
+// Together, those bitmaps cover every write since the oldest of them was added.
 const writtenPrefix = "written-"
 
-// RotateBitmaps adds an empty dirty bitmap to every disk and returns its name. QEMU drains in-flight
-// writes first. Every write that is missing from the new bitmap has therefore already been
-// mirrored.
+// RotateBitmaps adds an empty dirty bitmap to every disk and returns its name. QEMU drains
+// in-flight writes first. Every write that is missing from the new bitmap has therefore already
+// been sent to the replica.
 func (t *DiskWriteTracker) RotateBitmaps(ctx context.Context) (name string, err error) {
 	name = writtenPrefix + rand.Text()
 	var actions []qmpObject
@@ -68,9 +69,10 @@ func writtenBitmaps(top blockNodeInfo) (names []string, bytes int64) {
 	return names, bytes
 }
 
-// ReadBitmaps merges the tracker's bitmaps of each disk that has any, and calls read for that disk.
-// export is the name of an NBD export and of the merged bitmap in it, or "" if nothing was written.
-// Export names start with exportPrefix, so concurrent callers must use different prefixes.
+// ReadBitmaps exports the recorded writes of each disk over NBD, as one merged dirty bitmap, and
+// calls read for the disk. It skips disks without a bitmap. read receives the export's name, which
+// is also the bitmap's name, or "" if nothing was written. Export names start with exportPrefix, so
+// concurrent callers must use different prefixes.
 func (t *DiskWriteTracker) ReadBitmaps(ctx context.Context, exportPrefix string, read func(disk, export string) error) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {

@@ -20,12 +20,12 @@ import (
 //	       |  `-> log (NBD client of the agent)
 //	unlock (snapshot-access, exported)
 //
-// A range cannot be locked again, so shrinking the set of unlocked ranges (the hot set) replaces
-// the whole filter.
+// QEMU cannot lock a range again. To shrink the set of unlocked ranges, the agent therefore
+// replaces the whole filter.
 
 // ActivityLogReconnectSeconds is how long a guest write waits for an unreachable agent to record it
-// in the activity log. After that time QEMU lets all writes pass unrecorded. The guard has deleted
-// the log by then, so nobody relies on an incomplete log.
+// in the activity log. After that time QEMU lets all writes pass unrecorded. That is safe because
+// the guard deletes the log sooner, so no resync relies on an incomplete log.
 const ActivityLogReconnectSeconds = 4
 
 // ErrNoActivityLogFilter means that the activity log filter can never be installed in this QEMU
@@ -36,10 +36,10 @@ func (d BlockDevice) intentPrefix() string { return fmt.Sprintf("intent%d-", d.N
 func (d BlockDevice) logPrefix() string    { return fmt.Sprintf("log%d-", d.Number) }
 func (d BlockDevice) unlockNode() string   { return fmt.Sprintf("unlock%d", d.Number) }
 
-// InstallActivityLogFilters gives every disk a new activity log filter, which reports the first
-// write to each range to the agent. It returns one NBD export per disk; discarding a range there
-// exempts the range from being reported. InstallActivityLogFilters waits for the writes that have
-// passed the previous filters.
+// InstallActivityLogFilters gives every disk a new activity log filter: a block node that reports
+// the first write to each range to the agent. It waits for in-flight writes that went through the
+// previous filters. It returns one NBD export per disk. Discarding a range on that export tells the
+// filter not to report writes to the range.
 func (t *DiskWriteTracker) InstallActivityLogFilters(ctx context.Context) (unlockExports []string, err error) {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
@@ -49,7 +49,7 @@ func (t *DiskWriteTracker) InstallActivityLogFilters(ctx context.Context) (unloc
 	inserted := false
 	defer func() {
 		for _, d := range t.Disks {
-			if !inserted { // a retry would leak both nodes; deleting a missing or busy node just fails
+			if !inserted { // delete the new nodes, or each failed attempt would leak two; errors about missing or busy nodes are harmless
 				_ = d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.intentPrefix() + suffix})
 				_ = d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.logPrefix() + suffix})
 			}
@@ -149,8 +149,8 @@ func (d BlockDevice) removeUnlock(ctx context.Context, graph map[string]blockNod
 	return d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.unlockNode()})
 }
 
-// removeFilters deletes the disk's filter nodes that are listed in graph. None of them may still be
-// in use.
+// removeFilters deletes the disk's activity log filters, and their NBD client nodes, that are
+// listed in graph. None of them may still be in use.
 func (d BlockDevice) removeFilters(ctx context.Context, graph map[string]blockNodeInfo) error {
 	for _, name := range slices.Concat(nodesWithPrefix(graph, d.intentPrefix()), nodesWithPrefix(graph, d.logPrefix())) {
 		if err := d.execute(ctx, "blockdev-del", qmpObject{"node-name": name}); err != nil {

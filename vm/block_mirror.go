@@ -23,7 +23,8 @@ type DiskMirror struct {
 
 // MirrorReconnectSeconds is how long QEMU blocks mirrored writes while the agent is unreachable. It
 // exceeds the longest lease, so the guard freezes the guest before QEMU gives up and allows
-// unreplicated writes. Together with ActivityLogReconnectSeconds, a write waits at most 40 s.
+// unreplicated writes. A write may also wait ActivityLogReconnectSeconds for the activity log,
+// which makes at most 40 s in total.
 const MirrorReconnectSeconds = 36
 
 // mirrorCancelTimeout limits the wait for cancelled mirror jobs to end.
@@ -65,9 +66,9 @@ func (m *DiskMirror) Start(ctx context.Context) error {
 func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk BlockNodeNames) error {
 	target := qmpObject{
 		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": MirrorReconnectSeconds,
-		// Written zeroes become holes in the replica too. The target must also honour any discard
-		// that QEMU's mirror forwards, or the disks would diverge. Up to QEMU 10.0 the mirror's
-		// filter node drops discards before they reach any disk.
+		// detect-zeroes turns written zeroes into holes in the replica, as on the local disk. The
+		// replica must also apply any discard that the mirror job forwards, or the disks would
+		// diverge. (Up to QEMU 10.0 the mirror drops discards before they reach either disk.)
 		"discard": "unmap", "detect-zeroes": "unmap",
 		"server": qmpObject{"type": "unix", "path": m.TargetSocket},
 	}
@@ -211,8 +212,8 @@ func (m *DiskMirror) Check(ctx context.Context) error {
 		if n < 0 {
 			return fmt.Errorf("disk %s has no mirror job: %w", name, ErrMirror)
 		}
-		// Pausing the guest does not pause a job. A job that hit an error is paused with an I/O
-		// status, and stays paused after `cont` has reset that status to "ok".
+		// A paused job has hit an error, because pausing the guest does not pause its jobs. The I/O
+		// status alone is not enough: `cont` resets it to "ok" while the job stays paused.
 		if j := jobs[n]; !j.Ready || j.Paused || j.IOStatus != "ok" || j.Error != "" {
 			return fmt.Errorf("disk %s: mirror job is %s, I/O %s %s: %w", name, j.Status, j.IOStatus, j.Error, ErrMirror)
 		}
@@ -220,9 +221,9 @@ func (m *DiskMirror) Check(ctx context.Context) error {
 	return nil
 }
 
-// BlockedDisk returns the name of a disk whose write is waiting for the mirror to connect to its
-// target, or "" if there is none. Only the disks listed in disconnected are considered. BlockedDisk
-// fails if a mirror job or an export is unhealthy.
+// BlockedDisk returns the name of a disk on which a guest write is blocked because the mirror job
+// has no connection to its NBD target, or "" if there is none. The caller lists the disks without a
+// connection in disconnected. BlockedDisk fails if a mirror job has failed or an export is missing.
 func (m *DiskMirror) BlockedDisk(ctx context.Context, disconnected []string) (blocked string, err error) {
 	if err := m.Check(ctx); err != nil {
 		return "", err

@@ -14,7 +14,7 @@ type qmpObject = map[string]any
 // BlockNodeNames holds the names of the nodes in a disk's block graph.
 type BlockNodeNames struct {
 	Top  string // used by the device and the mirror job
-	Low  string // below the activity log filter; captures and relocations replace its child
+	Low  string // a pass-through node below Top, whose child is replaced for a disk snapshot or a relocation
 	Base string // the format node
 	File string
 }
@@ -22,8 +22,8 @@ type BlockNodeNames struct {
 // InitialBlockNodes returns the node names that a disk has when QEMU starts.
 func InitialBlockNodes(diskNumber int) BlockNodeNames { return nodesWithSuffix(diskNumber, "") }
 
-// alternateNodes returns the node names of a relocated disk. The next relocation switches back to
-// the initial names.
+// alternateNodes returns the node names that a disk gets when it is relocated to another image
+// file. The next relocation switches back to the initial names.
 func alternateNodes(disk int) BlockNodeNames { return nodesWithSuffix(disk, "b") }
 
 func nodesWithSuffix(disk int, suffix string) BlockNodeNames {
@@ -83,9 +83,9 @@ func queryBlockNodes(ctx context.Context, monitor qmp.Executor) (map[string]bloc
 	return byName, nil
 }
 
-// reopenParent returns the node whose child is replaced, with blockdev-reopen, to capture or
-// relocate a disk. That is the Low node, or Top in a QEMU that an earlier release started without a
-// Low node.
+// reopenParent returns the node whose child blockdev-reopen must replace to take a snapshot of a
+// disk or to switch the disk to another file. That is the disk's Low node, or its Top node if an
+// earlier vmctl release started QEMU without Low.
 func reopenParent(graph map[string]blockNodeInfo, disk int) string {
 	if nodes := InitialBlockNodes(disk); graph[nodes.Low].Name == "" {
 		return nodes.Top
@@ -93,7 +93,8 @@ func reopenParent(graph map[string]blockNodeInfo, disk int) string {
 	return InitialBlockNodes(disk).Low
 }
 
-// activeNodes returns the set of node names that a disk currently uses, and the other set.
+// activeNodes returns the node names that a disk currently uses, and the spare names. A disk has
+// two sets of names and switches between them each time it is relocated to another file.
 func activeNodes(graph map[string]blockNodeInfo, disk int) (used, unused BlockNodeNames) {
 	used, unused = InitialBlockNodes(disk), alternateNodes(disk)
 	if other, ok := graph[unused.File]; ok && other.File == graph[reopenParent(graph, disk)].path() {

@@ -23,11 +23,12 @@ type BlockDevice struct {
 	Limits     Limits // shared by all of the guest's disks
 }
 
-// relocationJobID and sourceNode name the job and the temporary read-only node of a relocation.
+// relocationJobID and sourceNode name the job and the temporary read-only node that copy the disk
+// to another image file.
 func (d BlockDevice) relocationJobID() string { return fmt.Sprintf("move%d", d.Number) }
 func (d BlockDevice) sourceNode() string      { return fmt.Sprintf("from%d", d.Number) }
 
-const relocationBitmap = "moved" // writes since the copy began
+const relocationBitmap = "moved" // name of the dirty bitmap of guest writes that still have to be copied to the new file
 
 // Intervals for polling QEMU: copyPollInterval while the guest runs, fastPollInterval when it may
 // be paused.
@@ -41,9 +42,9 @@ func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject
 }
 
 // StartRelocation starts to relocate the disk to targetPath, an existing empty image of the same
-// size. It copies while the guest runs, until at most maxFinalCopy bytes differ. The caller must
-// follow with FinishRelocationCopy or CommitOrAbortRelocation. progress receives the bytes copied
-// and the total.
+// size. It copies while the guest runs, until the two files differ by at most 2 MiB (maxFinalCopy).
+// The caller must follow with FinishRelocationCopy or CommitOrAbortRelocation. progress receives
+// the bytes copied and the total.
 func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format string, progress func(done, total int64)) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
@@ -66,8 +67,9 @@ func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format str
 		return fmt.Errorf("read the disk: %w", err)
 	}
 	began, copied := time.Now(), int64(0)
-	// Checkpoint pauses wait for in-flight writes to the new file, and guest flushes wait for its
-	// unsynced data. The small buffer and the frequent syncs keep both waits short.
+	// Use a small buffer and sync the new file often. A checkpoint pause waits for the job's
+	// in-flight writes, and a guest flush waits for the new file's unsynced data, so both amounts
+	// must stay small.
 	copying := qmpObject{"device": d.sourceNode(), "target": target.Base, "sync": "full", "buf-size": 1 << 20}
 	syncErr := error(nil)
 	err = d.runJob(ctx, copyPollInterval, "blockdev-mirror", copying, func(done, total int64) {
@@ -101,8 +103,8 @@ func (d BlockDevice) StartRelocation(ctx context.Context, targetPath, format str
 	}
 }
 
-// FinishRelocationCopy copies the remaining data and makes the new file durable. The guest must be
-// paused.
+// FinishRelocationCopy copies the data that StartRelocation left to the disk's new image file, and
+// makes that file durable. The guest must be paused.
 func (d BlockDevice) FinishRelocationCopy(ctx context.Context) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
@@ -136,7 +138,8 @@ func (d BlockDevice) dirtyBytes(ctx context.Context, used BlockNodeNames) (int64
 	return 0, errors.New("the disk's dirty bitmap is missing")
 }
 
-// copyDirty copies the data written since the previous pass.
+// copyDirty copies the clusters that the guest wrote since the previous copy pass to the disk's new
+// image file.
 func (d BlockDevice) copyDirty(ctx context.Context, pollInterval time.Duration, used, target BlockNodeNames) error {
 	return d.runJob(ctx, pollInterval, "blockdev-backup", qmpObject{
 		"device": used.Base, "target": target.Base, "sync": "bitmap", "bitmap": relocationBitmap, "bitmap-mode": "on-success",

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// CommitOrAbortRelocation completes or rolls back a relocation, wherever it was interrupted. If the
-// guest is paused and QEMU has the image at wantedPath open, the disk switches to that image;
-// otherwise the disk keeps its image.
+// CommitOrAbortRelocation completes or rolls back the move of the disk to another image file, even
+// one that was interrupted. If the guest is paused and QEMU has the image at wantedPath open, the
+// disk switches to that image; otherwise the disk keeps its image.
 //
 // currentPath and format describe the image in use, and are empty if that is unknown. An error that
 // comes with a nonempty currentPath concerns only the cleanup, such as closing the other image.
@@ -32,7 +32,7 @@ func (d BlockDevice) CommitOrAbortRelocation(ctx context.Context, wantedPath str
 	return graph[used.File].File, graph[used.Base].Driver, err
 }
 
-// pivot switches the disk from one set of nodes to the other, unless the guest is running. It
+// pivot switches the disk to the block nodes of another image file, unless the guest is running. It
 // returns the nodes that are in use and unused afterwards, or zero values if that is unknown.
 func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNodeNames) (used, unused BlockNodeNames, err error) {
 	var guest struct {
@@ -44,7 +44,8 @@ func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNod
 	if guest.Running {
 		return from, to, nil
 	}
-	// A resync that compares the disk through its export must not keep reading the old file.
+	// Remove the NBD exports of the old file and recreate them below, so that a running resync does
+	// not keep reading that file.
 	exports, err := d.unexport(ctx, from)
 	if err != nil {
 		return used, unused, err
@@ -107,7 +108,8 @@ func (d BlockDevice) removeExports(ctx context.Context, match func(id, node stri
 	}
 }
 
-// removeUnused removes the relocation's bitmap and the nodes that the disk does not use.
+// removeUnused cleans up after a disk relocation: it removes the dirty bitmap and the block nodes
+// of the image file that the disk does not use.
 func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNodeInfo, used, unused BlockNodeNames) error {
 	for _, bitmap := range graph[used.Base].Bitmaps {
 		if bitmap.Name != relocationBitmap {

@@ -29,8 +29,8 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 		if graph[used.Base].Backing == "" {
 			return nil
 		}
-		// QEMU before 10.0.10 crashes in query-named-block-nodes while a concluded stream job
-		// exists, hence auto-dismiss.
+		// Set auto-dismiss, because QEMU before 10.0.10 crashes in query-named-block-nodes while a
+		// concluded stream job exists.
 		job := qmpObject{"job-id": d.streamJobID(), "device": used.Base, "speed": streamRate, "on-error": "report", "auto-dismiss": true}
 		if err := d.execute(ctx, "block-stream", job); err != nil {
 			return fmt.Errorf("start streaming disk %s: %w", d.Name, err)
@@ -54,7 +54,7 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 }
 
 // streamJob returns the disk's stream job, or nil if none is running. It dismisses a concluded job
-// left by release 74ae0454.
+// that the older vmctl release 74ae0454 left behind.
 func (d BlockDevice) streamJob(ctx context.Context) (*jobInfo, error) {
 	status, err := d.findJob(ctx, d.streamJobID())
 	if err != nil || status == nil || status.Status != "concluded" {

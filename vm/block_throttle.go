@@ -2,9 +2,9 @@ package vm
 
 import "time"
 
-// A relocation recopies, pass by pass, whatever the guest wrote during the previous pass. That
-// never converges if the guest writes as fast as the disk is copied, so each pass that fails to
-// halve the remaining data throttles the guest's writes further.
+// When a disk is relocated to another file, each copy pass copies what the guest wrote during the
+// previous pass. That never converges if the guest writes as fast as the disk is copied. Each pass
+// that fails to halve the remaining data therefore throttles the guest's writes further.
 
 const (
 	dirtyChunk   = 64 << 10 // granularity of the dirty bitmaps

@@ -22,19 +22,21 @@ import (
 //
 // A slow or full scratch file breaks the view rather than the guest's write.
 
-// ViewReadSize is the largest read from a point-in-time view of a disk, and the required alignment.
-// If the guest has overwritten the first cluster of a longer read but not all of its clusters, QEMU
-// before 8.0 returns the live data. For the same reason a view must not be queried for holes.
+// ViewReadSize is the largest read from a point-in-time view of a disk (QEMU's snapshot-access
+// node), and the required alignment. It avoids a bug in QEMU before 8.0: a read of several clusters
+// returns the live data if the guest has overwritten the first cluster but not all of them. Because
+// of the same bug, callers must not query a view for holes.
 const ViewReadSize = 64 << 10
 
-// PointInTimeNBDExports holds the NBD export names for one disk: View is its point-in-time view,
-// Live the live disk, and Old the scratch file with the overwritten data. To find the view's
+// PointInTimeNBDExports holds the NBD export names for reading a snapshot of one disk of a running
+// guest. View is the disk as it was at the snapshot, and Live is the disk as it is now. Old is the
+// scratch file to which QEMU copies data before the guest overwrites it. To find the snapshot's
 // allocated clusters, query Live first and then Old; each such cluster is allocated in at least one
 // of them.
 type PointInTimeNBDExports struct {
 	View, Live, Old string
-	// Changed is the export that has the dirty bitmap ChangesBitmap, which marks what the guest may
-	// have written since an earlier view. Changed is empty if those writes are unknown.
+	// Changed is the export with the dirty bitmap named ChangesBitmap, which marks what the guest
+	// may have written since an earlier snapshot. Changed is empty if those writes are unknown.
 	Changed string
 }
 
@@ -63,7 +65,8 @@ func (d BlockDevice) viewExports() PointInTimeNBDExports {
 // view needs.
 var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest (the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
 
-// prepareView creates an empty scratch file and adds the scratch and filter nodes to QEMU.
+// prepareView adds an inactive copy-before-write filter for the disk to QEMU, with a new, empty
+// scratch file as its target.
 func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch string) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
@@ -93,7 +96,8 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch
 	return nil
 }
 
-// PointInTimeViews manages the point-in-time views of all disks of a running guest.
+// PointInTimeViews takes temporary snapshots, called views, of all disks of a running guest. It
+// uses QEMU's copy-before-write filter ("image fleecing").
 type PointInTimeViews []BlockDevice
 
 // CreateScratchNodes creates the scratch files and block nodes of the point-in-time views.
@@ -107,8 +111,9 @@ func (v PointInTimeViews) CreateScratchNodes(ctx context.Context, tool disk.QEMU
 	return nil
 }
 
-// ActivateAtomically activates the prepared views atomically, so that all show the same point in
-// time. It also starts to record the guest's writes in dirty bitmaps named after viewName.
+// ActivateAtomically inserts the copy-before-write filters of all disks in one step, so that the
+// disks' snapshots show the same point in time. It also starts to record the guest's writes in
+// dirty bitmaps named after viewName.
 func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName string) error {
 	if len(v) == 0 {
 		return nil
@@ -125,7 +130,7 @@ func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName strin
 		return fmt.Errorf("insert the copy-before-write filters: %w", err)
 	}
 	var actions []qmpObject
-	for _, d := range v { // the bitmap is on the top node, which survives a relocation
+	for _, d := range v { // use the top node, which stays in place when the disk moves to another file
 		bitmap := qmpObject{"node": InitialBlockNodes(d.Number).Top, "name": sincePrefix + viewName, "granularity": dirtyChunk}
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
@@ -135,9 +140,9 @@ func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName strin
 	return nil
 }
 
-// IncrementalBases returns the names of the earlier views on which an incremental capture can be
-// based: those that have a dirty bitmap on every disk. The view with the fewest bytes written since
-// comes first.
+// IncrementalBases returns the names of the earlier point-in-time views on which an incremental
+// snapshot can be based. A view qualifies if every disk still has a dirty bitmap of the writes
+// since that view. The view with the fewest such writes comes first.
 func (v PointInTimeViews) IncrementalBases(ctx context.Context) (viewNames []string, err error) {
 	if len(v) == 0 {
 		return nil, nil
@@ -164,7 +169,8 @@ func (v PointInTimeViews) IncrementalBases(ctx context.Context) (viewNames []str
 	return viewNames, nil
 }
 
-// DropBitmaps removes the dirty bitmaps of the views for which drop returns true.
+// DropBitmaps removes the dirty bitmaps that record writes since earlier point-in-time views. drop
+// selects the views by name.
 func (v PointInTimeViews) DropBitmaps(ctx context.Context, drop func(name string) bool) error {
 	for _, d := range v {
 		graph, err := queryBlockNodes(ctx, d.Monitor)
@@ -201,7 +207,8 @@ func (v PointInTimeViews) ExportOverNBD(ctx context.Context, diskIndex int, nbdS
 	return names, v[diskIndex].exportView(ctx, nbdSocket, names, baseView)
 }
 
-// RemoveAll removes all views, including those left by an earlier agent. The guest may be running.
+// RemoveAll removes the point-in-time views of all disks, including those left by an earlier agent.
+// The guest may be running.
 func (v PointInTimeViews) RemoveAll(ctx context.Context) (err error) {
 	for _, d := range v {
 		err = errors.Join(err, d.endView(ctx))
@@ -244,7 +251,8 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 	return nil
 }
 
-// copyBitmap copies a recording bitmap to a disabled one, as an export requires.
+// copyBitmap copies the dirty bitmap named from to a disabled bitmap named ChangesBitmap, because
+// QEMU does not export a bitmap that is still recording.
 func (d BlockDevice) copyBitmap(ctx context.Context, node, from string) error {
 	err := d.execute(ctx, "block-dirty-bitmap-add", qmpObject{"node": node, "name": ChangesBitmap, "granularity": dirtyChunk, "disabled": true})
 	if err == nil {
@@ -279,7 +287,8 @@ func (d BlockDevice) endView(ctx context.Context) error {
 		}
 	}
 	used, _ := activeNodes(graph, d.Number)
-	// This is a no-op if the filter was never inserted.
+	// Take the copy-before-write filter out of the disk's chain. This is a no-op if the filter was
+	// never inserted.
 	if err := d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(reopenParent(graph, d.Number), used.Base)}}); err != nil {
 		return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 	}

@@ -154,25 +154,26 @@ func (s Spec) diskDeviceArguments(i int, l Layout) []string {
 	rest := fmt.Sprintf("serial=%s,bootindex=%d", escapeOption(d.Name), s.bootIndex(d.Name, i))
 	switch d.Bus {
 	case BusFirmware:
-		// S3 is disabled because a suspended guest cannot be checkpointed. With Secure Boot only
-		// the firmware may write the flash.
+		// Suspend to RAM (ACPI S3) is disabled, because a suspended guest cannot be checkpointed.
+		// With Secure Boot only the firmware may write the flash.
 		line := []string{"-machine", "pflash0=" + top, "-global", "ICH9-LPC.disable_s3=1"}
 		if isTrue(s.SecureBoot) {
 			line = append(line, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
 		}
 		return line
-	case BusTPM: // use tpm-tis without PPI: the device state omits the memory of tpm-crb and PPI
+	case BusTPM: // use tpm-tis without the Physical Presence Interface (PPI); tpm-crb and PPI have RAM that a saved device state omits
 		return []string{
 			"-chardev", "socket,id=swtpm,path=" + escapeOption(l.TPMSocket()),
 			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
 		}
 	case BusSATA:
-		if s.Protection.Level != ProtectNone { // disable TRIM: draining one hangs QEMU before 10.0.10, and the mirror drops it anyway
+		if s.Protection.Level != ProtectNone { // disable TRIM: QEMU before 10.0.10 hangs if it drains the disk during a TRIM, and the mirror job drops discards anyway
 			rest += ",discard_granularity=0"
 		}
 		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.sataPort(i), top, rest)}
 	}
-	// The number of queues is part of the device state, so it must not follow the number of vCPUs.
+	// Set num-queues explicitly. QEMU would default to one queue per vCPU, but a device state loads
+	// only into a device with the same number of queues.
 	return []string{"-device", pciDevice(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest}
 }
 

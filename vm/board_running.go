@@ -13,8 +13,9 @@ import (
 // machine.
 type FirmwareTPMAndCDROMs struct{ *Machine }
 
-// prepareTPM sets up swtpm's state directory for a start: from the TPM disk for a boot, or empty
-// for an incoming state.
+// prepareTPM sets up swtpm's state directory before QEMU starts. For a boot, it restores the TPM
+// state from the hidden disk that stores it. For an incoming guest it clears the directory, because
+// the TPM state arrives with the device state.
 func prepareTPM(ctx context.Context, r StartRequest) error {
 	i := r.Spec.firstDiskOn(BusTPM)
 	if i < 0 {
@@ -34,9 +35,9 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 	return r.Layout.TPMStateDir().PrepareBoot(content)
 }
 
-// SaveTPMState writes the TPM's persistent state to the TPM disk if it has changed. readTPMDisk
-// returns the content of that disk. Nothing is written while the guest is paused, because another
-// host may be about to become its owner.
+// SaveTPMState writes swtpm's persistent state, if it has changed, to the hidden disk through which
+// that state is replicated. readTPMDisk returns the content of that disk. Nothing is written while
+// the guest is paused, because the guest may be about to move to the other host.
 func (m FirmwareTPMAndCDROMs) SaveTPMState(ctx context.Context, readTPMDisk func() ([]byte, error)) error {
 	if !m.layout.TPMStateDir().HasUnsavedChanges() {
 		return nil
@@ -60,7 +61,8 @@ func (m FirmwareTPMAndCDROMs) flash(ctx context.Context) (_ *uefiFlash, err erro
 	return m.devices.flash, err
 }
 
-// splitFirmware splits a saved state into QEMU's device state and the full content of the flash.
+// splitFirmware splits a saved state into QEMU's device state and the full content of the firmware
+// flash. For UEFI, the flash content includes the variables saved in the state.
 func (m FirmwareTPMAndCDROMs) splitFirmware(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
 	if m.Spec().Firmware != FirmwareUEFI {
 		content, err = os.ReadFile(h.Firmware)

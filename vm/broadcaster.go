@@ -38,8 +38,8 @@ func (f *eventBroadcaster[Event]) Subscribe() (<-chan Event, func()) {
 	}
 }
 
-// Publish sends e to all subscribers and returns how many had a full backlog. Those lose their
-// oldest event, never the newest, because the final event reports how the guest exited.
+// Publish sends e to all subscribers and returns how many had a full backlog. Such a subscriber
+// loses its oldest event, never the newest, because the final event reports how the guest exited.
 func (f *eventBroadcaster[Event]) Publish(e Event) (overflowed int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

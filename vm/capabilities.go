@@ -19,8 +19,8 @@ const (
 
 var allDevices = []string{deviceDisk, deviceNIC, deviceSerialBus, deviceRNG, devicePanic, deviceVGA}
 
-// isSupported reports whether list contains name. An empty list means unknown, which counts as
-// supported.
+// isSupported reports whether a list of QEMU's capabilities contains name. An empty list means that
+// the capabilities are unknown, and then every name counts as supported.
 func isSupported(list []string, name string) bool {
 	return len(list) == 0 || slices.Contains(list, name)
 }
@@ -31,7 +31,7 @@ func (h Host) capabilities() host.QEMUCapabilities {
 	return o
 }
 
-// commonMachineTypes returns the machine types that both hosts support.
+// commonMachineTypes returns the QEMU machine types that both this host and its peer support.
 func (h Host) commonMachineTypes() (names []string) {
 	for _, name := range h.capabilities().Machines {
 		if isSupported(h.Peer.Machines, name) {

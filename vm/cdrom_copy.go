@@ -72,7 +72,7 @@ func (d Drive) ISOPathIn(dir string) string {
 
 // checkISO verifies that path is a complete CD or DVD image and returns its size in bytes.
 func checkISO(path string) (size int64, err error) {
-	info, err := os.Stat(path) // first, because opening a FIFO would block
+	info, err := os.Stat(path) // stat before opening, because opening a FIFO would block
 	if err != nil {
 		return 0, err
 	}
@@ -90,7 +90,8 @@ func checkISO(path string) (size int64, err error) {
 	}
 	switch kind := string(volume[:6]); {
 	case kind == "\x01CD001":
-		// Some tools count a few sectors of padding that they do not write.
+		// Allow the file to be up to 1 MiB shorter than its header declares, because some ISO tools
+		// count padding sectors that they do not write.
 		if declared := int64(binary.LittleEndian.Uint32(volume[80:])) * isoSectorSize; info.Size() < declared-1<<20 {
 			return 0, fmt.Errorf("%s is truncated: it has %d of its %d bytes; download it again", path, info.Size(), declared)
 		}

@@ -24,7 +24,8 @@ func PatchSpec(s Spec, patch []byte) (Spec, error) {
 	}
 	var fields map[string]yaml.Node
 	if err := parse.UnmarshalUntrustedYAML(patch, &fields); err == nil {
-		// The decoder would otherwise overwrite the existing lists in place.
+		// Clear each list that the patch sets, or the YAML decoder would overwrite the existing
+		// list in place.
 		if _, ok := fields["disks"]; ok {
 			s.Disks = nil
 		}

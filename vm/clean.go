@@ -8,8 +8,8 @@ import (
 )
 
 // CleanUpAfterExit removes what a stopped guest left outside its state directory: taps, sockets
-// and, unless keepRAMFile is set, the memory file. Set keepRAMFile if the memory file belongs to a
-// replica.
+// and, unless keepRAMFile is set, the file that backs its RAM. Set keepRAMFile if that file now
+// holds the replica of a guest that runs on the other host.
 func CleanUpAfterExit(p Platform, s Spec, l Layout, keepRAMFile bool) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)

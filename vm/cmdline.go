@@ -21,8 +21,8 @@ type StartOptions struct {
 	Disconnected bool
 	// Paused starts with the vCPUs stopped.
 	Paused bool
-	// Replica makes the guest use this host's replica disks, which are raw files in the guest's
-	// state directory.
+	// Replica starts the guest on the disk copies that were replicated to this host, as after a
+	// failover. They are raw files in the guest's state directory.
 	Replica bool
 	// NoHostNetwork connects bridge and tap NICs to dummy hubs. The host's network is untouched,
 	// and the device state is the same as with taps.
@@ -55,8 +55,9 @@ const (
 // function; for a given spec, the result differs between hosts only in paths, disk formats and tap
 // names.
 //
-// RAM is a shared file so that checkpoints can copy it from outside QEMU. The BIOS is a read-only
-// flash because a device state contains no ROMs, and a resumed guest could otherwise not reboot.
+// Guest RAM is a shared file, so that checkpoints can copy it from outside QEMU. The BIOS is a
+// read-only flash rather than a ROM. A saved device state contains no ROMs, so a resumed guest with
+// a BIOS ROM could not reboot.
 func Cmdline(s Spec, l Layout, h Host, options StartOptions) []string {
 	line := []string{h.QEMU,
 		"-name", "guest=" + escapeOption(s.Name) + ",process=" + escapeOption("vm-"+s.Name),
@@ -144,7 +145,8 @@ func accelArgument(accel string) string {
 	if accel == AccelKVM {
 		return "kvm"
 	}
-	// The translation cache is limited so that ResourceRequirements is accurate.
+	// Limit TCG's translation cache, so that QEMU stays within the memory that
+	// Spec.ResourceRequirements estimates.
 	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(tcgCacheSize/MiB))
 }
 
@@ -178,8 +180,8 @@ func controlArguments(s Spec, l Layout) []string {
 }
 
 // diskArguments returns the QEMU arguments of a disk's block graph: top -> low -> format -> file.
-// top and low are pass-through nodes. The mirror and the activity log attach to top; point-in-time
-// views and relocations attach to low.
+// top and low are raw pass-through nodes that let the graph change while the guest runs.
+// Replication attaches to top. Disk snapshots and moves to another file replace the child of low.
 func diskArguments(i int, d Disk, file DiskFile) []string {
 	// Use the page cache and honour the guest's flushes. That is safe on every file system,
 	// including tmpfs.
@@ -194,7 +196,7 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Base, node.File, common, zeroes),
 		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Low, node.Base, common),
 	}
-	if d.Bus == BusTPM { // no device uses it, and -drive can name a child node only in JSON
+	if d.Bus == BusTPM { // no guest device uses this disk, so it needs -drive, which can refer to an existing child node only in JSON syntax
 		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.Low)
 		return append(line, "-drive", "if=none,id="+tpmDriveID+",file="+escapeOption(top)+common)
 	}
@@ -223,7 +225,8 @@ func nicArguments(s Spec, i int, n NIC, o StartOptions) []string {
 	}
 	return []string{
 		"-netdev", backend.String(),
-		// No option ROM: the device state omits it, so it would have to be identical on both hosts.
+		// romfile is empty because a saved device state omits option ROMs, so both hosts would need
+		// identical ROM files.
 		"-device", pciDevice(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
 			fmt.Sprintf(",netdev=n%d,mac=%s,romfile=%s", i, n.MAC, options),
 	}

@@ -22,7 +22,8 @@ import (
 // wrapping error explains why.
 var ErrIncompatible = errors.New("the state would not load")
 
-// CrossHostCompatState is the device state and the CPU description saved for a compatibility check.
+// CrossHostCompatState is the device state and CPU description of a temporary QEMU. The other host
+// loads it to check that it could resume a guest with the same hardware.
 type CrossHostCompatState struct {
 	Devices  []byte                  `msgpack:"devices"`
 	CPU      []host.CPUIDFeatureWord `msgpack:"cpu"`
@@ -30,15 +31,16 @@ type CrossHostCompatState struct {
 	PhysBits int                     `msgpack:"phys_bits,omitempty"`
 }
 
-// QEMUCompatCheckEnv is the environment of compatibility checks. Runtime is a directory with a path
-// short enough for sockets, and RAMDir is a directory on tmpfs.
+// QEMUCompatCheckEnv holds the host and the directories for the temporary QEMUs that test whether a
+// guest's hardware works on this host. Runtime is a directory with a path short enough for sockets,
+// and RAMDir is a directory on tmpfs.
 type QEMUCompatCheckEnv struct {
 	Host            Host
 	Runtime, RAMDir string
 }
 
-// HardwareOnlySpec returns the shape of a guest: its spec reduced to the virtual hardware. Guests
-// with the same shape share the result of one compatibility check.
+// HardwareOnlySpec returns a guest's spec reduced to its virtual hardware. Guests with equal
+// results need only one check of whether the other host can resume them.
 func HardwareOnlySpec(s Spec) Spec {
 	shape := Spec{
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
@@ -98,7 +100,8 @@ func SaveCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 // check was inconclusive.
 func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardware Spec, state CrossHostCompatState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {
-		// A peer running vmctl 0.1.0 saves its state with user networking on every NIC.
+		// The state comes from a peer that runs vmctl 0.1.0, which gives every NIC of its test QEMU
+		// user networking. Use the same NICs here so that the state loads.
 		hardware.NICs = slices.Clone(hardware.NICs)
 		for i := range hardware.NICs {
 			hardware.NICs[i].Type = NICUser

@@ -20,9 +20,9 @@ type InstalledQEMU struct {
 // NewInstalledQEMU returns an InstalledQEMU for the executable at the path program.
 func NewInstalledQEMU(program string) *InstalledQEMU { return &InstalledQEMU{program: program} }
 
-// DeviceStateCompatFingerprint returns a string that changes whenever this host may load different
-// device states than before. It covers the QEMU executable, the CPU microcode and the boot ID,
-// which stands for the kernel and its settings.
+// DeviceStateCompatFingerprint returns a string that changes whenever this host's ability to load a
+// saved device state may have changed. It covers the QEMU executable, the CPU microcode and the
+// boot ID, because a reboot may change the kernel or its settings.
 func (i *InstalledQEMU) DeviceStateCompatFingerprint() (string, error) {
 	id, err := i.programIdentity()
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// CompatCheckTimeout limits each of the two steps of a compatibility check:
-// SaveCrossHostCompatState and LoadCrossHostCompatState.
+// CompatCheckTimeout limits SaveCrossHostCompatState and LoadCrossHostCompatState, which together
+// check that one host can load the other's device state. Each call gets the full timeout.
 const CompatCheckTimeout = 20 * time.Second
 
 // compatDiskSize is the size of the dummy disks in bytes. The device state does not depend on it.
@@ -41,10 +41,11 @@ func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o 
 		return err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
-	// Pdeathsig kills QEMU when the thread that started it exits.
+	// Keep this thread alive while QEMU runs, because Pdeathsig kills QEMU when the thread that
+	// started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	p.Host.VGAROM = "" // not needed, because this QEMU never boots
+	p.Host.VGAROM = "" // the VGA ROM is not needed, because this QEMU never boots
 	line := Cmdline(shape, m.layout, p.Host, o)
 	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -62,7 +63,7 @@ func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o 
 	defer func() { _ = qemu.Process.Kill(); <-exited }()
 	if m.monitor, err = dialCompatMachine(ctx, m.layout.AgentQMPSocket(), exited); err != nil {
 		output := m.stderrSuffix()
-		if isKVMInitFailure(output) { // not an incompatibility, and possibly transient
+		if isKVMInitFailure(output) { // do not return ErrIncompatible: a KVM failure may be transient and says nothing about the guest's hardware
 			return fmt.Errorf("QEMU does not start%s", output)
 		}
 		return fmt.Errorf("%w%s", err, output)
@@ -71,8 +72,8 @@ func withCompatMachine(ctx context.Context, p QEMUCompatCheckEnv, shape Spec, o 
 	return use(ctx, m)
 }
 
-// RemoveStaleCompatCheckFiles removes the files of compatibility checks that a killed agent left
-// behind.
+// RemoveStaleCompatCheckFiles removes the files of temporary test QEMUs that were left behind
+// because the agent was killed during a compatibility check.
 func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
 	dirs, err := filepath.Glob(filepath.Join(env.Runtime, "t-*"))
 	files, globErr := filepath.Glob(filepath.Join(env.RAMDir, "trial-*"))
@@ -83,7 +84,8 @@ func RemoveStaleCompatCheckFiles(env QEMUCompatCheckEnv) error {
 	return err
 }
 
-// prepareCompatMachine creates the files of a temporary machine and gives shape a new UUID.
+// prepareCompatMachine creates the RAM file and dummy disks of a temporary QEMU, and gives its
+// spec, shape, a new UUID.
 func prepareCompatMachine(p QEMUCompatCheckEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
 	dir, err := os.MkdirTemp(p.Runtime, "t-")
 	if err != nil {

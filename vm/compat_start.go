@@ -40,7 +40,7 @@ func (s *QEMUDryRunChecker) Check(ctx context.Context, spec Spec) error {
 	}
 	err = withCompatMachine(ctx, s.env, shape, StartOptions{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
 	if errors.Is(err, ErrIncompatible) {
-		reason := strings.TrimPrefix(err.Error(), ErrIncompatible.Error()+": ") // no state was loaded, so drop that prefix
+		reason := strings.TrimPrefix(err.Error(), ErrIncompatible.Error()+": ") // that error's text is about loading a state, which this check does not do
 		return errors.New(strings.ReplaceAll(reason, "qemu-system-x86_64: ", ""))
 	}
 	if err == nil {

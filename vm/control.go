@@ -70,8 +70,8 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 	return nil
 }
 
-// changeRunState runs a QMP command while it holds the run state lock; see WithRunStateLock. verb
-// names the operation in errors.
+// changeRunState runs a QMP command such as stop or cont, while no other operation can pause,
+// resume or checkpoint the guest. verb names the operation in errors.
 func (m *Machine) changeRunState(ctx context.Context, verb, command string) error {
 	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		if err := m.execute(ctx, command, nil); err != nil {
@@ -136,8 +136,8 @@ func (m *Machine) Shutdown(ctx context.Context, timeout time.Duration) (Shutdown
 	if ctx.Err() != nil {
 		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, ctx.Err())
 	}
-	// QEMU itself may hang, for example on a write to the peer's disk. The guard then kills it, so
-	// this step has a time limit too.
+	// Ask the guard to send SIGTERM to QEMU. QEMU may hang, for example on a write to the peer's
+	// disk, so the guard kills it after terminateTimeout.
 	if err := m.guard.Terminate(ctx, terminateTimeout); err != nil {
 		m.log.Warn("the guest does not shut down; killing it", "error", err)
 		return ShutdownKilled, m.Kill(ctx)
@@ -194,7 +194,7 @@ func (m *Machine) pressPowerButton(ctx context.Context) bool {
 			if err := m.execute(ctx, wake, nil); err != nil {
 				return err
 			}
-		case StateShutdown: // QEMU is waiting for Quit
+		case StateShutdown: // the guest has already shut down, and QEMU stays paused until Machine.Quit
 			return nil
 		case StateRunning:
 		default:
@@ -253,14 +253,14 @@ func (m *Machine) QueryLiveness(ctx context.Context) (Liveness, error) {
 	return qmp.QueryGuestLivenessSignals(ctx, m.monitor, "qga")
 }
 
-// waitForExit waits up to timeout for QEMU to exit. It also works after Close, when the watcher has
-// stopped.
+// waitForExit waits up to timeout for QEMU to exit. It also works after Close, which stops the
+// goroutine that watches QEMU's events.
 func (m *Machine) waitForExit(ctx context.Context, timeout time.Duration) error {
 	limit := time.NewTimer(timeout)
 	defer limit.Stop()
 	select {
 	case <-m.guard.Done():
-		<-m.watcherDone // the watcher is about to return
+		<-m.watcherDone // the goroutine that watches QEMU's events is about to return
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

@@ -17,7 +17,8 @@ func (h Host) cpuTarget(accel string) host.ClusterCPUs {
 	return t
 }
 
-// cpuDefault expands a CPU level to a QEMU CPU model. Any other model is returned unchanged.
+// cpuDefault expands "auto", an empty model or an x86-64 level such as x86-64-v3 to a QEMU CPU
+// model. Any other model is returned unchanged.
 func (s Spec) cpuDefault(h Host) string {
 	if expanded := h.cpuTarget(s.Accel).ExpandModel(s.CPU); expanded != s.CPU {
 		s.CPU = expanded
@@ -51,7 +52,8 @@ func (s Spec) cpuArgument(h Host) string {
 }
 
 // CheckHostsSupportCPUModel returns a *SpecError if a host that may run the guest lacks features of
-// its CPU level. QEMU would only warn, and boot the guest without them.
+// the guest's x86-64 level, such as x86-64-v3. QEMU would only warn, and boot the guest without
+// them.
 func (s Spec) CheckHostsSupportCPUModel(h Host) error {
 	var f problemList
 	check := func(support host.CPUSupport, where string) {
@@ -85,9 +87,9 @@ func (s Spec) CPUModelWarning(h Host) string {
 	return ""
 }
 
-// CheckAutoCPUModelResolvable returns a *SpecError if the spec asks for CPU "auto", the best level
-// that both hosts support, while a host's CPU is unknown. Falling back to the baseline level could
-// prevent an existing guest from booting.
+// CheckAutoCPUModelResolvable returns a *SpecError if the spec asks for CPU "auto" while a host's
+// CPU is unknown. "auto" means the highest x86-64 level that both hosts support. Guessing a low
+// level instead could prevent an existing guest from booting.
 func (s Spec) CheckAutoCPUModelResolvable(h Host) error {
 	var f problemList
 	if host.IsAutoCPUModel(s.CPU) && !h.cpuTarget(s.Accel).AllFeaturesKnown() {

@@ -104,7 +104,7 @@ func wrapCreateError(s Spec, err error) error {
 }
 
 func createDisk(ctx context.Context, tool disk.QEMUImg, d Disk, l Layout, source disk.Image) error {
-	if d.Path != "" || d.Size == 0 && d.Image == "" { // an existing file, or the UEFI flash, which installUEFI creates later
+	if d.Path != "" || d.Size == 0 && d.Image == "" { // nothing to create: the disk is an existing file, or the UEFI flash, which installUEFI creates later
 		return nil
 	}
 	file := l.DiskFile(d, false)

@@ -13,8 +13,9 @@ const (
 	// defaultQueues caps the default of one virtio queue per vCPU, because every checkpoint stops
 	// and starts every queue.
 	defaultQueues = 4
-	// maxSynICsForVhost is the most vCPUs with which a Hyper-V guest stays within the 64 memory
-	// regions of vhost-net. The two SynIC pages of a vCPU take up to four regions.
+	// maxSynICsForVhost is the most vCPUs that a guest with Hyper-V enlightenments can have if it
+	// uses vhost-net. vhost-net supports 64 memory regions, and each vCPU's synthetic interrupt
+	// controller (SynIC) takes up to four.
 	maxSynICsForVhost = 12
 )
 
@@ -43,8 +44,8 @@ func (s Spec) withFastIO(requested Spec, hosts ...host.QEMUCapabilities) Spec {
 	return s.dataPathDefaults()
 }
 
-// dataPathDefaults clears the fields of disabled features, so that a peer running release 74ae0454
-// understands the spec.
+// dataPathDefaults clears Queues and Vhost if they select the default behaviour, so that a peer
+// with the older vmctl release 74ae0454, which lacks these fields, understands the spec.
 func (s Spec) dataPathDefaults() Spec {
 	if s.Queues == 1 {
 		s.Queues = 0
@@ -55,8 +56,8 @@ func (s Spec) dataPathDefaults() Spec {
 	return s
 }
 
-// CanOpenVhost reports whether the running QEMU can open vhost-net for another NIC. A sandbox
-// contains the device only if the host had it when QEMU started.
+// CanOpenVhost reports whether the running QEMU can open vhost-net for another NIC. QEMU's sandbox
+// contains /dev/vhost-net only if the host had it when QEMU started.
 func (m *Machine) CanOpenVhost() bool {
 	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.QEMUPID(), host.VhostDevice))
 	return err == nil
@@ -102,8 +103,9 @@ func (s Spec) nicOptions(i int) (options string) {
 	if !isTrue(s.Vhost) || !s.NICs[i].supportsVhost() {
 		return options
 	}
-	// Disable queue reset and USO. The kernel offers them only from Linux 6.2, and a guest that has
-	// accepted one could not be resumed on an older host.
+	// Disable the virtio features queue reset and UDP segmentation offload (USO). vhost-net offers
+	// them only from Linux 6.2, so a guest that uses one could not be resumed on a host with an
+	// older kernel.
 	if host.IsMachineTypeAtLeast(s.Machine, "7.2", "9.2.0") {
 		options += ",queue_reset=off"
 	}

@@ -107,8 +107,9 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 	return nil
 }
 
-// CloseStaleDeviceStateFDs makes QEMU close the descriptors that an earlier agent passed to it for
-// saving the device state. The guest must be running.
+// CloseStaleDeviceStateFDs makes QEMU close the descriptors that a previous agent process passed to
+// it for saving the device state. The guest must be running, because QEMU does not close them while
+// the guest is paused.
 func (m *Machine) CloseStaleDeviceStateFDs(ctx context.Context) error {
 	_, err := qmp.RemoveStaleFDSets(ctx, m.monitor)
 	return err

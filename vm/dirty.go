@@ -9,7 +9,7 @@ import (
 	"vmctl/vm/uffd"
 )
 
-// userfaultName is the name of QEMU's descriptor for /dev/userfaultfd while QEMU holds the device.
+// userfaultName is the name under which the QMP command getfd passes /dev/userfaultfd to QEMU.
 const userfaultName = "vmctl-userfaultfd"
 
 // trackingMode returns the dirty page tracking mode for a new QEMU, or "" if tracking is
@@ -41,7 +41,7 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 		if err := monitor.ExecuteWithFile(ctx, "getfd", name, nil, device); err != nil {
 			return err
 		}
-		// The guest must never run while QEMU has /dev/userfaultfd open.
+		// Close the device again before the guest runs, so that a compromised QEMU cannot use it.
 		defer func() { err = errors.Join(err, monitor.Execute(ctx, "closefd", name, nil)) }()
 	}
 	if err := m.guard.CreateUserfaultFD(ctx, mode); err != nil {
@@ -60,11 +60,11 @@ func (m *Machine) CloseUserfaultDevice(ctx context.Context) error {
 	return nil // QEMU does not hold the device
 }
 
-// MarkDirtyTrackingUnreliable records that dirty page tracking is unreliable for this QEMU process,
-// so that TrackDirtyPages fails in later agents too.
+// MarkDirtyTrackingUnreliable records that dirty page tracking has missed a write by this QEMU
+// process. TrackDirtyPages then fails for the process, even after an agent restart.
 func (m *Machine) MarkDirtyTrackingUnreliable() error {
-	// QEMU can write to this directory. Unlike creating a file, mkdir does not follow a symlink
-	// planted there.
+	// The marker is a directory because a compromised QEMU could plant a symlink at its path.
+	// Unlike creating a file, mkdir does not follow a symlink.
 	if err := os.Mkdir(m.layout.UnreliableDirtyTrackingMarker(), 0o700); !errors.Is(err, os.ErrExist) {
 		return err
 	}

@@ -31,8 +31,8 @@ func (s Spec) VideoMemory() Size {
 	return 0
 }
 
-// MemoryFileSize returns the size of the guest's memory file. The file holds the RAM, which QEMU
-// maps, followed by a copy of the video memory as of the last checkpoint.
+// MemoryFileSize returns the size of the file that backs the guest's RAM. After the RAM, which QEMU
+// maps, the file holds a copy of the video memory as of the last checkpoint.
 func (s Spec) MemoryFileSize() Size { return s.RAMSize().Add(s.VideoMemory()) }
 
 func displayArguments(s Spec, l Layout, h Host, o StartOptions) []string {
@@ -44,9 +44,9 @@ func displayArguments(s Spec, l Layout, h Host, o StartOptions) []string {
 		"-device", rootBusDevice(deviceVGA, videoDevice, slotVGA) + fmt.Sprintf(",vgamem_mb=%d", videoMemory/MiB),
 	}
 	if o.Incoming && h.VGAROM != "" {
-		// Since 8.1 QEMU expects the VGA's ROM in the incoming state, which contains none, so the
-		// guest would have no display after its next reboot. The firmware looks for a fw_cfg file
-		// of this name before it reads the device's ROM.
+		// Supply the VGA ROM through fw_cfg, where the firmware looks first. Since 8.1, an incoming
+		// QEMU expects the device's ROM in the migration stream. A saved device state has no ROMs,
+		// so the guest would have no display after its next reboot.
 		line = append(line, "-fw_cfg", "name="+escapeOption(vgaROMName)+",file="+escapeOption(h.VGAROM))
 	}
 	return line

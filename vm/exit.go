@@ -20,10 +20,10 @@ const (
 	ExitPanicked ExitReason = "guest-panicked" // the guest's kernel panicked
 	ExitSilent   ExitReason = "guest-silent"   // the guest showed no sign of life
 	ExitCrashed  ExitReason = "crashed"        // QEMU failed or was killed
-	ExitRevoked  ExitReason = "revoked"        // killed by the guard: no lease
+	ExitRevoked  ExitReason = "revoked"        // killed, or not started, by the guard because this host has no lease on the guest
 	ExitIsolated ExitReason = "isolated"       // killed by the guard at lease expiry, because Spec.Isolation is "stop"
 	ExitFailed   ExitReason = "launch-failed"  // QEMU did not start
-	ExitLost     ExitReason = "lost"           // no exit record: guard killed, or host reset
+	ExitLost     ExitReason = "lost"           // the cause is unknown, because the guard was killed or the host was reset
 )
 
 // IsCrash reports whether the guest or its QEMU failed while running.
@@ -114,8 +114,8 @@ func (e exitEvidence) ClassifyExitFromGuard(guardConn interface {
 	return e.ClassifyExit(nil)
 }
 
-// harmlessWarnings matches QEMU's warnings about fw_cfg file names and about the activity log
-// filter.
+// harmlessWarnings matches two QEMU warnings that vmctl's own setup causes: one about its fw_cfg
+// file name, and one about the target of its copy-before-write filter.
 var harmlessWarnings = regexp.MustCompile(`(?m)^.*warning: (externally provided fw_cfg item names|The target block device doesn't provide information about the block size).*\n?`)
 
 // exitMessage returns the guard's message and QEMU's last output, without harmless warnings or the

@@ -22,21 +22,21 @@ const (
 	flashEndAddress = 1 << 32
 	// maxVariableStore covers the variable store of every OVMF build. The 4 MiB build has 528 KiB.
 	maxVariableStore = 528 << 10
-	// variablesTrailer ends a device state that includes UEFI variables. It is unambiguous because
-	// QEMU's own state ends with a zero byte.
+	// variablesTrailer marks the end of a device state to which vmctl has appended UEFI variables.
+	// A state without them never matches, because QEMU ends its states with a zero byte.
 	variablesTrailer = "VARS"
 )
 
-// uefiFlash reads the flash from the memory of a running QEMU. The variables must be saved with the
-// device state, because QEMU reads the firmware disk only at startup and writes its whole copy back
-// after loading a state. A standby would otherwise restore stale variables.
+// uefiFlash reads the UEFI flash from the memory of a running QEMU, so that the UEFI variables can
+// be saved with each device state. Replicating the flash image is not enough: a standby QEMU reads
+// the image only at startup, and writes that stale copy back after it has loaded a state.
 type uefiFlash struct {
 	process       *os.File
 	address, size int64
 }
 
-// openFlash locates the flash in the QEMU process behind monitor. It fails while the guest is
-// writing to the flash.
+// openFlash locates the UEFI flash in the memory of the QEMU process pid, using that QEMU's
+// monitor. It fails while the guest is writing to the flash.
 func openFlash(ctx context.Context, monitor qmp.Executor, pid int) (_ *uefiFlash, err error) {
 	f := &uefiFlash{}
 	// Open /proc/PID/mem first: if QEMU answers afterwards, the PID cannot have been reused.

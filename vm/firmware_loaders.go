@@ -7,9 +7,9 @@ import (
 	"unicode/utf16"
 )
 
-// bootLoaderPaths lists where operating systems install their UEFI boot loaders. An installed
-// system relies on a boot variable of the machine it was installed on. Without that variable, UEFI
-// starts only the loader in \EFI\BOOT.
+// bootLoaderPaths lists where operating systems install their UEFI boot loaders. A disk imported
+// from another machine needs boot entries for these paths, because its own entry stayed in that
+// machine's NVRAM. Without an entry, UEFI starts only the loader in \EFI\BOOT.
 var bootLoaderPaths = func() []string {
 	paths := []string{`\EFI\Microsoft\Boot\bootmgfw.efi`, `\EFI\systemd\systemd-bootx64.efi`}
 	for _, system := range []string{"debian", "ubuntu", "proxmox", "redhat", "rocky", "almalinux", "centos", "fedora", "opensuse", "sles", "grub"} {

@@ -31,7 +31,8 @@ func (m Hotplugger) runCommand(ctx context.Context, command string, args hotplug
 	return m.Monitor().Execute(ctx, command, args, nil)
 }
 
-// devices returns the devices of s with the options that suit this QEMU process.
+// devices returns the disks, NICs and vCPUs of s as QMP arguments. NICs use vhost-net only if the
+// running QEMU can open it.
 func (m Hotplugger) devices(s Spec) []hotplugDevice {
 	return hotplugDevices(s, m.DiskLayout, StartOptions{Replica: m.Replica, NoVhost: !m.CanOpenVhost()})
 }
@@ -129,7 +130,7 @@ func (m Hotplugger) UnplugExtraDevices(ctx context.Context, target Spec) error {
 		var requestedAt time.Time
 		err := pollUntilReleased(ctx, func() (bool, error) {
 			current, err := m.existingNames(ctx)
-			if err == nil && current[d.id] && time.Since(requestedAt) > unplugTimeout/4 { // repeat: a booting guest misses the request
+			if err == nil && current[d.id] && time.Since(requestedAt) > unplugTimeout/4 { // repeat device_del, because a guest that is still booting misses the request
 				if requestedAt, err = time.Now(), m.runCommand(ctx, "device_del", hotplugArgs{"id": d.id}); err != nil && (strings.Contains(err.Error(), "already") || strings.Contains(err.Error(), "not found")) {
 					err = nil
 				}
@@ -172,7 +173,7 @@ func (m Hotplugger) removeBackends(ctx context.Context, d hotplugDevice) error {
 		return errors.Join(removeOutputFilter(ctx, m.Machine, d.tap), network.RemoveTap(d.tap))
 	}
 	for _, node := range slices.Backward(d.backends) {
-		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} { // a relocated disk's nodes end in "b"; see alternateNodes
+		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} { // the node names of a disk that was moved to another file end in "b"
 			var last error
 			err := pollUntilReleased(ctx, func() (bool, error) { // the device releases its node shortly after the unplug
 				current, err := m.existingNames(ctx)

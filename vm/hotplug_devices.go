@@ -14,7 +14,7 @@ type hotplugDevice struct {
 	id, name  string // QEMU's device ID, and a name for messages
 	removable bool
 	args      hotplugArgs
-	backends  []hotplugArgs // lowest node first
+	backends  []hotplugArgs // the device's netdev or block nodes, in the order in which they must be added
 	nic       NIC
 	tap       string
 	queues    int // number of tap queues
@@ -48,7 +48,7 @@ func hotplugDevices(s Spec, l Layout, o StartOptions) (list []hotplugDevice) {
 			backends = append(backends, parseQEMUOptions(line[i+1], "type"))
 		case "-device":
 			args := parseQEMUOptions(line[i+1], "driver")
-			delete(args, "bootindex") // safe to omit, as it is not in the device state; another device may be using the index
+			delete(args, "bootindex") // another device may have the same bootindex; omitting it does not affect the device state
 			if d, ok := known[args["id"]]; ok {
 				d.id, d.args, d.backends = fmt.Sprint(args["id"]), args, backends
 				list = append(list, d)
@@ -70,7 +70,7 @@ func parseQEMUOptions(options, impliedKey string) hotplugArgs {
 		switch {
 		case !ok:
 			args[impliedKey] = key
-		case strings.HasPrefix(key, "cache."): // these match QEMU's defaults
+		case strings.HasPrefix(key, "cache."): // skip the cache options, whose values are QEMU's defaults
 		case key == "vhost" || key == "mq" || key == "queue_reset" || strings.Contains(key, "_uso"):
 			args[key] = value == "on"
 		case key == "num-queues" || key == "queues" || key == "vectors" || strings.HasSuffix(key, "-id"):

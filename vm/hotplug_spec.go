@@ -29,8 +29,9 @@ func withDefaultNICFilter(n NIC) NIC {
 	return n
 }
 
-// WithExplicitNICFilters sets Filter to "off" on unfiltered bridge NICs of a guest with hotplug, so
-// that a guest created from the returned spec does not get the default filter.
+// WithExplicitNICFilters sets Filter to "off" on the unfiltered bridge NICs of a guest with
+// hotplug. Without that, a new guest created from the spec would get the default MAC anti-spoofing
+// filter.
 func WithExplicitNICFilters(s Spec) Spec {
 	s.NICs = slices.Clone(s.NICs)
 	for i, n := range s.NICs {
@@ -76,7 +77,7 @@ func HaveSameKernelAndDisks(a, b Spec) bool {
 }
 
 // editSlotted removes the i-th element of list, unless i is -1, and appends more. Existing elements
-// keep their slots, and new ones without a slot get the lowest free slot.
+// keep their PCI slots, and new ones without a slot get the lowest free slot.
 func editSlotted[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
 	var taken []int
 	for at, item := range slices.Concat(list, more) {

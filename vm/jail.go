@@ -56,17 +56,18 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	return j, err
 }
 
-// externalDiskNeeds reports whether path is one of the spec's existing disks (Disk.Path), and
-// returns what the sandbox must expose for that disk.
+// externalDiskNeeds reports whether path is a user-supplied disk image of the spec (Disk.Path). If
+// so, it returns the image's data and backing files, which QEMU's sandbox must contain too.
 func externalDiskNeeds(s Spec, path string) (needs disk.ReferencedFiles, found bool, err error) {
 	i := slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Path == path })
 	if i >= 0 {
-		needs, err = disk.ResolveReferencedFiles(path, s.Disks[i].Format, nil) // the caller that adds a disk checks for conflicts
+		needs, err = disk.ResolveReferencedFiles(path, s.Disks[i].Format, nil) // nil: conflicts with other guests' disks are checked when the disk is added
 	}
 	return needs, i >= 0, err
 }
 
-// jailedMonitor wraps the monitor of a QEMU that may be sandboxed.
+// jailedMonitor wraps a QMP connection. If QEMU is sandboxed, the files that a command opens are
+// first mounted into the sandbox.
 type jailedMonitor struct {
 	Monitor
 	door *guard.JailMounter

@@ -15,8 +15,8 @@ type Layout struct {
 	State   string
 	Runtime string
 	RAMFile string
-	// Relocated maps the names of relocated disks to their files. The guest owns these files like
-	// those in its state directory.
+	// Relocated maps the name of each disk that was moved to another image file to that file. The
+	// guest owns these files like those in its state directory.
 	Relocated map[string]DiskFile
 }
 
@@ -64,12 +64,13 @@ func (l Layout) VNCSocket() string { return filepath.Join(l.Runtime, "vnc.sock")
 // GuardSocket returns the path of the guard's control socket.
 func (l Layout) GuardSocket() string { return filepath.Join(l.Runtime, "guard.sock") }
 
-// ActivityLogInvalidatorSocket returns the path of a guard socket to which the agent stays connected
-// while it serves the activity log. The guard deletes the log when that connection ends.
+// ActivityLogInvalidatorSocket returns the path of the socket on which the guard detects that the
+// agent has stopped recording disk writes in the activity log. When the agent's connection ends,
+// the guard deletes the log, which would now be incomplete.
 func (l Layout) ActivityLogInvalidatorSocket() string { return filepath.Join(l.Runtime, "watch.sock") }
 
-// ActivityLogPath returns the path of the activity log. The guard removes the file when no agent
-// serves it.
+// ActivityLogPath returns the path of the activity log, which lists the recently written disk
+// ranges, as in DRBD. The guard removes the file when the agent stops updating it.
 func (l Layout) ActivityLogPath() string { return filepath.Join(l.State, "activity.log") }
 
 // CloudInitSeedPath returns the path of the cloud-init seed disk.
@@ -82,7 +83,7 @@ func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock")
 func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm")) }
 
 // InstantRestoreNBDSocket returns the path of the NBD socket that serves the disks' backing images
-// during an instant restore.
+// from a backup, while the guest already runs (instant restore).
 func (l Layout) InstantRestoreNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
 // OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing
@@ -91,8 +92,8 @@ func (l Layout) OutputBufferSockets(nicNumber int) (fromQEMU, toQEMU string) {
 	return filepath.Join(l.Runtime, fmt.Sprintf("out%d.sock", nicNumber)), filepath.Join(l.Runtime, fmt.Sprintf("in%d.sock", nicNumber))
 }
 
-// UnreliableDirtyTrackingMarker returns the path of a marker which records that dirty page tracking
-// has missed a written page in the running QEMU, and must not be used for that process again.
+// UnreliableDirtyTrackingMarker returns the path of a marker that exists if dirty page tracking has
+// missed a write by the running QEMU. Tracking must not be used for that process again.
 func (l Layout) UnreliableDirtyTrackingMarker() string { return filepath.Join(l.Runtime, "distrusted") }
 
 // GuardConfigPath returns the path of the guard's launch configuration.
@@ -125,8 +126,9 @@ type DiskFile struct {
 	Format string
 }
 
-// DiskFile returns the image file of d on this host. Unless relocated, a replica is a raw file in the
-// guest's state directory, whatever the disk's path and format on the primary.
+// DiskFile returns the image file of d on this host. If isReplica is set, the disk was replicated
+// to this host and is a raw file in the guest's state directory, whatever path and format d gives.
+// An entry in Relocated takes precedence in either case.
 func (l Layout) DiskFile(d Disk, isReplica bool) DiskFile {
 	if file, ok := l.Relocated[d.Name]; ok {
 		return file
@@ -144,7 +146,7 @@ func (l Layout) DiskFile(d Disk, isReplica bool) DiskFile {
 func UnusedDiskPath(dir, name, format string) string {
 	path := filepath.Join(dir, name+"."+format)
 	for n := 2; ; n++ {
-		if _, err := os.Lstat(path); err != nil { // creating the file will report any other error
+		if _, err := os.Lstat(path); err != nil { // treat any error as "unused"; if it is a real error, creating the file will report it
 			return path
 		}
 		path = filepath.Join(dir, fmt.Sprintf("%s-%d.%s", name, n, format))

@@ -19,8 +19,9 @@ import (
 const (
 	cgroupRoot   = "/sys/fs/cgroup"
 	cgroupPrefix = "vmctl-guest-"
-	// cpuQuotaPeriod is in microseconds. It is short because a checkpoint pause may have to wait
-	// for the next period.
+	// cpuQuotaPeriod is the period of the cgroup's CPU quota, in microseconds. It is short because
+	// a QEMU that has used up its quota stalls until the next period, which prolongs a checkpoint
+	// pause.
 	cpuQuotaPeriod = 20000
 )
 
@@ -133,7 +134,7 @@ func RemoveStaleCgroups() {
 		for _, entry := range entries {
 			if pid, ok := strings.CutPrefix(entry.Name(), cgroupPrefix); ok && !strings.HasSuffix(pid, ".service") {
 				if _, err := os.Stat("/proc/" + pid); err != nil {
-					_ = os.Remove(filepath.Join(g.guestParent().dir, entry.Name())) // retried after the next exit
+					_ = os.Remove(filepath.Join(g.guestParent().dir, entry.Name())) // on failure, the call after the next QEMU exit tries again
 				}
 			}
 		}

@@ -19,8 +19,8 @@ const (
 	guardTimeout = 5 * time.Second
 	// killTimeout is how long a killed QEMU may take to exit.
 	killTimeout = 15 * time.Second
-	// exitGracePeriod is how long events may lag behind QEMU's exit, and how long the exit may lag
-	// behind the loss of the monitor.
+	// exitGracePeriod limits two waits: for QEMU's last events after it has exited, and for QEMU's
+	// exit after its monitor connection has closed.
 	exitGracePeriod = 2 * time.Second
 )
 
@@ -38,13 +38,13 @@ type Machine struct {
 	screen   screenCopier
 
 	broadcaster     eventBroadcaster[Event]
-	exclusive       chan struct{} // lock on the run state; holds a token while unlocked
+	exclusive       chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock
 	failureReason   atomic.Value  // the ExitReason passed to KillWithExitReason, or nil
 	stopRequested   chan struct{} // closed once this agent has requested a stop
-	stopRequestOnce chan struct{} // holds one token; whoever takes it closes stopRequested
+	stopRequestOnce chan struct{} // holds one value; the caller that receives it closes stopRequested
 	closing         chan struct{}
-	closeOnce       chan struct{} // holds one token; whoever takes it closes the closing channel
-	watcherDone     chan struct{} // closed when the watcher has returned
+	closeOnce       chan struct{} // holds one value; the Close call that receives it closes the channel named closing
+	watcherDone     chan struct{} // closed when the goroutine that watches QEMU's events has returned
 	done            chan struct{} // closed when QEMU has exited and exit is set
 	exit            Exit
 
@@ -52,8 +52,9 @@ type Machine struct {
 }
 
 // NewMachine returns a handle to a QEMU that is already running under its guard, such as one
-// started by an earlier agent. It does not contact QEMU until ReconnectToRunningQEMU, because a
-// QEMU that is flushing its disks does not answer until its mirror targets are served.
+// started by an earlier agent. It does not contact QEMU; ReconnectToRunningQEMU does. In between,
+// the agent can start the NBD server for QEMU's mirror jobs, without which a QEMU that is flushing
+// its disks would not answer.
 func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 	m := &Machine{
 		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: guardConn,
@@ -82,7 +83,7 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
-		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx) // opening fails while the guest writes the flash, so try early; a save retries
+		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx) // locate the UEFI flash early, because that fails while the guest writes to it; SaveDevices retries after an error
 	}
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
 	w.tracker.Evidence.Panicked = state == StatePanicked
@@ -111,7 +112,7 @@ func (m *Machine) SetSpec(s Spec) {
 	m.spec.Store(&s)
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
-	_ = m.devices.synic.Close() // SynIC pages come and go with vCPUs
+	_ = m.devices.synic.Close() // forget the cached addresses of the Hyper-V SynIC pages, which change when vCPUs are added or removed
 }
 
 // Monitor returns the QMP connection. It is meant only for this package and its subpackages.
@@ -146,8 +147,8 @@ func (m *Machine) Exited() (exit Exit, exited bool) {
 	}
 }
 
-// Close stops the watcher and closes the monitor; the guest keeps running. The guard connection
-// stays open, because the caller owns it and renews the lease through it.
+// Close stops watching QEMU's events and closes the monitor; the guest keeps running. The guard
+// connection stays open, because the caller owns it and renews the lease through it.
 func (m *Machine) Close() error {
 	select {
 	case <-m.closeOnce:

@@ -13,8 +13,8 @@ import (
 // outgoing frames to Out and reads released frames from In.
 type redirectorSockets struct{ Out, In string }
 
-// OutputBuffer holds a guest's outgoing network frames until the checkpoint that covers them has
-// reached the peer. A new OutputBuffer starts out buffering.
+// OutputBuffer holds a guest's outgoing network frames until the first checkpoint taken after them
+// has reached the peer, as in Remus. A new OutputBuffer starts out buffering.
 type OutputBuffer struct {
 	nics    []*nicBuffer
 	delays  delayWindow
@@ -134,13 +134,13 @@ func (g *OutputBuffer) Stats() (bufferedBytes, droppedBytes int64) {
 // DelayPercentiles returns the median and the 99th percentile of recent buffering delays.
 func (g *OutputBuffer) DelayPercentiles() (median, p99 time.Duration) { return g.delays.quantiles() }
 
-// Close drops the buffered frames. QEMU also drops all later frames for as long as its filters are
-// installed.
+// Close drops the buffered frames. QEMU drops all later frames too, until a new buffer connects or
+// StopOutputBuffering removes the redirector filters.
 func (g *OutputBuffer) Close() error {
 	for _, c := range g.nics {
 		c.close()
 	}
 	g.workers.Wait()
-	g.fail(net.ErrClosed) // without NICs, no connection would report the close
+	g.fail(net.ErrClosed) // closes the Disconnected channel even for a guest without NICs
 	return nil
 }

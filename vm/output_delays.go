@@ -20,7 +20,7 @@ func (d *delayWindow) add(t time.Duration) {
 	d.n++
 }
 
-// reset discards the samples, for when they no longer predict future delays.
+// reset discards the recorded delays.
 func (d *delayWindow) reset() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -10,8 +10,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// outputFilterTimeout limits the QMP commands that add or remove the filters. They complete
-// immediately unless QEMU hangs.
+// outputFilterTimeout limits the QMP commands that add or remove a NIC's filter-redirector objects.
+// They complete immediately unless QEMU hangs.
 const outputFilterTimeout = 10 * time.Second
 
 // outputFilters returns the redirector filter of each of the machine's NICs.
@@ -49,7 +49,8 @@ func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error
 	return buffer, nil
 }
 
-// StopOutputBuffering removes the filters, so that the guest's NICs send directly again.
+// StopOutputBuffering removes QEMU's filter-redirector objects, so that the guest's NICs send
+// directly again.
 func StopOutputBuffering(ctx context.Context, m *Machine) error {
 	ctx, cancel := context.WithTimeout(ctx, outputFilterTimeout)
 	defer cancel()

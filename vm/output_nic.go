@@ -24,7 +24,7 @@ const (
 	// frameHeaderSize is the size of the prefix of each frame: the frame's length and the length of
 	// the vnet header within it.
 	frameHeaderSize = 8
-	// batchWindow is the time within which consecutive frames join the same batch.
+	// batchWindow is the longest time between the first and the last frame of a frameBatch.
 	batchWindow = time.Millisecond
 )
 
@@ -44,7 +44,7 @@ type nicBuffer struct {
 
 	mu          sync.Mutex
 	wake        *sync.Cond   // signalled when released grows or the buffer closes
-	readBuf     []byte       // an incomplete frame
+	readBuf     []byte       // the start of a frame whose remainder has not been read yet
 	held        []frameBatch // oldest first
 	released    net.Buffers
 	size        int64 // bytes in held and released
@@ -107,7 +107,8 @@ func (c *nicBuffer) drain(fd uintptr) error {
 	}
 }
 
-// splitFrames moves the complete frames from the read buffer to the held batches.
+// splitFrames takes the complete frames out of the read buffer and queues them until they are
+// released.
 func (c *nicBuffer) splitFrames(now time.Time) error {
 	rest := c.readBuf
 	for len(rest) >= frameHeaderSize {
@@ -177,9 +178,9 @@ func (c *nicBuffer) releaseBatches(n int) {
 	c.wake.Signal()
 }
 
-// mark assigns all unassigned frames to checkpoint n. The guest is paused, so QEMU has already
-// written them all to the socket. mark ignores read errors: the receive method reports a lost
-// connection, and an error cannot make a frame leave early.
+// mark assigns checkpoint n to all buffered frames that have no checkpoint yet. The guest is
+// paused, so QEMU has already written all its frames to the socket. mark ignores read errors:
+// nicBuffer.receive reports a lost connection, and an error cannot make a frame leave early.
 func (c *nicBuffer) mark(n uint64) {
 	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
 	c.mu.Lock()

@@ -42,7 +42,7 @@ var specTerms = parse.ErrorHints{
 	Synonyms: map[string]string{
 		"ram": "memory", "mem": "memory", "vcpus": "cpus", "smp": "cpus", "cores": "cpus", "image": "disks: [{image: FILE}]", "size": "disks: [{size: SIZE}]",
 		"network": "nics: [{bridge: BRIDGE}]", "net": "nics: [{bridge: BRIDGE}]", "bridge": "nics: [{bridge: BRIDGE}]", "cmdline": "append",
-		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // a host-wide setting
+		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // not a spec field, so the hint points to the host's configuration file
 	},
 }
 

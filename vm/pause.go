@@ -8,8 +8,9 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// The methods in this file serve point-in-time captures. The caller runs inside WithRunStateLock, and
-// notifies the guard before it pauses the guest and after it resumes the guest.
+// The methods in this file pause a guest for a checkpoint or a snapshot. The caller runs inside
+// WithRunStateLock, and notifies the guard before it pauses the guest and after it resumes the
+// guest.
 
 // QueryStatus returns QEMU's run state. Unlike RunState, it fails if QEMU has exited.
 func (m *Machine) QueryStatus(ctx context.Context) (string, error) {
@@ -17,11 +18,12 @@ func (m *Machine) QueryStatus(ctx context.Context) (string, error) {
 	return status.Status, err
 }
 
-// StopCPUs pauses the guest and flushes its disks. Unlike Pause, it does not take the run state
-// lock.
+// StopCPUs pauses the guest and flushes its disks. Unlike Pause, it takes no lock, so it can be
+// called inside WithRunStateLock.
 func (m *Machine) StopCPUs(ctx context.Context) error { return qmp.Stop(ctx, m.monitor) }
 
-// Continue resumes a paused guest. Unlike Unpause, it does not take the run state lock.
+// Continue resumes a paused guest. Unlike Unpause, it takes no lock, so it can be called inside
+// WithRunStateLock.
 func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
 
 // AnnouncePause notifies the guard that the guest is about to be paused. The guard resumes the guest
@@ -36,8 +38,8 @@ func (m *Machine) EndPause(ctx context.Context, pauseID uint64) (expired bool, e
 	return m.guard.EndPause(ctx, pauseID)
 }
 
-// ResumeIfLeftPausedByAgent resumes the guest if the guard still records a pause that an earlier
-// agent began.
+// ResumeIfLeftPausedByAgent resumes the guest if a previous agent process paused it for a
+// checkpoint and never ended that pause. The guard knows of such pauses.
 func (m *Machine) ResumeIfLeftPausedByAgent(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
 	if err != nil || status.Pause == 0 {
@@ -54,7 +56,7 @@ func (m *Machine) ResumeIfLeftPausedByAgent(ctx context.Context) error {
 func (m *Machine) WatchPauses(ctx context.Context, onResume func(pausedFor time.Duration)) {
 	events, cancel := m.monitor.Events()
 	defer cancel()
-	if state, err := m.RunState(ctx); err == nil && state != StateRunning { // adopted or loaded while paused
+	if state, err := m.RunState(ctx); err == nil && state != StateRunning { // the guest is already paused, so no STOP event will arrive
 		m.pausedAt.Store(new(time.Now()))
 	}
 	for {

@@ -104,7 +104,7 @@ func NewPlatform(vmctlPath string, launcher guard.Launcher, log *slog.Logger) Pl
 	}
 }
 
-// hostNetwork implements Network with package network.
+// hostNetwork implements TapManager with package network.
 type hostNetwork struct{}
 
 func (hostNetwork) Attach(tap, bridge, mac string, queues int) error {

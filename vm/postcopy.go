@@ -18,7 +18,7 @@ import (
 
 const (
 	ramBlock       = "ram"      // QEMU's name for the guest's RAM
-	biosBlock      = "isa-bios" // alias of the end of the flash
+	biosBlock      = "isa-bios" // QEMU's RAM block with a copy of the last part of the firmware flash
 	postcopyFDName = "vmctl-feed"
 )
 
@@ -36,8 +36,8 @@ func (m *Machine) PreparePostcopy(ctx context.Context) error {
 }
 
 // LoadPostcopy loads the device state and the video memory after PreparePostcopy. It returns the
-// Source through which the caller sends RAM pages to QEMU. Devices request pages while they load;
-// AwaitPostcopyLoaded waits until the guest can be resumed.
+// Source through which the caller sends RAM pages to QEMU. QEMU already requests pages while it
+// loads the devices. Call AwaitPostcopyLoaded to wait until the guest can be resumed.
 func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []byte) (_ *postcopy.Source, err error) {
 	deviceState, a, err := m.acceptState(ctx, deviceState)
 	if err != nil {
@@ -60,7 +60,7 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	if err := qmp.StartIncomingMigration(ctx, m.monitor, qemuEnd, agentEnd, postcopyFDName); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
-	conn, err := net.FileConn(agentEnd) // must follow StartIncomingMigration, in which QEMU puts the shared socket into blocking mode
+	conn, err := net.FileConn(agentEnd) // call this after StartIncomingMigration, because QEMU makes the shared socket blocking and FileConn undoes that
 	if err != nil {
 		return nil, fmt.Errorf("connect to QEMU: %w", err)
 	}

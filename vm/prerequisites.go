@@ -9,8 +9,8 @@ import (
 )
 
 // ErrMissingPrerequisite means that the host lacks something that the guest needs, such as a
-// bridge, a tap, a free port, a disk's file system or KVM. It may become available at any time, so
-// the error implies nothing about the guest, its disks or its checkpoint.
+// bridge, a tap, a free port, a disk's file system or KVM. The missing item may appear at any time.
+// The error does not mean that the guest, its disks or its checkpoint are damaged.
 var ErrMissingPrerequisite = errors.New("this host lacks what the guest needs")
 
 // CheckPrerequisites returns an ErrMissingPrerequisite that lists everything the host lacks for the

@@ -28,9 +28,9 @@ var errNotDeviceState = errors.New("not a QEMU device state")
 
 var zeroPage [videoPage]byte
 
-// InsertRAMBlock returns deviceState with a RAM section that holds the full content of one RAM
-// block, in the format of a migration. The section comes first, because devices read the memory
-// while they load. Other blocks are unaffected.
+// InsertRAMBlock returns deviceState with an added migration stream section that holds the full
+// content of one RAM block. The section precedes the device sections, because devices read that
+// memory while they load. Other RAM blocks are unaffected.
 func InsertRAMBlock(deviceState []byte, blockName string, content []byte) ([]byte, error) {
 	return insertRAMSection(deviceState, blockName, content, true)
 }

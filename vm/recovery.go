@@ -5,10 +5,11 @@ import (
 	"time"
 )
 
-// Recovery is the policy for starting a guest on this node and, after a failure, on the peer. Guest
-// names refer to other guests of the cluster.
+// Recovery is the policy for starting a guest, for its failover to the peer and for its failback.
+// The names in After and ApartFrom are those of other guests in the cluster.
 type Recovery struct {
-	// Action is what the peer does with the guest when the owner has failed.
+	// Action is what the peer does when the guest's host has failed: resume the guest, boot it, or
+	// leave it stopped.
 	Action string `yaml:"action,omitempty" json:"action" msgpack:"action,omitempty"`
 	// Priority orders starts, highest first.
 	Priority int `yaml:"priority,omitempty" json:"priority,omitempty" msgpack:"priority,omitempty"`
@@ -21,7 +22,8 @@ type Recovery struct {
 	// failure.
 	BackoffSeconds float64 `yaml:"backoff_seconds,omitempty" json:"backoff_seconds,omitempty" msgpack:"backoff_seconds,omitempty"`
 	Failback       string  `yaml:"failback,omitempty" json:"failback" msgpack:"failback,omitempty"`
-	// SettleSeconds is how long everything must have been healthy before a failback.
+	// SettleSeconds is how long the cluster must have been healthy before the guest fails back to
+	// its Home node.
 	SettleSeconds float64 `yaml:"settle_seconds,omitempty" json:"settle_seconds,omitempty" msgpack:"settle_seconds,omitempty"`
 	// Home is the node on which the guest was created or to which the user last moved it.
 	Home string `yaml:"home,omitempty" json:"home,omitempty" msgpack:"home,omitempty"`
@@ -47,7 +49,8 @@ const (
 // StartBackoff returns the delay after the first failed start.
 func (r Recovery) StartBackoff() time.Duration { return seconds(r.BackoffSeconds) }
 
-// FailbackDelay returns how long everything must have been healthy before a failback.
+// FailbackDelay returns how long the cluster must have been healthy before the guest fails back to
+// its Home node.
 func (r Recovery) FailbackDelay() time.Duration { return seconds(r.SettleSeconds) }
 
 // WithDefaults returns the policy with all unset fields filled in.

@@ -15,14 +15,15 @@ func (m *Machine) blockDevice(i int) BlockDevice {
 	return BlockDevice{Monitor: m.monitor, Number: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
 }
 
-// StartRelocation starts to relocate a disk to an existing empty image of the same size, while the
+// StartRelocation starts to move a disk to an existing empty image of the same size, while the
 // guest runs; see BlockDevice.StartRelocation.
 func (m *Machine) StartRelocation(ctx context.Context, diskIndex int, to DiskFile, progress func(done, total int64)) error {
 	return m.blockDevice(diskIndex).StartRelocation(ctx, to.Path, to.Format, progress)
 }
 
-// FinishRelocationCopy copies the remaining data of a disk relocation while the guest is paused. Both
-// images then durably hold the same content until the guest resumes.
+// FinishRelocationCopy copies the data that StartRelocation left to the disk's new image. The guest
+// must be paused. The old and the new image then durably hold the same content until the guest
+// resumes.
 func (m *Machine) FinishRelocationCopy(ctx context.Context, diskIndex int) error {
 	return m.blockDevice(diskIndex).FinishRelocationCopy(ctx)
 }
@@ -33,10 +34,10 @@ func (m *Machine) StreamFromBacking(ctx context.Context, diskIndex int, progress
 	return m.blockDevice(diskIndex).StreamFromBacking(ctx, progress)
 }
 
-// CommitOrAbortRelocation completes or rolls back the relocation of a disk. wantedPath is the image
-// that the caller has durably recorded for the disk; a paused guest is switched to that image.
-// current is the image in use, and is set even if the cleanup fails. Its path is empty if the image
-// in use is unknown.
+// CommitOrAbortRelocation completes or rolls back the move of a disk to another image file.
+// wantedPath is the image that the caller has durably recorded for the disk; a paused guest is
+// switched to that image. current is the image in use, and is set even if the cleanup fails. Its
+// path is empty if the image in use is unknown.
 func (m *Machine) CommitOrAbortRelocation(ctx context.Context, diskIndex int, wantedPath string) (current DiskFile, err error) {
 	current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
 	return current, err

@@ -25,8 +25,8 @@ type EventKind string
 
 // Values of EventKind.
 const (
-	// EventRunState reports a new run state. A state other than running must last for
-	// runStateDebounce, so the short pauses of checkpoints are not reported.
+	// EventRunState reports a new run state. A state other than running is reported only after 500
+	// ms (runStateDebounce), so the short pauses of checkpoints cause no event.
 	EventRunState EventKind = "run-state"
 	// EventShutdown reports that the guest is powering off. EventExited follows.
 	EventShutdown EventKind = "guest-shutdown"
@@ -39,7 +39,7 @@ const (
 	// EventExited reports that QEMU has exited. It is always the last event.
 	EventExited EventKind = "exited"
 	// EventMonitorLost reports that QEMU is running but the monitor connection is lost. The caller
-	// should close the Machine and adopt the guest again.
+	// should close the Machine and connect to the same QEMU with a new one.
 	EventMonitorLost EventKind = "monitor-lost"
 )
 

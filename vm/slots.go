@@ -37,8 +37,8 @@ func (s Spec) diskNumbers() (numbers []int) {
 	return numbers
 }
 
-// RAMSize returns the size of the machine's RAM. The balloon withholds the part above Spec.Memory
-// from the guest.
+// RAMSize returns the size of the RAM that QEMU gives the machine. If that exceeds Spec.Memory, the
+// balloon keeps the guest from using the difference.
 func (s Spec) RAMSize() Size { return max(s.Memory, s.MaxMemory) }
 
 // HasHotplug reports whether disks and NICs can be added while the guest runs.
@@ -61,10 +61,10 @@ func smpArgument(s Spec) string {
 }
 
 func slotArguments(s Spec) (line []string) {
-	if s.HasHotplug() { // reserve I/O and memory ranges, or the firmware assigns none to the empty bridge
+	if s.HasHotplug() { // add a PCI bridge for hotplug; it reserves I/O and memory ranges, because the firmware assigns none to an empty bridge
 		line = append(line, "-device", rootBusDevice("pci-bridge", "plugs", slotHotplugBridge)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
-	if s.HasHotplug() && s.Firmware == FirmwareUEFI { // OVMF ignores the bridge's reserved ranges, so add a dummy device
+	if s.HasHotplug() && s.Firmware == FirmwareUEFI { // OVMF ignores a PCI bridge's reserved ranges, so keep a dummy device behind the hotplug bridge
 		line = append(line, "-device", pciDevice(deviceSerialBus, "keeper", 1, true)+",max_ports=1")
 	}
 	if s.MaxMemory != 0 {

@@ -35,8 +35,7 @@ type Spec struct {
 	// Display is "none" or "vnc".
 	Display string `yaml:"display,omitempty" json:"display,omitempty" msgpack:"display,omitempty"`
 
-	// OS selects the hardware defaults. OS and Firmware are empty for the default values, linux and
-	// bios.
+	// OS selects the hardware defaults. An empty OS means linux, and an empty Firmware means bios.
 	OS         string  `yaml:"os,omitempty" json:"os,omitempty" msgpack:"os,omitempty"`
 	Firmware   string  `yaml:"firmware,omitempty" json:"firmware,omitempty" msgpack:"firmware,omitempty"`
 	SecureBoot *bool   `yaml:"secure_boot,omitempty" json:"secure_boot,omitempty" msgpack:"secure_boot,omitempty"`
@@ -46,24 +45,25 @@ type Spec struct {
 	// Boot lists the boot devices to try first: disk names, and "cdrom".
 	Boot []string `yaml:"boot,omitempty" json:"boot,omitempty" msgpack:"boot,omitempty"`
 
-	// Hotplug, MaxCPUs and MaxMemory allow disks and NICs, vCPUs and memory to be added while the
-	// guest runs.
+	// Hotplug allows disks and NICs to be added while the guest runs. MaxCPUs and MaxMemory are the
+	// limits up to which vCPUs and memory can be added.
 	Hotplug   *bool  `yaml:"hotplug,omitempty" json:"hotplug,omitempty" msgpack:"hotplug,omitempty"`
 	MaxCPUs   int    `yaml:"max_cpus,omitempty" json:"max_cpus,omitempty" msgpack:"max_cpus,omitempty"`
 	MaxMemory Size   `yaml:"max_memory,omitempty" json:"max_memory,omitempty" msgpack:"max_memory,omitempty"`
 	Limits    Limits `yaml:"limits,omitempty" json:"limits,omitzero" msgpack:"limits,omitempty"`
 
-	// Queues is the number of queues of each virtio disk, and of queue pairs of each NIC with
-	// vhost-net; 0 means one. Vhost enables vhost-net for virtio NICs on bridges.
+	// Queues is the number of queues of each virtio disk; 0 means one. A NIC with vhost-net gets as
+	// many queue pairs. Vhost enables vhost-net for virtio NICs on bridges.
 	Queues int   `yaml:"queues,omitempty" json:"queues,omitempty" msgpack:"queues,omitempty"`
 	Vhost  *bool `yaml:"vhost,omitempty" json:"vhost,omitempty" msgpack:"vhost,omitempty"`
 
 	Protection Protection `yaml:"protection,omitempty" json:"protection" msgpack:"protection"`
 	Restart    Restart    `yaml:"restart,omitempty" json:"restart" msgpack:"restart"`
-	// Isolation is what happens to the guest when this host loses the lease.
+	// Isolation selects whether the guard freezes or kills the guest when this host loses its lease
+	// on the guest.
 	Isolation string `yaml:"isolation,omitempty" json:"isolation,omitempty" msgpack:"isolation,omitempty"`
-	// Recovery is omitted from the encoding while empty, so that the encoding matches that of older
-	// agents.
+	// Recovery is the start, failover and failback policy. msgpack omits it while it is empty, so
+	// that such a spec is encoded exactly as by older agents.
 	Recovery  Recovery `yaml:"recovery,omitempty" json:"recovery" msgpack:"recovery,omitempty"`
 	Autostart bool     `yaml:"autostart,omitempty" json:"autostart" msgpack:"autostart"`
 	// Standby selects whether a QEMU is started in advance on the peer for a fast failover. nil
@@ -129,14 +129,15 @@ type Protection struct {
 	// ResyncRate limits the bytes per second that a resync compares with and sends to the replica.
 	// 0 means no limit.
 	ResyncRate Size `yaml:"resync_rate,omitempty" json:"resync_rate,omitempty" msgpack:"resync_rate,omitempty"`
-	// HotSet limits the size of the disk ranges that the activity log marks as recently written. A
-	// resync after a crash compares those ranges.
+	// HotSet limits how many bytes of the disks the activity log may mark as recently written, like
+	// al-extents in DRBD. A resync after a crash compares the marked ranges.
 	HotSet Size `yaml:"hot_set,omitempty" json:"hot_set,omitempty" msgpack:"hot_set,omitempty"`
-	// LatencySeconds is the target for the median delay of output buffering. It applies to
-	// ProtectFT.
+	// LatencySeconds is the target for the median time that outgoing frames are buffered. It
+	// applies only to ProtectFT.
 	LatencySeconds float64 `yaml:"latency_seconds,omitempty" json:"latency_seconds,omitempty" msgpack:"latency_seconds,omitempty"`
-	// MaxSlowdown is the percentage of time for which checkpoints may pause the guest to meet
-	// LatencySeconds. 0 means 25 percent, or more for a mostly idle guest.
+	// MaxSlowdown limits the percentage of time for which the guest is paused by the frequent
+	// checkpoints that LatencySeconds requires. 0 means 25 percent, or more for a mostly idle
+	// guest.
 	MaxSlowdown float64 `yaml:"max_slowdown,omitempty" json:"max_slowdown,omitempty" msgpack:"max_slowdown,omitempty"`
 	// Degraded selects what happens to the guest's output while the peer is unavailable. It applies
 	// to ProtectFT.
@@ -151,8 +152,8 @@ func (p Protection) OutputLatencyTarget() time.Duration {
 	return time.Duration(orDefault(p.LatencySeconds, defaultLatency) * float64(time.Second))
 }
 
-// ActivityLogHotSetBytes returns how many bytes of the disks the activity log may mark as recently
-// written.
+// ActivityLogHotSetBytes returns how many bytes of the disks the DRBD-style activity log may mark
+// as recently written. A resync after a crash compares the marked ranges.
 func (p Protection) ActivityLogHotSetBytes() int64 { return int64(orDefault(p.HotSet, 4*GiB)) }
 
 // CheckpointInterval returns the time between two checkpoints.
@@ -208,7 +209,7 @@ const (
 	ProtectNone    = "none"
 	ProtectRestart = "restart"
 	ProtectResume  = "resume"
-	ProtectFT      = "ft" // resume, plus output buffering
+	ProtectFT      = "ft" // like ProtectResume, and also buffers network output
 )
 
 // Values of Protection.Degraded.

@@ -1,8 +1,8 @@
 package vm
 
-// NoStandbyReason returns why the guest gets no standby QEMU on the peer, or "" if it gets one. A
-// standby would open forwarded ports and user-supplied taps in advance, and so accept connections
-// or queue packets long before the guest arrives.
+// NoStandbyReason returns why the guest gets no standby QEMU on the peer, or "" if it gets one.
+// Guests with forwarded ports or user-supplied taps get none: the standby would open those at once,
+// and accept connections or queue packets long before any failover.
 func (s Spec) NoStandbyReason() string {
 	switch {
 	case !s.Protection.ResumesOnFailover():

@@ -39,9 +39,9 @@ type StartRequest struct {
 	// OnGuardStarted, if set, is called as soon as the guard is running, so that the caller can
 	// renew the lease. QEMU may take longer to start than the lease lasts.
 	OnGuardStarted func(Guard)
-	// OnWritesTracked, if set, makes QEMU record all disk writes in dirty bitmaps. It is called
-	// once the bitmaps exist and before the guest can write. With StartOptions.Incoming the bitmaps
-	// are added but it is not called.
+	// OnWritesTracked, if set, makes Start add dirty bitmaps that record all disk writes. Start
+	// calls it once the bitmaps exist and before the guest can write. With StartOptions.Incoming,
+	// Start adds the bitmaps but does not call OnWritesTracked.
 	OnWritesTracked func() error
 }
 
@@ -91,16 +91,16 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	}
 	if request.Options.Disconnected {
 		link := network.LinkReady
-		if request.Options.Postcopy { // keep the link down, as QEMU announces the guest's MACs before the switchover
+		if request.Options.Postcopy { // keep the link down, because QEMU announces the guest's MACs while the guest is still on the source host
 			link = network.LinkDown
 		}
 		if err := setLinks(p.Network, request.Spec, link); err != nil {
 			return nil, err
 		}
 	}
-	// The guest starts paused if the tracking of dirty pages or disk writes must be set up first.
-	// In particular, no guest code may run while QEMU holds /dev/userfaultfd for synchronous
-	// tracking.
+	// Start the guest paused if the tracking of dirty pages or disk writes must be set up first. In
+	// uffd.Sync mode, QEMU has /dev/userfaultfd open during that setup, and no guest code may run
+	// meanwhile.
 	tracking := p.trackingMode()
 	tracked := request.OnWritesTracked != nil && len(request.Spec.Disks) > 0
 	pausedForSetup := (tracking == uffd.Sync || tracked) && !request.Options.Paused && !request.Options.Incoming
@@ -121,7 +121,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	}
 	undo.add(func() error {
 		if err := killAndWait(guardConn); err != nil {
-			return err // leave the connection open for lease renewals
+			return err // QEMU may still be running, so keep the guard connection open for lease renewals
 		}
 		return guardConn.Close()
 	})
@@ -143,7 +143,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	} else {
 		err = m.attach(ctx, monitor)
 	}
-	if errors.Is(err, context.DeadlineExceeded) { // replace the error, which advises killing QEMU; the rollback does that
+	if errors.Is(err, context.DeadlineExceeded) { // the original error tells the user to kill QEMU, which the failed start does by itself
 		err = fmt.Errorf("its monitor did not answer in time: %w", context.DeadlineExceeded)
 	}
 	if err != nil {
@@ -182,7 +182,7 @@ func checkStart(r StartRequest) error {
 	if info, err := os.Stat(r.Layout.State); err != nil || !info.IsDir() {
 		return fmt.Errorf("%w: it has no directory %s", ErrNotFound, r.Layout.State)
 	}
-	if !r.Options.Incoming { // do not delay a failover or migration by probing QEMU
+	if !r.Options.Incoming { // skip the check for an incoming guest, because probing QEMU would delay a failover or migration
 		var unsupported problemList
 		r.Spec.checkCapabilities(&unsupported, r.Host.capabilities(), "on this host")
 		if len(unsupported) > 0 {

@@ -14,8 +14,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// tpmDriveID is the QEMU drive ID of the TPM disk. Writes to this drive are mirrored like guest
-// writes.
+// tpmDriveID is the QEMU drive ID of the hidden disk that stores the TPM's persistent state. Writes
+// to this drive are replicated like guest writes.
 const tpmDriveID = "tpmstate"
 
 // checkSwtpm fails if swtpm is not installed on this host.
@@ -26,8 +26,9 @@ func checkSwtpm() error {
 	return nil
 }
 
-// swtpmWrapperScript starts swtpm and then execs QEMU; swtpm is killed when that process exits.
-// Directories are kept out of swtpm's options, which cannot contain a comma.
+// swtpmWrapperScript starts swtpm and then execs QEMU; swtpm is killed when that process exits. The
+// script passes directories through TPM_PATH and the working directory, because a comma in a path
+// would break swtpm's option syntax.
 const swtpmWrapperScript = `mkdir -p "$1" && rm -f "$2" && cd "${2%/*}" || exit
 TPM_PATH=$1 setpriv --pdeathsig KILL swtpm socket --tpm2 --ctrl "type=unixio,path=${2##*/}" &
 until [ -S "$2" ]; do kill -0 $! 2>/dev/null || exit; sleep 0.01; done
@@ -44,15 +45,16 @@ func (d TPMDir) CmdlineWithSwtpm(socket string, qemuCmdline []string) []string {
 // statePath returns the path of swtpm's persistent state.
 func (d TPMDir) statePath() string { return filepath.Join(string(d), "tpm2-00.permall") }
 
-// storedPath returns the path of a local copy of what this host last wrote to the TPM disk.
+// storedPath returns the path of a local copy of the TPM state that this host last saved to the
+// guest's hidden TPM disk.
 func (d TPMDir) storedPath() string { return filepath.Join(string(d), "stored") }
 
 // Clear removes the directory, for a QEMU that receives its TPM state with the device state.
 func (d TPMDir) Clear() error { return os.RemoveAll(string(d)) }
 
-// PrepareBoot restores swtpm's state from diskContent, the content of the TPM disk. If the disk is
-// unchanged since this host last wrote it, swtpm's file is retained, because that file may hold
-// newer changes.
+// PrepareBoot restores swtpm's state file from diskContent, the content of the hidden disk that
+// replicates the TPM state. If the disk is unchanged since this host last wrote it, the existing
+// file is retained, because that file may hold newer changes.
 func (d TPMDir) PrepareBoot(diskContent []byte) error {
 	record, state, err := newestTPMRecord(diskContent)
 	if err != nil {
@@ -68,17 +70,16 @@ func (d TPMDir) PrepareBoot(diskContent []byte) error {
 	return errors.Join(os.Mkdir(string(d), 0o700), os.WriteFile(d.statePath(), state, 0o600))
 }
 
-// HasUnsavedChanges reports whether swtpm's state differs from the record last written to the TPM
-// disk.
+// HasUnsavedChanges reports whether swtpm's state has changed since SaveToTPMDisk last saved it.
 func (d TPMDir) HasUnsavedChanges() bool {
 	state, err := os.ReadFile(d.statePath())
 	stored, _ := os.ReadFile(d.storedPath())
 	return err == nil && !bytes.Equal(stored[min(tpmRecordHeaderSize, len(stored)):], state)
 }
 
-// SaveToTPMDisk writes swtpm's state to the TPM disk. The guest must have run in this QEMU.
-// SaveToTPMDisk verifies each write with readTPMDisk, which returns the disk's content, because the
-// monitor does not report write errors.
+// SaveToTPMDisk writes swtpm's state to the hidden disk through which that state is replicated. The
+// guest must have run in this QEMU. SaveToTPMDisk verifies each write with readTPMDisk, which
+// returns the disk's content, because the monitor does not report write errors.
 func (d TPMDir) SaveToTPMDisk(ctx context.Context, monitor qmp.Executor, qemuPID int, readTPMDisk func() ([]byte, error)) error {
 	state, err := os.ReadFile(d.statePath()) // swtpm replaces the file atomically
 	if err != nil {
@@ -101,7 +102,7 @@ func (d TPMDir) SaveToTPMDisk(ctx context.Context, monitor qmp.Executor, qemuPID
 	if err != nil {
 		return err
 	}
-	for _, at := range tpmRecordOffsets { // write the two copies in turn, so that a power failure leaves one intact
+	for _, at := range tpmRecordOffsets { // the disk holds the state twice; write one copy at a time, so that a power failure leaves the other intact
 		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, tpmDriveID, name, at, len(record))
 		var output string
 		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output); err != nil {

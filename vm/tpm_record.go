@@ -8,13 +8,14 @@ import (
 	"slices"
 )
 
-// tpmDiskSize is the size of the TPM disk in bytes. The disk holds two copies of a record, which
-// consists of a length, a CRC-32 and swtpm's state.
+// tpmDiskSize is the size in bytes of the hidden disk that stores a guest's TPM state. The disk
+// holds two copies of a record, which consists of a length, a CRC-32 and swtpm's state.
 const tpmDiskSize = 1 << 20
 
 const tpmRecordHeaderSize = 8
 
-// tpmRecordOffsets holds the offsets of the two copies, in the order in which they are written.
+// tpmRecordOffsets holds the offsets of the two copies of the TPM state on its disk, in the order
+// in which they are written.
 var tpmRecordOffsets = []int{0, tpmDiskSize / 2}
 
 func encodeTPMRecord(state []byte) ([]byte, error) {
@@ -25,8 +26,8 @@ func encodeTPMRecord(state []byte) ([]byte, error) {
 	return append(binary.BigEndian.AppendUint32(record, crc32.ChecksumIEEE(state)), state...), nil
 }
 
-// errTPMDiskDamaged prevents a guest from silently getting a new TPM, which would overwrite what is
-// left of the old state.
+// errTPMDiskDamaged means that no copy of the stored TPM state is intact. The start then fails,
+// because a fresh TPM would overwrite what is left of that state.
 var errTPMDiskDamaged = errors.New("the disk with the state of its TPM is damaged: restore a snapshot or a backup")
 
 // newestTPMRecord returns the newest intact record on a TPM disk and the state within it, or nil if

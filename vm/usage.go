@@ -34,7 +34,7 @@ func (s ProcFS) ProcessUsage(pid int) (p ProcessUsage, err error) {
 	}
 	_, rest, _ := bytes.Cut(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" ")) // the command name may contain any character
 	fields := strings.Fields(string(rest))
-	const user, system, resident = 11, 12, 21 // indexes in fields, which starts at field 3 of /proc/PID/stat
+	const user, system, resident = 11, 12, 21 // indexes of utime, stime and rss; the slice starts at field 3 of /proc/PID/stat
 	if len(fields) <= resident {
 		return p, fmt.Errorf("process %d: malformed stat line: %q", pid, stat)
 	}

@@ -108,8 +108,8 @@ func (s Spec) checkMachine(f *problemList, h Host) {
 	case h.Memory > 0 && s.Memory > h.Memory:
 		f.add("memory %v: this host has %v", s.Memory, h.Memory/MiB*MiB)
 	}
-	// The fixed PCI addresses assume a q35. An unversioned name would select a different machine
-	// type in each QEMU version.
+	// Require a versioned q35 machine type. vmctl's fixed PCI addresses assume q35, and an
+	// unversioned name would select different hardware in each QEMU version.
 	if !host.MachineTypePattern.MatchString(s.Machine) {
 		f.add("machine %q: use a versioned q35 such as %s", s.Machine, h.defaultMachineType())
 	} else {
@@ -223,8 +223,8 @@ func (s Spec) checkRestart(f *problemList) {
 	}
 }
 
-// flagSuffix names the flag of a duration whose spec key does not resemble it, for use in an error
-// message. It returns "" for any other key.
+// flagSuffix returns a suffix for error messages that names the command line flag of a spec key, if
+// the flag has a different name. Otherwise it returns "".
 func flagSuffix(key string) string {
 	switch key {
 	case "silence_seconds":

@@ -25,8 +25,8 @@ const (
 	pageSwapped = 1 << 62
 )
 
-// VRAMMirror copies the video memory of a running guest into the memory file, after the guest's
-// RAM. It is not safe for concurrent use.
+// VRAMMirror copies a guest's video memory from the QEMU process to the end of the file that backs
+// the guest's RAM, so that checkpoints include it. It is not safe for concurrent use.
 type VRAMMirror struct {
 	pid     int
 	process *os.File // /proc/PID/mem
@@ -34,7 +34,7 @@ type VRAMMirror struct {
 	address uint64 // address of the video memory in the QEMU process
 	file    *os.File
 	offset  int64
-	shadow  []byte // the memory file's copy of the video memory
+	shadow  []byte // what the file currently holds, kept in memory to find changed pages
 	blank   []bool // pages of shadow that are known to be zero
 	readBuf []byte
 }
@@ -128,9 +128,9 @@ func (m *VRAMMirror) refreshRun(at, size int, present bool, written func(int64))
 	return nil
 }
 
-// fetch reads part of the video memory into m.readBuf. It prefers process_vm_readv, which copies
-// once where /proc/PID/mem copies twice. That call addresses the process by PID, so fetch then
-// reads one byte through the open /proc/PID/mem to prove that the PID is still QEMU's.
+// fetch reads part of the video memory into m.readBuf. It prefers process_vm_readv, which is faster
+// than /proc/PID/mem but could read another process if the PID was reused. fetch therefore also
+// reads one byte through the open /proc/PID/mem, which fails if QEMU has exited.
 func (m *VRAMMirror) fetch(at, size int) error {
 	address := m.address + uint64(at)
 	local := []unix.Iovec{{Base: &m.readBuf[0], Len: uint64(size)}}

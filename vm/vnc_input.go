@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// vncWriteTimeout limits how long a write to an unresponsive QEMU can delay a checkpoint.
+// vncWriteTimeout limits a write to QEMU's VNC socket, because no checkpoint can start during such
+// a write.
 const vncWriteTimeout = 250 * time.Millisecond
 
 // RunStateLocker runs a function while no other operation can pause the guest. Machine implements

@@ -22,7 +22,7 @@ type background struct {
 	log               *slog.Logger
 	logQueue          chan logEntry
 	resumeRequests    chan struct{}
-	jobs              chan func() // has room for the only job, which creates a userfaultfd inside QEMU
+	jobs              chan func() // work that may block; the only job ever sent creates a userfaultfd inside QEMU
 	unprotectRequests chan unprotectRequest
 	stop              context.CancelFunc
 	workers           sync.WaitGroup

@@ -96,18 +96,18 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 // RenewLease extends the lease for epoch to deadline (CLOCK_BOOTTIME ns, or Forever) and thaws the
-// guest if it is frozen. The deadline never moves earlier, unless it was Forever. Renew fails with
-// errStaleEpoch, errUnknownEpoch, errPastDeadline or ErrGone, and with errUnclaimed for a standby.
+// guest if it is frozen. The deadline never moves earlier, unless it was Forever. RenewLease fails
+// with errStaleEpoch, errUnknownEpoch, errPastDeadline or ErrGone, and with errUnclaimed for a
+// standby.
 func (c *Client) RenewLease(ctx context.Context, epoch uint64, deadlineBoottimeNS int64) error {
 	_, err := c.call(ctx, verbRenew, epoch, uint64(max(deadlineBoottimeNS, 0)))
 	return err
 }
 
-// ActivateStandbyWithLease puts a standby QEMU, which was started with -incoming and no lease,
-// under a lease with the given epoch and deadline. From then on that QEMU is the running guest. The
-// epoch must not be lower than the one that the guard was started with, and
-// ActivateStandbyWithLease succeeds only once. It fails with errNotStandby, errStaleEpoch,
-// errPastDeadline or ErrGone.
+// ActivateStandbyWithLease gives a standby QEMU, which was started with -incoming, its first lease.
+// From then on that QEMU is the running guest. epoch is the lease's generation number and must not
+// be lower than LaunchConfig.Epoch. The call succeeds only once. It fails with errNotStandby,
+// errStaleEpoch, errPastDeadline or ErrGone.
 func (c *Client) ActivateStandbyWithLease(ctx context.Context, epoch uint64, deadlineBoottimeNS int64) error {
 	_, err := c.call(ctx, verbClaim, epoch, uint64(max(deadlineBoottimeNS, 0)))
 	return err
@@ -124,9 +124,9 @@ func (c *Client) SetLeaseExpiryPolicy(ctx context.Context, policy LeaseExpiryPol
 	return err
 }
 
-// KillQEMUOfEpoch kills the QEMU that runs under epoch and waits until it has been reaped, after
-// which none of its writes can reach a disk. On errStaleEpoch or errUnknownEpoch, QEMU was not
-// killed.
+// KillQEMUOfEpoch kills QEMU if its lease has the given epoch (generation number). It waits until
+// QEMU has been reaped, after which none of QEMU's writes can reach a disk. On errStaleEpoch or
+// errUnknownEpoch, QEMU was not killed.
 func (c *Client) KillQEMUOfEpoch(ctx context.Context, epoch uint64) error {
 	return c.callAndWaitExit(ctx, verbRevoke, epoch)
 }

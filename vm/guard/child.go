@@ -110,8 +110,8 @@ func (c *child) signalAllThreads(sig unix.Signal) {
 	}
 }
 
-// prefault writes to all buffers that scanThreads may use, so they are resident even if QEMU starts
-// more threads.
+// prefault touches the buffers for QEMU's thread IDs, so that freezing QEMU causes no page fault in
+// the guard, even if QEMU starts more threads.
 func (c *child) prefault() {
 	clear(c.buf[:])
 	clear(c.tids[:])

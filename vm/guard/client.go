@@ -39,7 +39,7 @@ type Client struct {
 
 	hangup chan struct{} // closed when the connection closes
 	dead   chan struct{} // closed when QEMU has exited
-	done   chan struct{} // closed after the channel dead, once the guard has reported the exit or the wait for that has timed out
+	done   chan struct{} // closed once QEMU has exited and the guard's exit report has arrived or timed out
 }
 
 // dial connects to the guard's socket. The caller verifies the other end with identify.
@@ -144,7 +144,8 @@ func (c *Client) fail(err error) {
 	}
 }
 
-// setExitRecord stores the exit event. It prefers the exit record file, which has more fields.
+// setExitRecord stores how QEMU exited. If the guard's exit record file describes the same process
+// as r, it stores that record instead, because the file has more fields.
 func (c *Client) setExitRecord(r ExitRecord) {
 	if full, err := readExitRecord(c.launch.ExitPath); err == nil && full.PID == r.PID {
 		r = full
@@ -209,8 +210,8 @@ func (c *Client) KillQEMUDirectly() error {
 	return nil
 }
 
-// Close disconnects and leaves the guard and the guest running. The guard aborts any pause that
-// this client began. Close is idempotent and always returns nil.
+// Close disconnects and leaves the guard and the guest running. If this client has paused the guest
+// for a checkpoint, the guard resumes the guest. Close is idempotent and always returns nil.
 func (c *Client) Close() error {
 	c.closeOnce.Do(func() {
 		close(c.closing)

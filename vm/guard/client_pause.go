@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// resumePollInterval is how often EndPause checks whether the guard has finished resuming the guest
-// after an aborted pause.
+// resumePollInterval is how often EndPause checks whether the guard has finished resuming a guest
+// whose checkpoint pause took too long.
 const resumePollInterval = 20 * time.Millisecond
 
 // AnnouncePause announces that the guest is about to be stopped for a checkpoint. If EndPause does
@@ -22,9 +22,10 @@ func (c *Client) AnnouncePause(ctx context.Context, pauseID uint64, timeout time
 	return err
 }
 
-// EndPause closes a pause and reports whether the guard aborted it. If so, the guest may have run
-// and everything captured during the pause must be discarded. If not, the guard has not resumed the
-// guest and will never do so for this pause.
+// EndPause ends the checkpoint pause that AnnouncePause began. It reports whether the guard had
+// aborted the pause by resuming the guest itself. If so, the guest may have run and everything
+// captured during the pause must be discarded. If not, the guard will never resume the guest for
+// this pause.
 //
 // After an abort, EndPause waits until no `cont` from the guard is in flight, so that none can undo
 // a later stop. If ctx expires during that wait, EndPause returns true and errPauseBusy.

@@ -9,8 +9,9 @@ import (
 // Forever is the deadline of a guest that needs no lease.
 const Forever int64 = math.MaxInt64
 
-// BoottimeNS returns the time on the lease clock: CLOCK_BOOTTIME in nanoseconds. The clock advances
-// during suspend and never goes backwards. Its values are meaningless on another host.
+// BoottimeNS returns CLOCK_BOOTTIME in nanoseconds, the clock on which lease deadlines are
+// measured. The clock advances during suspend and never goes backwards. Its values are meaningless
+// on another host.
 func BoottimeNS() int64 {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {

@@ -7,22 +7,26 @@ import (
 
 // Errors returned by a guard or its client. They are wrapped, so test them with errors.Is.
 var (
-	// errStaleEpoch means that the request's epoch is lower than the guest's.
+	// errStaleEpoch means that the request is for an older lease than the guest's: its epoch is
+	// lower.
 	errStaleEpoch = errors.New("stale epoch")
-	// errUnknownEpoch means that the request's epoch is higher than the guest's.
+	// errUnknownEpoch means that the request is for a newer lease than the guest's: its epoch is
+	// higher.
 	errUnknownEpoch = errors.New("unknown epoch")
 	// errPastDeadline means that the requested deadline has already passed.
 	errPastDeadline = errors.New("deadline has passed")
 	// ErrGone means that the guard or its QEMU has exited or is being terminated.
 	ErrGone = errors.New("guest process is gone")
-	// errPauseBusy means that a pause is open or the guard is still resuming the guest from one.
+	// errPauseBusy means that an earlier checkpoint pause has not ended, or that the guard is still
+	// resuming the guest from it.
 	errPauseBusy = errors.New("a pause is still under way")
-	// errPauseUsed means that the pause ID is not higher than all earlier IDs.
+	// errPauseUsed means that the ID of a new checkpoint pause is not higher than all earlier IDs.
 	errPauseUsed = errors.New("pause id was used before")
-	// errPauseUnknown means that the pause is neither open nor among the recently aborted pauses.
+	// errPauseUnknown means that EndPause named a checkpoint pause that is neither in progress nor
+	// was recently aborted by the guard.
 	errPauseUnknown = errors.New("unknown pause")
 	// errNotStandby means that ActivateStandbyWithLease was called for a QEMU that is not a
-	// standby, or was already claimed.
+	// standby, or was already activated.
 	errNotStandby = errors.New("not a standby")
 	// errUnclaimed means that a renewal or pause was requested for a standby QEMU before
 	// ActivateStandbyWithLease made it the running guest.

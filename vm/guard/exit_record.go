@@ -16,11 +16,11 @@ type ExitReason string
 // Values of ExitRecord.Reason.
 const (
 	ReasonExited     ExitReason = "exited"     // exited on its own or by a signal from outside the guard
-	ReasonRevoked    ExitReason = "revoked"    // killed because its epoch was revoked
+	ReasonRevoked    ExitReason = "revoked"    // killed because its lease was revoked
 	ReasonKilled     ExitReason = "killed"     // killed on request
-	ReasonIsolated   ExitReason = "isolated"   // killed because its lease expired and its isolation policy is Stop
+	ReasonIsolated   ExitReason = "isolated"   // killed because its lease expired and its LeaseExpiryPolicy is Stop
 	ReasonTerminated ExitReason = "terminated" // terminated by Terminate or by a signal to the guard
-	ReasonExpired    ExitReason = "expired"    // not started because the deadline had passed
+	ReasonExpired    ExitReason = "expired"    // not started because the lease had already expired
 	ReasonFailed     ExitReason = "failed"     // not started; see ExitRecord.Message
 )
 

@@ -43,8 +43,9 @@ func (g *eventLoop) receive(p *clientConn, events uint32) {
 	}
 }
 
-// drop closes a client's connection. It aborts the client's open checkpoint pause, and lifts the
-// write protection of any guest RAM whose write faults the client was handling.
+// drop closes a client's connection. If the client had paused the guest for a checkpoint, the guard
+// resumes the guest. If the client was handling write faults for dirty page tracking, the guard
+// lifts the write protection of guest RAM.
 func (g *eventLoop) drop(p *clientConn) {
 	serial := p.serial
 	p.close()

@@ -33,9 +33,9 @@ func tuneRuntime() {
 // hardening records whether the host let the guard lock its memory and use real-time priority.
 type hardening struct{ locked, realTime bool }
 
-// harden protects the guard against swapping, CPU load and the OOM killer. It must run on the
-// loop's thread and after spawn, so that QEMU inherits none of the settings. Failures are reported
-// but not fatal, so guards also work on unprivileged test hosts.
+// harden protects the guard against swapping, CPU load and the OOM killer. It must run on the event
+// loop's thread, and after QEMU has been started, so that QEMU inherits none of the settings.
+// Failures are reported but not fatal, so guards also work on unprivileged test hosts.
 func harden() (hardening, error) {
 	var h hardening
 	var errs []error

@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// ErrJailUnsupported means that the host or a file system lacks what a jail needs.
+// ErrJailUnsupported means that the host or a file system lacks what QEMU's sandbox needs.
 var ErrJailUnsupported = errors.New("cannot set up a jail on this host")
 
 // Jail describes the sandbox of a process: its user, and the files, devices and privileges it gets.
@@ -49,14 +49,15 @@ func isMountable(path string) bool {
 	return err == nil && !strings.HasPrefix(resolved, "/proc/") && !strings.HasPrefix(resolved, "/sys/")
 }
 
-// Jail UIDs lie above the range used by containers and below the range reserved by systemd.
+// The UIDs of sandboxed QEMUs lie above the range used by containers and below the range reserved
+// by systemd.
 const (
 	firstJailUID = 0x70000000
 	numJailUIDs  = 0x0ffe0000
 )
 
-// JailUID returns the UID of the jail for the guest with this UUID. The UID is the same on every
-// host.
+// JailUID returns the UID under which the sandboxed QEMU of the guest with this UUID runs. The UID
+// is the same on every host.
 func JailUID(guestUUID string) int {
 	hash := fnv.New64a()
 	hash.Write([]byte(guestUUID))
@@ -100,7 +101,7 @@ func (j *Jail) StartProcess(attr *syscall.SysProcAttr, start func() error) (err 
 	if j.LowPorts {
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_NET_BIND_SERVICE)
 	}
-	if j.Faults { // userfaultfd needs CAP_SYS_PTRACE; the jail has no /proc or tracing syscalls, so it allows nothing else
+	if j.Faults { // userfaultfd needs CAP_SYS_PTRACE, which is otherwise useless in a sandbox without /proc or tracing syscalls
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_SYS_PTRACE)
 	}
 	return start()

@@ -143,9 +143,9 @@ func (m *JailMounter) runInJail(f func() error) error {
 	return <-done
 }
 
-// jailWorker returns the work queue of the only thread that enters jails. That thread must never
-// exit: the Go runtime may have used it to spawn a process, which the parent-death signal would
-// then kill.
+// jailWorker returns the work queue of the only thread that enters the mount namespaces of QEMU
+// sandboxes. That thread must never exit. The Go runtime may earlier have used it to start a
+// process, which the parent-death signal would then kill.
 var jailWorker = sync.OnceValue(func() chan<- func() {
 	work := make(chan func())
 	go runJailWorker(work)
@@ -159,8 +159,9 @@ func runJailWorker(work <-chan func()) {
 			do()
 		}
 	}
-	// This goroutine is on the main thread, which must not enter jails because /proc/self shows its
-	// mount namespace. Keep the main thread locked until a new worker has locked another thread.
+	// This goroutine is on the main thread, which must not enter a sandbox, because /proc/self
+	// would then show the sandbox's mounts. Start another worker, and keep the main thread locked
+	// until that worker has locked a different thread.
 	defer runtime.UnlockOSThread()
 	other := make(chan struct{})
 	go func() { runtime.LockOSThread(); close(other); runJailWorker(work) }()

@@ -39,7 +39,7 @@ type LaunchConfig struct {
 	ConfigPath string `json:"config_path"` // where this configuration is stored
 	LogPath    string `json:"log_path"`    // receives the output of QEMU and the guard
 	Socket     string `json:"socket"`      // the guard's control socket; at most 107 bytes
-	QMPSocket  string `json:"qmp_socket"`  // QMP monitor reserved for the guard; empty disables pauses
+	QMPSocket  string `json:"qmp_socket"`  // QMP monitor reserved for the guard; if it is empty, the guard refuses checkpoint pauses
 	ExitPath   string `json:"exit_path"`   // where the ExitRecord is written
 
 	Epoch      uint64 `json:"epoch"`

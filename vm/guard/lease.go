@@ -1,6 +1,7 @@
 package guard
 
-// lease is the guest's permission to run. It is a pure state machine without a clock or I/O.
+// lease is the guest's permission to run on this host until deadline. epoch is the lease's
+// generation number. lease is a pure state machine without a clock or I/O.
 type lease struct {
 	epoch    uint64
 	deadline int64
@@ -13,8 +14,9 @@ func (l *lease) isExpired(now int64) bool {
 }
 
 // renew extends the deadline. The deadline never moves earlier, so duplicate or reordered renewals
-// are harmless. The exception is a change from Forever, which happens when a witness is added to
-// the cluster. Removing the witness sets Forever again.
+// are harmless. The exception is the deadline Forever, which guests have in a cluster without a
+// witness: adding a witness replaces it with a finite deadline, and removing the witness restores
+// it.
 func (l *lease) renew(now int64, epoch uint64, deadline int64) error {
 	switch {
 	case l.standby:
@@ -47,8 +49,8 @@ func (l *lease) claim(now int64, epoch uint64, deadline int64) error {
 	return nil
 }
 
-// checkRevoke fails unless epoch is the current epoch. A revocation meant for an earlier epoch must
-// not kill a later one.
+// checkRevoke fails unless epoch is that of the current lease. A late request to revoke an earlier
+// lease must not kill a QEMU that runs under a newer one.
 func (l *lease) checkRevoke(epoch uint64) error {
 	switch {
 	case epoch < l.epoch:

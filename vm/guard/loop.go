@@ -13,8 +13,8 @@ import (
 // stopped. A stray SIGCONT would thaw the guest.
 const refreezeInterval = 10 * time.Millisecond
 
-// scanMargin is the period before the lease deadline in which a renewal does not refresh the list
-// of QEMU's threads, because reading /proc could block and delay the freeze.
+// scanMargin is the least time that must remain until the lease deadline for the guard to refresh
+// its list of QEMU's threads. Reading /proc can block, which would delay freezing the guest.
 const scanMargin = 500 * time.Millisecond
 
 // eventLoop owns all state of a running guard. Its methods run on one thread and block only in
@@ -96,7 +96,7 @@ func (g *eventLoop) run() error {
 	}
 	for !g.reaped {
 		n, err := unix.EpollWait(g.epoll, g.events[:], -1)
-		g.enforceLease(BoottimeNS()) // must precede reading any message
+		g.enforceLease(BoottimeNS()) // check the lease before reading any message, so that a late renewal cannot hide a missed deadline
 		if err != nil && err != unix.EINTR {
 			return fmt.Errorf("wait for events: %w", err)
 		}
@@ -179,8 +179,8 @@ func (g *eventLoop) warmFreezePath() {
 	g.background.logAsync(slog.LevelDebug, "guard is ready", 0)
 }
 
-// growStack grows the stack beyond what the freeze path needs. Growing it at the deadline would
-// require pages that are not locked yet.
+// growStack grows the goroutine's stack beyond what is needed to freeze the guest. Growing the
+// stack when the lease expires would need new pages, which could be slow to allocate.
 //
 //go:noinline
 func growStack() byte {
@@ -188,7 +188,8 @@ func growStack() byte {
 	return pad[int(BoottimeNS())&(len(pad)-1)]
 }
 
-// applyDeadline thaws the guest if necessary and arms the timer for the new deadline.
+// applyDeadline acts on a renewed lease: it thaws the guest if it is frozen, and arms the timer for
+// the new deadline.
 func (g *eventLoop) applyDeadline() {
 	if g.frozen {
 		g.frozen = false
@@ -209,8 +210,9 @@ func (g *eventLoop) armLeaseTimer() error {
 	return g.leaseTimer.set(g.lease.deadline, int64(refreezeInterval))
 }
 
-// handleTimeouts acts on the timeouts that have passed, and re-arms auxTimer. They concern a
-// stalled agent, an unfinished checkpoint pause, and a QEMU that ignores SIGTERM.
+// handleTimeouts handles three timeouts, and re-arms auxTimer for the next one. It lifts the write
+// protection of guest RAM if the agent has stalled, resumes a guest whose checkpoint pause took too
+// long, and kills a QEMU that ignores SIGTERM.
 func (g *eventLoop) handleTimeouts(now int64) {
 	if now >= g.userfault.stallAt {
 		g.unprotectMemory()

@@ -36,7 +36,7 @@ func Main(ctx context.Context, configPath string, log *slog.Logger) error {
 	tuneRuntime()
 	srv, err := openServer(launch.Socket)
 	if err != nil {
-		return err // no exit record: the guard that is already running will write its own
+		return err // write no exit record, because another guard may own this socket and will write its own
 	}
 	defer srv.close()
 	// The socket lock is held, so no other guard uses these files.
@@ -68,7 +68,8 @@ func redirectOutput(path string) error {
 	return errors.Join(unix.Dup3(fd, unix.Stdout, 0), unix.Dup3(fd, unix.Stderr, 0), file.Close())
 }
 
-// startGuest checks the lease, spawns QEMU and hardens the guard.
+// startGuest checks the lease, starts QEMU, and protects the guard against swapping, CPU load and
+// the OOM killer.
 func startGuest(ctx context.Context, l *LaunchConfig, p *server, log *slog.Logger) (*eventLoop, error) {
 	bg, err := newBackground(log)
 	if err != nil {

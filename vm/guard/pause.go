@@ -7,8 +7,9 @@ const (
 	pauseRecheckInterval = time.Second
 )
 
-// pauseTracker tracks the open checkpoint pause, if any, and the IDs of pauses that the guard
-// aborted. It is a pure state machine without a clock or I/O.
+// pauseTracker tracks the pause in which the agent is taking a checkpoint, if any. It also
+// remembers the pauses that the guard aborted by resuming the guest itself. It is a pure state
+// machine without a clock or I/O.
 type pauseTracker struct {
 	open    bool
 	aborted bool // the guard aborted the open pause
@@ -42,7 +43,7 @@ func (p *pauseTracker) begin(now int64, id uint64, timeout int64, owner uint64) 
 	return nil
 }
 
-// end closes a pause and reports whether the guard had aborted it.
+// end closes a checkpoint pause and reports whether the guard had aborted it by resuming the guest.
 func (p *pauseTracker) end(id uint64) (aborted bool, err error) {
 	if p.open && p.id == id {
 		p.open, p.due = false, Forever
@@ -56,9 +57,9 @@ func (p *pauseTracker) end(id uint64) (aborted bool, err error) {
 	return false, errPauseUnknown
 }
 
-// expire aborts the open pause if it has timed out, and reports whether the guest must be resumed
-// now. An aborted pause expires again and again until the client ends it, because the client's QMP
-// `stop` may reach QEMU after the guard's `cont`.
+// expire aborts the checkpoint pause if it has timed out, and reports whether the guard must resume
+// the guest now. Until the agent ends the pause, expire keeps returning true at intervals, because
+// the agent's QMP `stop` may reach QEMU after the guard's `cont`.
 func (p *pauseTracker) expire(now int64) bool {
 	if !p.open || now < p.due {
 		return false
@@ -68,7 +69,8 @@ func (p *pauseTracker) expire(now int64) bool {
 	return true
 }
 
-// drop aborts the pause of a closed connection and reports whether that connection had one.
+// drop aborts the checkpoint pause that a now closed client connection began, and reports whether
+// there was one.
 func (p *pauseTracker) drop(owner uint64) bool {
 	if !p.open || p.owner != owner {
 		return false
@@ -88,8 +90,8 @@ func (p *pauseTracker) markAborted() {
 }
 
 // wantResume reports whether the caller should send the QMP command `cont` now. If a `cont` is
-// already in flight, wantResume queues a second one. The guest may have been stopped after the
-// first attempt checked its run state.
+// already in flight, wantResume queues a second one, because the guest may have been stopped after
+// the first attempt found it running.
 func (p *pauseTracker) wantResume() bool {
 	if p.resuming {
 		p.resumeAgain = true

@@ -12,7 +12,7 @@ import (
 const (
 	qmpTimeout       = 2 * time.Second        // for QMP exchanges that are safe to abandon
 	qmpRetryInterval = 500 * time.Millisecond // after a failed attempt
-	qmpRecheckDelay  = 250 * time.Millisecond // delay before a second check, in case QEMU has yet to read a dead agent's `stop`
+	qmpRecheckDelay  = 250 * time.Millisecond // delay before the run state is checked again, in case a dead agent's `stop` is still unread in QEMU's socket
 )
 
 var errTransientRunState = errors.New("QEMU is in a transient run state")

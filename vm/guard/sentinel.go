@@ -22,8 +22,8 @@ type ActivityLogInvalidator struct {
 	File   string `json:"file"`
 }
 
-// SentinelDelay is the time between the agent's disconnect and the deletion of the activity log. If
-// QEMU exits within that time, the log is kept.
+// SentinelDelay is how long the guard waits, after the agent has disconnected, before it deletes
+// the activity log of recent disk writes. If QEMU exits within that time, the log is kept.
 const SentinelDelay = time.Second
 
 type sentinelServer struct {
@@ -46,8 +46,9 @@ func (s *ActivityLogInvalidator) listen() (*sentinelServer, error) {
 	return &sentinelServer{s.File, listener}, nil
 }
 
-// run accepts one agent at a time, and deletes the activity log after that agent has disconnected.
-// Only then does it send the next agent the byte that ConnectActivityLogInvalidator waits for.
+// run accepts one agent at a time, and deletes the activity log after that agent has disconnected,
+// because the log then misses disk writes. The next agent gets its one-byte greeting only
+// afterwards, so the log that it creates is not deleted by mistake.
 func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 	defer s.listener.Close()
 	defer context.AfterFunc(ctx, func() { s.listener.Close() })()
@@ -91,9 +92,9 @@ func removeDurably(path string) error {
 // the agent disconnects.
 var ErrNoSentinel = errors.New("the guest was started by an earlier version of vmctl")
 
-// ConnectActivityLogInvalidator connects to the socket on which a guard watches for the agent's exit.
-// The caller may create the activity log only while the connection is open. The guard deletes the
-// log after the connection closes.
+// ConnectActivityLogInvalidator connects to the socket on which a guard watches for the agent's
+// exit. The caller may create the activity log of recent disk writes only while the connection is
+// open. The guard deletes the log after the connection closes.
 func ConnectActivityLogInvalidator(ctx context.Context, socket string) (io.Closer, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, fs.ErrNotExist) {

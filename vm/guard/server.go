@@ -146,8 +146,8 @@ func (p *server) broadcast(packet []byte) {
 	}
 }
 
-// stopListening removes the socket and releases the lock. It precedes the exit broadcast, because a
-// notified client may start the next guard immediately.
+// stopListening removes the socket and releases the lock. Call it before telling the clients that
+// QEMU has exited, because a client may start the next guard immediately.
 func (p *server) stopListening() {
 	if p.listenFD >= 0 {
 		_ = os.Remove(p.path)

@@ -114,9 +114,9 @@ func waitForGuard(ctx context.Context, l LaunchConfig, gone <-chan struct{}, log
 	}
 }
 
-// abortStart kills whatever a canceled Start has launched. Otherwise a guest whose deadline is
-// Forever would keep running, although Start's caller believes that it is not. abortStart also
-// removes the configuration file, so a guard that has not read it yet cannot start.
+// abortStart kills whatever a canceled Start has launched. Otherwise a guest that needs no lease
+// would keep running, although Start has reported a failure. abortStart also removes the
+// configuration file, so a guard that has not read it yet cannot start.
 func abortStart(ctx context.Context, l LaunchConfig) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortStartTimeout)
 	defer cancel()

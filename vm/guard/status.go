@@ -20,12 +20,12 @@ type Status struct {
 
 	Frozen   bool   // the lease has expired and every thread was sent SIGSTOP
 	Stopped  bool   // frozen, and the kernel confirms that all threads have stopped
-	Freezes  uint64 // number of missed deadlines
+	Freezes  uint64 // how often the guest was frozen because its lease expired
 	FreezeNS int64  // latency of the last freeze, from the deadline to the last SIGSTOP
 	Ending   bool   // QEMU is being terminated
 
 	Pause      uint64 // ID of the open checkpoint pause, or 0
-	PauseEnded bool   // the guard aborted the open pause
+	PauseEnded bool   // the guard has aborted that checkpoint pause and resumes the guest itself
 	LastPause  uint64 // highest pause ID so far; the next must be higher
 	Resuming   bool   // the guard is resuming the guest after an aborted pause
 

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// uffdModes lists the modes, indexed by their number on the wire.
+// uffdModes lists the dirty page tracking modes, indexed by their number in the guard's protocol.
 var uffdModes = [...]uffd.WriteFaultMode{uffd.Async, uffd.Sync}
 
 // errDeferred means that the reply to a request will be sent later.
@@ -70,8 +70,9 @@ func (g *eventLoop) userfaultCreated(fd int) {
 	}
 }
 
-// agentStallTimeout is how long the agent that handles write faults may go without a heartbeat. A
-// guest without a lease is never frozen, so nothing else would detect a stalled agent.
+// agentStallTimeout is how long the agent may go without a heartbeat while it handles the write
+// faults of guest RAM. After that, the guard lifts the write protection so that the guest does not
+// hang. Lease expiry would do the same, but some guests have no lease.
 const agentStallTimeout = 3 * uffd.Heartbeat
 
 // unprotectMemory lifts the write protection of guest RAM, which wakes the QEMU threads that wait
@@ -109,8 +110,9 @@ func (b *background) runUserfaultWorker(ctx context.Context) {
 	}
 }
 
-// CreateUserfaultFD asks the guard to create QEMU's userfaultfd, which is possible only once. Call it
-// before the guest first runs: for uffd.Sync, QEMU has /dev/userfaultfd open during the call.
+// CreateUserfaultFD asks the guard to create a userfaultfd inside QEMU for dirty page tracking,
+// which is possible only once. Call it before the guest first runs, because in uffd.Sync mode QEMU
+// has /dev/userfaultfd open during the call, and guest code must not run meanwhile.
 func (c *Client) CreateUserfaultFD(ctx context.Context, mode uffd.WriteFaultMode) error {
 	_, err := c.call(ctx, verbUffdCreate, uint64(slices.Index(uffdModes[:], mode)))
 	return err

@@ -27,7 +27,8 @@ type accelCacheKey struct {
 	Rule     int      `json:"rule"`     // probeRuleVersion at the time of the probe
 }
 
-// probeRuleVersion must be increased whenever the same probe outcome would be judged differently.
+// probeRuleVersion must be increased whenever the rules for judging the KVM test guest's run
+// change, so that cached results are discarded.
 const probeRuleVersion = 2
 
 // accelCacheEntry is the content of the cache file.

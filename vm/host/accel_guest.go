@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// guestImage is the test guest, assembled from guest/guest.S.
+// guestImage is the tiny guest that ProbeKVM boots to test KVM. It is assembled from guest/guest.S.
 //
 //go:embed guest/guest.bin
 var guestImage []byte
@@ -22,7 +22,8 @@ const (
 	chunkInstructions = 4_000_000
 )
 
-// stages lists the guest's progress markers in order, each with the activity that follows it.
+// stages lists, in order, the letters that the test guest prints to show its progress, each with
+// what the guest does next.
 var stages = []struct {
 	letter   byte
 	activity string

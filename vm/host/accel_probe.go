@@ -33,12 +33,12 @@ type AccelProbeResult struct {
 	Accel string `json:"accel"` // KVM or TCG
 	// Reason describes the finding in one sentence without a final period.
 	Reason string `json:"reason"`
-	// Pending means that the probe was inconclusive. A longer probe, or one on a less loaded host,
-	// may still succeed.
+	// Pending means that the test guest timed out before it had enough CPU time to show whether KVM
+	// works. A longer probe, or one on a less loaded host, may still succeed.
 	Pending bool `json:"-"`
 
-	// Passing means that the failure may be transient and must not be cached for this boot. KVM's
-	// modules may be loaded later, or another hypervisor may release the CPU.
+	// Passing means that the failure may be transient, so the result must not be cached. For
+	// example, KVM's modules may be loaded later, or another hypervisor may release the CPU.
 	Passing bool `json:"-"`
 }
 

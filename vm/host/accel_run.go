@@ -66,7 +66,8 @@ func (t accelProbe) run(ctx context.Context, image []byte) (probeOutcome, error)
 	output := &probeWatcher{stop: cancel}
 	cmd.Stdout, cmd.Stderr = output.guestWriter(), output.stderrWriter()
 
-	// The parent-death signal fires when the thread that started QEMU exits.
+	// Keep this thread alive while QEMU runs, because the parent-death signal kills QEMU when the
+	// thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {

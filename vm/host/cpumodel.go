@@ -52,8 +52,8 @@ var (
 // value means unknown.
 type CPUSupport struct {
 	Vendor string `msgpack:"vendor,omitempty"`
-	// Features lists only the features that belong to an x86-64 level or that vmctl optionally adds
-	// to one.
+	// Features lists only the features that vmctl uses: those of the x86-64 levels, such as
+	// x86-64-v3, and the optional cryptography and mitigation features.
 	Features []string `msgpack:"features,omitempty"`
 	// PhysBits is the physical address width under KVM. It is 0 for emulation, which supports any
 	// width.
@@ -224,10 +224,10 @@ const (
 	hyperVTimers = ",hv-vpindex,hv-runtime,hv-synic,hv-stimer,hv-ipi"
 )
 
-// AddHyperVFlags adds the Hyper-V enlightenments to a model, unless the user has set any. The
-// synthetic timers need Hyper-V's synthetic interrupt controller (SynIC), whose pages older vmctl
-// releases cannot restore. Those releases report no CPU features either, so the timers are added
-// only if all hosts have reported theirs.
+// AddHyperVFlags adds the Hyper-V enlightenments to a model, unless the user has set any. It adds
+// the synthetic timers only if all hosts have reported their CPU features. A host that has not may
+// run an older vmctl, which cannot restore the pages of the synthetic interrupt controller (SynIC)
+// that those timers need.
 func (t ClusterCPUs) AddHyperVFlags(model string) string {
 	switch {
 	case HasHyperVFlags(model):

@@ -58,8 +58,8 @@ func parseCPUSupport(replies []byte) (s CPUSupport) {
 	return s
 }
 
-// trackedFeatures returns all CPU features that belong to an x86-64 level or that vmctl optionally
-// adds to one.
+// trackedFeatures returns all CPU features that vmctl uses: those of the x86-64 levels, such as
+// x86-64-v3, and the optional cryptography and mitigation features.
 func trackedFeatures() []string {
 	features := slices.Concat(cryptoFeatures, mitigationFeatures)
 	for _, l := range cpuLevels {

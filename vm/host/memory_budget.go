@@ -11,14 +11,14 @@ import (
 // whereas a killed guest has lost its work.
 
 const (
-	// evictionInterval is the minimum time between two evictions, which lets the kernel free the
-	// first copy's memory.
+	// evictionInterval is the minimum time between two evictions, so that the kernel can free one
+	// copy of guest RAM before the next is chosen.
 	evictionInterval = 2 * time.Second
 	// After an eviction, the guest gets no new copy of its RAM for a backoff period that doubles
 	// with each eviction.
 	minEvictionBackoff, maxEvictionBackoff = 30 * time.Second, 16 * time.Minute
-	// evictionBackoffReset is how long after the end of its last backoff a guest's next backoff
-	// starts at the minimum again.
+	// evictionBackoffReset is how long after a guest's backoff has ended the budget forgets it. The
+	// guest's next backoff then starts at the minimum again.
 	evictionBackoffReset = time.Hour
 )
 
@@ -33,8 +33,8 @@ func DefaultMemoryReserve(totalBytes int64) int64 {
 	return min(max(totalBytes/20, 256*mib), 2*gib, totalBytes/4)
 }
 
-// CheckpointRAMBudget decides which of the copies of guest RAM that checkpoints need this host can
-// afford. It is safe for concurrent use.
+// CheckpointRAMBudget decides which copies of guest RAM this host has enough memory for.
+// Checkpoints need such copies. It is safe for concurrent use.
 type CheckpointRAMBudget struct {
 	reserve int64 // new copies must leave this much free; eviction starts below half of it
 
@@ -64,8 +64,8 @@ type CheckpointRAMCopy struct {
 // ReservedBytes returns the number of bytes that the budget keeps free.
 func (b *CheckpointRAMBudget) ReservedBytes() int64 { return b.reserve }
 
-// UpdateAndPickCopyToEvict records the available memory. If memory is short, it returns the copy that
-// the caller must evict: the largest, because that frees the most.
+// UpdateAndPickCopyToEvict records the available memory. If memory is short, it returns the largest
+// of the given copies of guest RAM, which the caller must free.
 func (b *CheckpointRAMBudget) UpdateAndPickCopyToEvict(now time.Time, availableBytes int64, copies []CheckpointRAMCopy) (victim CheckpointRAMCopy, evict bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -92,8 +92,8 @@ func (b *CheckpointRAMBudget) UpdateAndPickCopyToEvict(now time.Time, availableB
 }
 
 // AllowedGrowthBytes returns by how many more bytes the copy of a guest's RAM may grow. A negative
-// result means that the copy must be dropped. A new copy must leave the whole reserve free. An
-// existing copy, even a partial one, must leave only half of it free.
+// result means that the copy must be dropped. A new copy must leave ReservedBytes of the host's
+// memory free. An existing copy, even a partial one, needs to leave only half as much.
 func (b *CheckpointRAMBudget) AllowedGrowthBytes(guest string, hasCopy bool, now time.Time) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

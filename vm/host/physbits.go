@@ -9,9 +9,9 @@ import (
 	"sync"
 )
 
-// defaultPhysBits is the physical address width that QEMU gives a guest on any host. It is too wide
-// for many small servers, which have only 39 bits: newer firmware maps PCI devices at the top of
-// the guest's address space.
+// defaultPhysBits is the physical address width that QEMU gives a guest on any host. Many small
+// servers have only 39 bits. A guest with 40 bits fails there, because newer firmware maps PCI
+// devices at the top of the guest's address space.
 const defaultPhysBits = 40
 
 // PhysBits returns this host's physical address width, or 0 if it is unknown.

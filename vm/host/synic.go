@@ -59,7 +59,7 @@ func (s *SynICPageReader) ReadPages(ctx context.Context, monitor qmp.Executor, q
 }
 
 func (s *SynICPageReader) locate(ctx context.Context, monitor qmp.Executor, pid int, mapped []int64) (err error) {
-	if s.process == nil { // open first: a later QMP reply proves that the pid was still QEMU's
+	if s.process == nil { // open /proc/PID/mem first: if QEMU answers afterwards, the PID cannot have been reused
 		if s.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
 			return err
 		}
@@ -70,12 +70,12 @@ func (s *SynICPageReader) locate(ctx context.Context, monitor qmp.Executor, pid 
 		if err != nil && !errors.Is(err, qmp.ErrNotMapped) {
 			return err
 		}
-		if IsSynICRAMBlock(name) { // other bytes of the device state can look like synicSection by chance
+		if IsSynICRAMBlock(name) { // skip other RAM blocks: the addresses come from a byte search of the device state, which can match by chance
 			blocks[name] = at
 		}
 	}
 	if s.mapped, s.blocks = mapped, blocks; len(blocks) < len(mapped) {
-		s.mapped = []int64{-1} // QEMU maps a page shortly after the guest enables it, so retry next time
+		s.mapped = []int64{-1} // forces a new lookup next time, because QEMU maps a page only shortly after the guest enables it
 	}
 	return nil
 }

@@ -21,7 +21,8 @@ import (
 // failed.
 var ErrStreamEnded = errors.New("QEMU accepts no more post-copy pages")
 
-// socketNamePrefix starts the abstract address of the source's socket, by which Reattach finds it.
+// socketNamePrefix starts the abstract unix address of the agent's end of the post-copy connection.
+// Reattach uses it to find that socket among QEMU's descriptors.
 const socketNamePrefix = "@vmctl-feed-"
 
 // SocketPair creates the connection for a Source. Pass qemuEnd to QEMU for the incoming migration.
@@ -39,9 +40,10 @@ func SocketPair() (qemuEnd, sourceEnd *os.File, err error) {
 	return qemuEnd, sourceEnd, nil
 }
 
-// Reattach recovers the Source of a QEMU whose previous agent has exited. ramPath is the guest's
-// RAM file, and ramBlock is QEMU's name for that RAM block. Reattach does not use QEMU's monitor,
-// which may be blocked on a missing page.
+// Reattach resumes the sending side of a post-copy migration after an agent restart, using the
+// duplicate of the socket that QEMU holds. ramPath is the guest's RAM file, and ramBlock is QEMU's
+// name for that RAM block. Reattach does not use QEMU's monitor, which may be blocked on a missing
+// page.
 func Reattach(ctx context.Context, qemuPID int, ramPath, ramBlock string, ramSize int64) (*Source, error) {
 	conn, err := dupSourceSocket(qemuPID)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -10,7 +10,8 @@ import (
 )
 
 // maxPagesPerWrite keeps each write small enough for a unix socket to accept it atomically. A
-// killed process then leaves no partial section behind, and its successor can resume the stream.
+// killed agent then leaves no partial section in the migration stream, so the restarted agent can
+// continue the stream.
 const maxPagesPerWrite = 7
 
 // Source is the sending side of a post-copy migration to one QEMU. SendPages is safe for concurrent
@@ -58,7 +59,8 @@ func resumeStream(conn io.ReadWriteCloser, ramBlock string, ramSize int64, isPre
 		return nil, fmt.Errorf("ping QEMU: %w", err)
 	}
 	for {
-		// Earlier page requests are discarded. Those pages arrive with the background transfer.
+		// Discard the page requests that precede the reply to the ping. The background transfer
+		// sends those pages anyway.
 		kind, data, err := s.readMessage()
 		if err != nil {
 			return nil, fmt.Errorf("wait for QEMU's reply to the ping: %w", err)

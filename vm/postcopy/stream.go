@@ -122,8 +122,10 @@ func appendBlock(out []byte, b RAMBlock) []byte {
 	return out
 }
 
-// buildPreamble returns the start of the stream: the other RAM blocks, and then the device state.
-// The device state is sent as a packaged command, because devices request pages while they load.
+// buildPreamble returns the start of the migration stream: the RAM blocks other than the guest's
+// main RAM, and then the device state. The device state is wrapped in MIG_CMD_PACKAGED, which QEMU
+// reads in full before loading it. That leaves the stream free for the pages that devices request
+// while they load.
 func buildPreamble(state []byte, ram string, blocks []RAMBlock) ([]byte, error) {
 	if len(state) <= headerSize || binary.BigEndian.Uint32(state) != magic || binary.BigEndian.Uint32(state[4:]) != version || state[len(state)-1] != markEnd {
 		return nil, errNotState
@@ -137,8 +139,8 @@ func buildPreamble(state []byte, ram string, blocks []RAMBlock) ([]byte, error) 
 		out = appendBlock(out, b)
 	}
 	out = appendSectionFooter(out)
-	// The RAM is already empty. But without a discard command, QEMU assumes that it is still in the
-	// pre-copy phase and hangs.
+	// Send one discard command although the guest's RAM is already empty. Without one, QEMU assumes
+	// that it is still in the pre-copy phase and hangs.
 	discard := append(appendName([]byte{0}, ram), 0)
 	discard = binary.BigEndian.AppendUint64(discard, 0)
 	out = appendCommand(out, commandDiscard, binary.BigEndian.AppendUint64(discard, PageSize))

@@ -12,12 +12,13 @@ import (
 	"time"
 )
 
-// defaultTimeout limits a call unless its context expires sooner. Setting the clock also writes the
-// guest's RTC, which takes up to a second.
+// defaultTimeout limits a call unless its context expires sooner. It allows for guest-set-time,
+// which takes up to a second to write the guest's RTC.
 const defaultTimeout = 5 * time.Second
 
 var (
-	// errTimeout means that no reply arrived in time. There is no agent, or the guest is paused.
+	// errTimeout means that no reply arrived in time. Either no guest agent is running or the guest
+	// is paused.
 	errTimeout = errors.New("the guest agent does not answer")
 	// errClosed means that either side closed the connection.
 	errClosed = errors.New("the connection to the guest agent is closed")
@@ -25,7 +26,7 @@ var (
 	errProtocol = errors.New("invalid response from the guest agent")
 )
 
-// Error is an error reply from the agent.
+// Error is an error reply from the guest agent.
 type Error struct {
 	Class string `json:"class"`
 	Desc  string `json:"desc"`
@@ -68,8 +69,9 @@ func (c *Client) Close() error {
 	return err
 }
 
-// syncByte precedes a delimited reply. Sent to the agent, it discards any partial command from an
-// earlier client. It never occurs in UTF-8 text.
+// syncByte is the byte that the guest agent sends before its reply to guest-sync-delimited. Sending
+// it to the guest agent discards any partial command from an earlier client. It never occurs in
+// UTF-8 text.
 const syncByte = 0xff
 
 // sync sends guest-sync-delimited and skips stale data until the matching reply.

@@ -50,8 +50,8 @@ func (r *reader) skipTo(id int64) error {
 		if err != nil {
 			return err
 		}
-		// Two delimiters can follow each other, if this sync has cut off the reply to an earlier
-		// sync.
+		// Two syncBytes can follow each other, if this client's guest-sync-delimited has cut off
+		// the reply to an earlier one.
 		next, err := r.in.Peek(1)
 		if err != nil {
 			return err

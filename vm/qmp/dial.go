@@ -69,8 +69,8 @@ func (c *Client) handshake() error {
 	id := c.idPrefix + "0"
 	request := `{"execute":"qmp_capabilities","id":"` + id + `"}`
 	if hello.QMP.hasCapability("oob") {
-		// No command is sent out of band. But without the capability QEMU stops reading while a
-		// command runs, and versions before 6.0 could hang if the client disconnected then.
+		// Enable the oob capability although no command uses it. Without it, QEMU stops reading
+		// while a command runs, and versions before 6.0 could hang if the client disconnected then.
 		request = `{"execute":"qmp_capabilities","arguments":{"enable":["oob"]},"id":"` + id + `"}`
 	}
 	if _, err := io.WriteString(c.conn, request+"\n"); err != nil {

@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// EventsDropped names a synthetic event that takes the place of Event.Dropped lost events. A
-// subscriber that receives it must query any state that it derived from events.
+// EventsDropped is the name of a synthetic event that replaces the events lost when a subscriber's
+// queue overflowed. Event.Dropped holds their number. The subscriber must then query QEMU again for
+// any state that it derived from events.
 const EventsDropped = "VMCTL_EVENTS_DROPPED"
 
 // Limits of a subscriber's queue. On overflow the oldest events are dropped. A mirror job with

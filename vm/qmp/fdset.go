@@ -35,8 +35,8 @@ func removeFD(ctx context.Context, c Executor, set int64) error {
 }
 
 // RemoveStaleFDSets removes all fdsets that this package created in QEMU, on any connection, and
-// returns their number. Use it after adopting a guest, while the guest is running and no
-// DeviceStateFile is in use.
+// returns their number. Use it after reconnecting to a QEMU that a previous agent process used,
+// while the guest is running and no DeviceStateFile is in use.
 func RemoveStaleFDSets(ctx context.Context, c Executor) (int, error) {
 	var sets []struct {
 		Set int64 `json:"fdset-id"`

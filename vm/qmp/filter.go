@@ -58,9 +58,9 @@ func (f NICOutputRedirector) AddFilters(ctx context.Context, c Executor) error {
 	}
 	out, in := f.chardevIDs()
 	divert, inject := f.redirectorIDs()
-	// The redirector that injects released frames ignores a second connection, so it is recreated.
-	// No frame escapes meanwhile: a NIC's frames traverse the filter list from the tail, so they
-	// cannot bypass the redirector that diverts them.
+	// Recreate the redirector that injects released frames, because it ignores a second connection
+	// to its socket. No frame escapes meanwhile: the other redirector, which diverts all outgoing
+	// frames to the agent, stays in place and sees them first.
 	if existing[inject] {
 		if err := c.Execute(ctx, "object-del", map[string]any{"id": inject}, nil); err != nil {
 			return err

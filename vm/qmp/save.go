@@ -33,7 +33,7 @@ type DeviceStateFile struct {
 	c     FDPassingExecutor
 	set   int64
 	read  *os.File // the memfd
-	write *os.File // shares its offset with QEMU's descriptor
+	write *os.File // the same memfd, opened write-only; it shares its offset with QEMU's descriptor
 	// broken means that a save was abandoned and QEMU may still be writing.
 	broken bool
 }

@@ -14,8 +14,8 @@ import (
 const (
 	messageSize = 32 // struct uffd_msg
 	// faultAround is the number of write faults in a group of 64 pages after which the whole group
-	// is marked dirty. Hashing the group to find the changed pages costs about as much as those
-	// faults, and the guest does not wait for hashing.
+	// is marked dirty and unprotected. The checkpoint then hashes the group to find the changed
+	// pages. That costs about as much as those faults, but does not block a vCPU.
 	faultAround = 3
 	// handlerNice is the nice value of the fault handler's thread. It lets the handler run before
 	// the agent's other threads, because a vCPU blocks on every fault. Real-time priority could
@@ -28,7 +28,8 @@ const (
 
 var addSpareProcessors = sync.OnceFunc(func() { runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + spareProcessors) })
 
-// faultHandler resolves write faults in Sync mode and records the dirty pages.
+// faultHandler handles the userfaultfd write faults of guest RAM in Sync mode. It records each page
+// as dirty and unprotects it, which wakes the writer.
 type faultHandler struct {
 	fd      int
 	stopFD  int // eventfd
@@ -66,8 +67,8 @@ func startFaultHandler(fd int, mapping AddressRange) (*faultHandler, error) {
 }
 
 func (h *faultHandler) run() error {
-	// Unlock on return so that the thread survives. Its exit would kill any child that it spawned
-	// with a parent-death signal.
+	// Unlock the thread on return, or Go would end it. If the thread had earlier started a child
+	// process, the parent-death signal would then kill that child.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil && unix.Setpriority(unix.PRIO_PROCESS, 0, handlerNice) == nil {

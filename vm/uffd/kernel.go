@@ -13,7 +13,7 @@ import (
 // (Sync).
 type WriteFaultMode string
 
-// The modes, in order of preference.
+// Values of WriteFaultMode, in order of preference.
 const (
 	Async WriteFaultMode = "uffd-async"
 	Sync  WriteFaultMode = "uffd-sync"
@@ -112,8 +112,8 @@ func wake(fd int, r AddressRange) error {
 	return err
 }
 
-// writeProtect sets or clears write protection. It splits huge mappings, and clearing wakes blocked
-// writers.
+// writeProtect sets or clears write protection on r. The kernel splits any huge page mappings in r.
+// Clearing the protection wakes blocked writers.
 func writeProtect(fd int, r AddressRange, on bool) error {
 	argument := struct {
 		AddressRange
@@ -139,8 +139,8 @@ var (
 	cleanHugePages = scanQuery{mask: pageHuge | pagePresent | pageWritten, inverted: pageWritten}
 	hugePages      = scanQuery{mask: pageHuge}
 	trackedPages   = scanQuery{mask: pageTracked}
-	// This query write-protects without splitting a huge mapping, but KVM drops its mappings of the
-	// entire range.
+	// This query write-protects the written pages without splitting a huge page mapping. Its
+	// drawback is that KVM drops its own mappings of the entire scanned range.
 	protectInPlace = scanQuery{flags: scanProtect, mask: pageWritten}
 )
 
@@ -182,7 +182,7 @@ func (p *pagemap) scan(r AddressRange, q scanQuery, visit func(AddressRange) err
 	return nil
 }
 
-// isProtected reports whether all pages in r are write-protected. r must not exceed one chunk.
+// isProtected reports whether all pages in r are write-protected. r must not exceed 2 MiB.
 func (p *pagemap) isProtected(r AddressRange) (bool, error) {
 	const uffdWP = 1 << 57
 	entries := make([]byte, r.Length/pageSize*8)

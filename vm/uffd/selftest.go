@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SupportedMode returns the best mode that passes its self-test on this kernel. The kernel version
-// is no guide, because distributions backport these features and containers filter them.
+// SupportedMode returns the best dirty page tracking mode that passes its self-test on this kernel.
+// The kernel version is no guide, because distributions backport these features and containers
+// filter them.
 var SupportedMode = sync.OnceValues(func() (WriteFaultMode, error) {
 	asyncErr := SelfTest(Async)
 	if asyncErr == nil {
@@ -95,7 +96,7 @@ func selfTest(mode WriteFaultMode) (err error) {
 		return err
 	}
 	p.ram = ram
-	// Make the second chunk a huge page, if one is available.
+	// Make the second 2 MiB of the region a huge page, if one is available.
 	p.ram[chunkSize] = 1
 	huge := unix.Madvise(p.ram[chunkSize:], unix.MADV_COLLAPSE) == nil
 	if p.tracker, err = TrackDirtyPages(DirtyTrackingTarget{PID: os.Getpid(), RAM: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, Descriptor: descriptor}); err != nil {

@@ -28,12 +28,14 @@ type DirtyTrackingTarget struct {
 type chunkState uint8
 
 const (
-	// chunkEmpty means that the file had no data here. The chunk is unprotected and becomes dirty
-	// once it has data.
+	// chunkEmpty means that the RAM file had a hole at this 2 MiB chunk. The chunk is not
+	// write-protected, and counts as dirty once the file has data there.
 	chunkEmpty chunkState = iota
-	// chunkHuge is one protected huge page. Any write dirties the whole chunk.
+	// chunkHuge means that the chunk is one write-protected huge page. Any write dirties the whole
+	// chunk.
 	chunkHuge
-	// chunkSplit consists of 512 individually protected pages.
+	// chunkSplit means that each of the chunk's 512 small pages is write-protected and tracked
+	// separately.
 	chunkSplit
 )
 
@@ -48,7 +50,8 @@ const (
 	// split. Memory that is written once and then only read, such as a page cache, stays in huge
 	// pages.
 	splitAfter = 3
-	// mergeAfter is how many seconds a split chunk must stay clean to become a huge page again.
+	// mergeAfter is how many seconds a 2 MiB chunk of small pages must stay clean before it is
+	// merged into a huge page again.
 	mergeAfter = 60
 	// A chunk that is merged into a huge page counts as dirty and must be read again. Merging is
 	// therefore limited to mergeBatch chunks per mergeInterval, or 32 MiB per second.
@@ -122,7 +125,7 @@ func (t *DirtyPageTracker) startHeartbeat() (stop func()) {
 		for {
 			select {
 			case <-ticker.C:
-				_ = t.supervise(t.mapping) // if the guard releases the range, the next Collect detects it
+				_ = t.supervise(t.mapping) // on failure the guard may lift the write protection, which the next Collect detects
 			case <-end:
 				return
 			}
@@ -174,7 +177,7 @@ func (t *DirtyPageTracker) Name() string { return string(t.target.Mode) }
 // write-protects them again.
 func (t *DirtyPageTracker) Collect(add func(first, count uint64)) error {
 	err := t.collect(add)
-	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard released the range during the call
+	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard unregistered guest RAM from the userfaultfd during the call; a retry registers it again
 		err = t.collect(add)
 	}
 	return t.wrapError(err)
@@ -309,7 +312,8 @@ func (t *DirtyPageTracker) findDirtyHugePages(first, end int, dirty func(int)) e
 	return err
 }
 
-// protect write-protects a fully dirty chunk and chooses its next state.
+// protect write-protects a 2 MiB chunk that was reported as entirely dirty. The chunk stays one
+// huge page if possible, but is split into small pages if it is written often.
 func (t *DirtyPageTracker) protect(index int, second uint32) error {
 	c, r := &t.chunks[index], t.span(index, index+1)
 	if second-c.lastDirty >= mergeAfter {
@@ -327,10 +331,10 @@ func (t *DirtyPageTracker) protect(index int, second uint32) error {
 	return writeProtect(t.fd, r, true)
 }
 
-// protectChecked repeats the write protection until the page table confirms it. On Linux 6.1, a
-// vCPU can map a huge page again while the kernel splits it, and the call then reports success
-// without protecting anything. Async mode would merely find the chunk dirty, but Sync mode would
-// miss all further writes.
+// protectChecked write-protects r, and repeats that until the page table confirms it. On Linux 6.1,
+// a vCPU can map a huge page again while the kernel splits it. The ioctl then reports success
+// without protecting anything, and the fault handler would miss all further writes. Async mode
+// needs no such check, because it reports unprotected pages as dirty.
 func (t *DirtyPageTracker) protectChecked(r AddressRange) error {
 	t.faults.mu.Lock() // keep the handler from unprotecting pages
 	defer t.faults.mu.Unlock()
@@ -366,8 +370,9 @@ func (t *DirtyPageTracker) isResident(r AddressRange) bool {
 	return err == nil && stat.Cache == chunkPages
 }
 
-// merge collapses a few idle chunks into huge pages. The kernel refuses that for registered ranges,
-// so the chunks are briefly untracked and the caller must report them as dirty.
+// merge collapses a few idle 2 MiB chunks into huge pages and returns their indexes. The kernel
+// refuses that for memory registered with a userfaultfd, so merge unregisters each chunk briefly.
+// Writes in that time are missed, so the caller must report the chunks as dirty.
 func (t *DirtyPageTracker) merge(now time.Time, second uint32) (merged []int, err error) {
 	if !t.huge || now.Before(t.nextMerge) {
 		return nil, nil
@@ -432,7 +437,7 @@ func (t *DirtyPageTracker) Close() error {
 		t.faults.close()
 	}
 	if err == nil {
-		_ = t.supervise(AddressRange{}) // on failure the guard just releases the range again
+		_ = t.supervise(AddressRange{}) // cancels the guard's heartbeat check; on failure the guard only unregisters the range once more
 	} else if errors.Is(err, os.ErrProcessDone) {
 		err = nil
 	}

@@ -59,8 +59,8 @@ func (c *Client) WatchGuard(ctx context.Context, guardConfigPath string) (Daemon
 	return c.exchange(ctx, request{Watch: guardConfigPath})
 }
 
-// SetLeaseDuration tells the daemon the lease duration, which limits how long before a guest's
-// deadline the daemon stops feeding the device.
+// SetLeaseDuration tells the daemon the lease duration, so that it does not stop feeding the
+// watchdog device before a healthy host has had time to renew a lease.
 func (c *Client) SetLeaseDuration(ctx context.Context, lease time.Duration) (DaemonState, error) {
 	return c.exchange(ctx, request{LeaseSeconds: lease.Seconds()})
 }

@@ -12,7 +12,8 @@ import (
 // retryInterval is the delay before the device is opened again after a failure.
 const retryInterval = time.Second
 
-// finalFeedLead is how long before feeding must stop the daemon feeds the device one last time.
+// finalFeedLead times the last feed of the watchdog device. The daemon feeds it this long before an
+// expiring lease forbids further feeding.
 const finalFeedLead = 2 * time.Millisecond
 
 // DaemonConfig configures the watchdog daemon.
@@ -100,7 +101,7 @@ func (d *daemon) run(ctx context.Context, stop <-chan struct{}) {
 	}
 }
 
-// updateDevice arms, feeds or disarms the device as the guests' deadlines require.
+// updateDevice arms, feeds or disarms the watchdog device as the guests' lease deadlines require.
 func (d *daemon) updateDevice(now int64) {
 	until, leased := feedDeadline(d.guests, d.timing)
 	switch {
@@ -188,7 +189,8 @@ func (d *daemon) addGuest(ctx context.Context, c *guard.Client) {
 	d.serial++
 	id := d.serial
 	d.idByLaunch[c.LaunchConfig().ID] = id
-	// A guard that hangs before the first poll must still count as having a lease.
+	// Record the guest's lease now, so that it is enforced even if the guard hangs before the first
+	// poll.
 	d.guests[id] = stateOf(c.InitialStatus(), guard.BoottimeNS())
 	d.tasks.Go(func() { d.monitorGuard(ctx, id, c) })
 }

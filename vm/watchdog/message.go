@@ -15,13 +15,13 @@ type DaemonState struct {
 	Armed          bool    `json:"armed"`
 	Guests         int     `json:"guests"`          // number of monitored guests
 	TimeoutSeconds float64 `json:"timeout_seconds"` // the device's timeout; 0 unless armed
-	LateSeconds    float64 `json:"late_seconds"`    // how long after a failover may begin the device would reset the host; 0 if it is in time
+	LateSeconds    float64 `json:"late_seconds"`    // by how much a watchdog reset would miss the earliest start of a failover; 0 if it is in time
 	NoWayOut       bool    `json:"no_way_out"`      // the device cannot be disarmed
 	Feeds          uint64  `json:"feeds"`
 	Failure        string  `json:"failure,omitempty"` // last device error
 	Refused        string  `json:"refused,omitempty"` // why the requested guard is not monitored
-	// ShortestLeaseSeconds is the shortest lease that the device supports, or 0 if the device was
-	// never opened.
+	// ShortestLeaseSeconds is the shortest lease with which the device resets the host before a
+	// failover can begin, or 0 if the device was never opened.
 	ShortestLeaseSeconds float64 `json:"shortest_lease_seconds,omitempty"`
 }
 

@@ -45,7 +45,8 @@ func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Du
 	return nextPollDelay(s, guard.BoottimeNS())
 }
 
-// stateOf converts the status that a guard reported at the given time.
+// stateOf extracts the lease deadline from a guard's status. If the guest is stopped, it also
+// records at, the time of the status request.
 func stateOf(s guard.Status, at int64) guestState {
 	state := guestState{deadline: s.Deadline}
 	if s.Stopped {

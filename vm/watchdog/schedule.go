@@ -11,11 +11,11 @@ const (
 	margin = 50 * time.Millisecond
 	// maxRenewalDelay is how much of a lease may elapse before a healthy node has renewed it.
 	maxRenewalDelay = 750 * time.Millisecond
-	// minEarlyLimit is how long before a guest's deadline the daemon may stop feeding the device
-	// even if the lease is very short. A longer lease allows it to stop earlier.
+	// minEarlyLimit applies to short leases: however short the lease, the daemon may stop feeding
+	// the watchdog this long before the lease expires. With a longer lease it may stop earlier.
 	minEarlyLimit = time.Second
-	// stoppedValidity is how long a report that a guest is stopped remains valid. The guest may
-	// have been thawed right afterwards under a new deadline.
+	// stoppedValidity is how long the daemon trusts a guard's report that its guest is frozen. The
+	// time is short because a lease renewal may thaw the guest right after the report.
 	stoppedValidity = 250 * time.Millisecond
 )
 
@@ -27,10 +27,10 @@ type timing struct {
 	timeout, early, late int64
 }
 
-// computeTiming derives the timing from the device's timeout, the time that a failover allows for
-// stopping a guest, and the lease duration (0 if unknown). Feeding must not stop before a healthy
-// node has had time to renew its lease. With a lease shorter than ShortestSafeLease, the reset
-// therefore comes after a failover may have begun.
+// computeTiming computes when to stop feeding the watchdog. timeout is the device's timeout, stop
+// is the time that a failover allows for stopping a guest, and lease is the lease duration, or 0 if
+// unknown. Feeding never stops before a healthy node has had time to renew its lease. With a lease
+// shorter than ShortestSafeLease, the reset therefore comes after a failover may have begun.
 func computeTiming(timeout, stop, lease time.Duration) timing {
 	wanted := timeout + margin - stop
 	early := max(0, min(wanted, max(minEarlyLimit, lease-maxRenewalDelay)))
@@ -49,10 +49,11 @@ type guestState struct {
 	stoppedAt int64 // when the guest was last seen stopped; 0 if it may be running
 }
 
-// hasLease reports whether the guest has a lease and therefore needs the device.
+// hasLease reports whether the guest has a lease and therefore needs the watchdog device.
 func (w guestState) hasLease() bool { return w.deadline != guard.Forever }
 
-// feedDeadline returns the latest time at which this guest allows feeding.
+// feedDeadline returns the latest time at which the watchdog may be fed, given this guest's lease.
+// That is shortly before the lease expires, or later if the guest was just seen frozen.
 func (w guestState) feedDeadline(t timing) int64 {
 	if !w.hasLease() {
 		return guard.Forever
@@ -64,8 +65,8 @@ func (w guestState) feedDeadline(t timing) int64 {
 	return until
 }
 
-// feedDeadline returns the latest time at which all guests allow feeding, and whether any guest has
-// a lease.
+// feedDeadline returns the latest time at which the leases of all guests allow the watchdog to be
+// fed, and whether any guest has a lease.
 func feedDeadline(guests map[int]guestState, t timing) (until int64, leased bool) {
 	until = guard.Forever
 	for _, w := range guests {
@@ -75,8 +76,8 @@ func feedDeadline(guests map[int]guestState, t timing) (until int64, leased bool
 	return until, leased
 }
 
-// canArm reports whether some guest's lease is long enough to feed the device between renewals.
-// With shorter leases the device would reset a healthy host.
+// canArm reports whether some guest's lease has enough time left for the watchdog to be fed now. If
+// leases are too short for that, an armed watchdog would reset a healthy host.
 func canArm(guests map[int]guestState, t timing, now int64) bool {
 	for _, w := range guests {
 		if w.hasLease() && w.deadline-t.early >= now {

@@ -145,8 +145,8 @@ func (m *FakeMachine) save(call *Call) (any, error) {
 	return nil, err
 }
 
-// load reads a device state from a named descriptor in the background, as QEMU does. An invalid
-// state kills the machine, as it does QEMU 7.2.
+// load reads a device state from a named descriptor in the background, as QEMU does. If the state
+// is invalid, the fake machine exits, as QEMU 7.2 does.
 func (m *FakeMachine) load(call *Call) (any, error) {
 	var args struct {
 		URI string `json:"uri"`
