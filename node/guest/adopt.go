@@ -58,10 +58,10 @@ func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
 
 // adoptInterruptedResume handles a QEMU process in which a previous agent was resuming the guest
 // when that agent exited. There are two cases:
-//   - The replica's disks were not activated yet, so they do not match the loaded memory. The
-//     process must never run: it is killed and the failover starts over.
-//   - The disks were activated, so the process is adopted. If savedState is "running" and the guest
-//     is still paused, the guest is continued.
+//   - The replica's disks have not been rolled back to the checkpoint yet, so they do not match the
+//     loaded memory. The process must never run: it is killed and the failover starts over.
+//   - The disks have been rolled back, so the process is adopted. If savedState is "running" and
+//     the guest is still paused, the guest is continued.
 func (g *Guest) adoptInterruptedResume(ctx context.Context, client *guard.Client, status guard.Status, savedState string) (*state.Machine, error) {
 	halfway, err := g.Secondary.IsFailoverIncomplete(ctx)
 	if err != nil {
@@ -139,8 +139,8 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	return m, nil
 }
 
-// abortInterruptedSwitchover continues a guest that a previous agent paused for a switchover that
-// did not happen. The guard does not continue a guest that was paused for that purpose.
+// abortInterruptedSwitchover continues a guest that a previous agent paused for a switchover to the
+// peer and never transferred. The guard does not undo such a pause, so this agent must.
 func (g *Guest) abortInterruptedSwitchover(ctx context.Context, m *state.Machine) error {
 	st := g.State()
 	if st.LocalState().Giving == 0 {
@@ -177,9 +177,9 @@ func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) er
 	}
 }
 
-// attachGuard connects to the guard process that a previous agent left. If the guard does not
-// answer, attachGuard kills the guard and QEMU and returns guard.ErrGone. Such a guard would not
-// freeze its guest when the lease expires, and no other process supervises QEMU at this point.
+// attachGuard connects to the guard process that a previous agent left. A guard that does not
+// answer would not freeze its guest when the lease expires, so attachGuard kills such a guard and
+// its QEMU, and returns guard.ErrGone.
 func (g *Guest) attachGuard(ctx context.Context) (*guard.Client, error) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()

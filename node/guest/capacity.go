@@ -9,9 +9,9 @@ import (
 	"vmctl/vm/host"
 )
 
-// ReplicaMemoryImages returns the sizes of the memory images that this host holds for the peer's
-// guests. To free an image, this host refuses the guest's next checkpoint, so that the guest's
-// owner always knows of the loss.
+// ReplicaMemoryImages returns how much RAM this host uses for its copy of the memory of each of the
+// peer's guests. When this host has to free such a copy, it does so by refusing the guest's next
+// checkpoint, so that the peer learns that the copy is gone.
 func (a *Manager) ReplicaMemoryImages() (images []host.CheckpointRAMCopy) {
 	for _, g := range a.List() {
 		images = append(images, host.CheckpointRAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})

@@ -8,8 +8,9 @@ import (
 	"vmctl/vm"
 )
 
-// InsertCDs inserts the CD images of a spec that is about to be stored. The images are copied to the
-// peer first, so that it has them in a failover. The caller must hold OpLock.
+// InsertCDs changes the guest's CDs to those of spec, a new spec that the caller stores afterwards.
+// Each image is copied to the peer before it is inserted, so that the peer has it in a failover.
+// The caller must hold OpLock.
 func (g *Guest) InsertCDs(ctx context.Context, spec vm.Spec) error {
 	st := g.State()
 	for i, d := range spec.CDROMs {

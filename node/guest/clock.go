@@ -32,8 +32,8 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 			if err != nil {
 				return nil, err
 			}
-			// The file systems may still be frozen: the agent that froze them for a snapshot may
-			// have died, or the guest was resumed from that snapshot.
+			// The guest's file systems may still be frozen for a snapshot: vmctl may have died
+			// before thawing them, or the guest may have been resumed from that snapshot.
 			if frozen, err := client.IsFrozen(ctx); err == nil && frozen {
 				if _, err := client.Thaw(ctx); err != nil {
 					return nil, errors.Join(err, client.Close())
@@ -73,7 +73,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 	if !m.CapturedAt.IsZero() {
 		syncer.RecordGuestPause(time.Since(m.CapturedAt))
 	}
-	if m.Adopted { // time lost under the previous agent is unknown
+	if m.Adopted { // it is unknown how long the previous agent paused the guest, so correct its clock at once
 		syncer.RecordGuestPause(clock.MaxLag)
 	}
 	return syncer

@@ -25,10 +25,10 @@ const crashLoopWindow = 10 * time.Minute
 // crashHandler groups the methods that handle a guest crash.
 type crashHandler struct{ *Guest }
 
-// rollBack resumes a crashed guest from an earlier state if its restart policy asks for that. from
-// names that state, "checkpoint" or "snapshot", and is empty if the policy is to boot. The guest
-// also boots if rollBack fails, for example after a second crash within crashLoopWindow. lastAlive
-// is the last sign of life of a hung guest, and zero if the guest did not hang.
+// rollBack resumes a crashed guest from its last checkpoint or snapshot, if its restart policy asks
+// for that. It returns "checkpoint" or "snapshot" accordingly, or "" if the policy is to boot.
+// After an error, such as a second crash within crashLoopWindow, the caller boots the guest.
+// lastAlive is the last sign of life of a hung guest, and zero if the guest did not hang.
 func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
 	record := g.State().Record()
 	switch record.Spec.Restart.OnCrash {
@@ -72,7 +72,7 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)
 	defer cancel()
-	if err := g.host.Primary.Peer.SyncRecords(ctx, g.Primary.ReplicaNode()); err != nil { // the peer must know of this rollback, or it would repeat it
+	if err := g.host.Primary.Peer.SyncRecords(ctx, g.Primary.ReplicaNode()); err != nil { // the peer needs the time of this rollback to detect a crash loop
 		return err
 	}
 	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })

@@ -17,7 +17,7 @@ const (
 	spaceCheckInterval = time.Second // time between checks for free space
 	maxRetryDelay      = time.Minute // longest time between attempts to continue the guest
 	// minFreeSpace is how much must be free on a previously full file system before the guest is
-	// continued. One percent of the file system also suffices.
+	// continued. On a small file system, one percent of its size is enough.
 	minFreeSpace = 256 << 20
 )
 
@@ -28,7 +28,7 @@ type diskFullHandler struct {
 
 	check     <-chan time.Time // next space check; nil unless paused for lack of space
 	lastRetry time.Time
-	backoff   time.Duration // wait before the next retry; doubles up to maxRetryDelay, as free space does not reveal a quota
+	backoff   time.Duration // delay between retries; grows, because a quota can fail writes although there is free space
 }
 
 // onRunState raises the disk-error alarm while the guest is paused by an I/O error, and clears it

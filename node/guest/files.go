@@ -56,8 +56,9 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil, nil
 	}
-	// First delete the files that LocalState.Unused lists, and clear the list. The list may name a
-	// file that must be preserved, or the half-written replacement of a user's file.
+	// LocalState.Unused lists leftovers of disk moves, such as a half-written copy. Delete those
+	// now and clear the list, because it may also name a file that must survive the guest's
+	// removal.
 	if err := g.DeleteUnusedDiskFiles(); err != nil {
 		return nil, err
 	}

@@ -39,8 +39,8 @@ type NodeDeps struct {
 	Snapshots *snapshot.LocalStore
 	// OpenBackupStore opens the snapshot store of a backup target.
 	OpenBackupStore func(ctx context.Context, place string) (*snapshot.Store, error)
-	// RollBack restores a stopped guest from its latest snapshot in the background. Unless before
-	// is zero, the snapshot must be older than before.
+	// RollBack restores a stopped guest from its latest snapshot in the background. If the time
+	// before is not zero, only snapshots taken earlier are considered.
 	RollBack func(id string, before time.Time)
 	// IsShuttingDown reports whether this node is being shut down, in which case no guest is
 	// started.
@@ -65,12 +65,12 @@ type Guest struct {
 	removal          model.Removal                // the files that the guest's removal deleted and left; set by clean
 	cleaned          chan struct{}                // closed when the cleanup of a removed guest has finished
 	probed           chan struct{}                // closed after the check for a QEMU process that a previous agent left
-	leaseRecordStale chan struct{}                // capacity 1; see MarkLeaseRecordStale
-	markProbed       func()                       // closes probed; reconcile goroutine only
-	attempt          *scheduler.AttemptGuestStart // the current or last start attempt; reconcile goroutine only
-	lastLabel        labelInputs                  // inputs of the last metadata file written; guarded by WithRecordWritesBlocked
-	retainedAt       time.Time                    // when an exited QEMU's memory file was kept for a restore, or zero; reconcile goroutine only
-	retainedTaps     vm.Spec                      // spec of the tap devices kept for that restore; reconcile goroutine only
+	leaseRecordStale chan struct{}                // asks maintainLeaseRecord to check the lease record; capacity 1
+	markProbed       func()                       // closes probed; only the guest's goroutine calls it
+	attempt          *scheduler.AttemptGuestStart // the current or last start attempt; only the guest's goroutine uses it
+	lastLabel        labelInputs                  // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
+	retainedAt       time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero; only the guest's goroutine uses it
+	retainedTaps     vm.Spec                      // spec of the taps kept for a snapshot restore; only the guest's goroutine uses it
 }
 
 // New returns a Guest for the given stored state. Its goroutine starts when it is added to a
@@ -86,8 +86,8 @@ func New(host *NodeDeps, uuid string, record records.Guest, local records.LocalS
 
 var errYielded = errors.New("another node is now the owner of the guest")
 
-// reconcile is the guest's goroutine. It plays the role that the lease core assigns to this node,
-// until ctx is done or the guest is removed.
+// reconcile is the guest's goroutine. It runs the guest while this node is the owner, and maintains
+// the guest's replica otherwise, until ctx is done or the guest is removed.
 func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 	defer g.Secondary.Close()
 	defer g.Secondary.StopStandbyQEMU("the agent stops")

@@ -24,9 +24,9 @@ type hangDetector struct {
 }
 
 // observe records a sample and returns how long the guest has shown no sign of life. It returns 0
-// if the guest agent responds, if the guest uses its disks, or if the guest agent's port is closed,
-// which means that the guest agent exited cleanly. The time is counted only up to the last
-// unanswered request to the guest agent, which may be a while ago.
+// if the guest agent responds or the guest uses its disks. It also returns 0 if the guest agent has
+// closed its port, because the guest agent then exited cleanly. The silence is measured up to the
+// last request that the guest agent failed to answer, not up to now.
 func (s *hangDetector) observe(now time.Time, agent clock.GuestAgentStatus, signs vm.Liveness) time.Duration {
 	if agent.LastSeen.After(s.lastAlive) {
 		s.lastAlive = agent.LastSeen

@@ -19,8 +19,9 @@ import (
 // alarmLimits is raised while a guest's resource limits cannot be applied.
 const alarmLimits = "not-limited"
 
-// reconcileHardware keeps a running guest in line with its spec. It applies the resource limits,
-// and plugs a device back in if the guest ejects it or releases it after an unplug has timed out.
+// reconcileHardware keeps a running guest in line with its spec. It applies the resource limits and
+// plugs missing devices back in. A device goes missing if the guest ejects it, or completes an
+// unplug that the agent has already given up on.
 func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()

@@ -18,7 +18,7 @@ type ClusterMembership struct{ Cluster, Peer string }
 type labelInputs struct {
 	membership     ClusterMembership
 	epoch, version uint64 // epoch and version of the guest record
-	localEpoch     uint64 // last epoch in which the guest ran here
+	localEpoch     uint64 // last ownership epoch in which the guest ran on this node
 	replica        bool
 	moved          string
 }

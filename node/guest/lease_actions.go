@@ -4,8 +4,9 @@ import (
 	"vmctl/ha"
 )
 
-// The methods in this file forward the lease core's actions to the guests; see
-// lease.GuestActionHandler. Actions for unknown or removed guests are ignored.
+// The lease core (package ha) decides which node may run each guest. The methods in this file
+// implement lease.GuestActionHandler: they pass each decision to its guest, and ignore decisions
+// about unknown or removed guests.
 
 // SetOwner updates a guest's owner and epoch from its lease record.
 func (a *Manager) SetOwner(record ha.GuestRecord) {
@@ -20,7 +21,7 @@ func (a *Manager) RenewLease(lease ha.Renew) {
 		g.RenewLease(lease)
 		return
 	}
-	if lease.Arm != 0 { // confirm at once: an unknown guest has no QEMU process whose guard must enforce the lease
+	if lease.Arm != 0 { // Arm asks the guard to enforce the lease; an unknown guest has no guard, so confirm at once
 		a.tasks.Go(func() { a.host.Core.Submit(ha.Armed{Guest: lease.Guest, Arm: lease.Arm}) })
 	}
 }
@@ -55,7 +56,8 @@ func (a *Manager) CountAckedLeaseChange(settled ha.Settled) {
 	}
 }
 
-// SetLeaseVerdict stores the lease core's explanation of its latest decision about a guest.
+// SetLeaseVerdict stores the lease core's latest explanation of why this node may or may not run a
+// guest.
 func (a *Manager) SetLeaseVerdict(note ha.Note) {
 	if g := a.Get(string(note.Guest)); g != nil {
 		g.SetLeaseVerdict(note)

@@ -9,12 +9,13 @@ import (
 	"vmctl/node/task"
 )
 
-// leaseRecordRetryInterval is the time between attempts to correct a lease record while the store
-// fails.
+// leaseRecordRetryInterval is how long to wait after a failed attempt to correct a guest's lease
+// record, for example after a database error.
 const leaseRecordRetryInterval = 2 * time.Second
 
-// MarkLeaseRecordStale reports that a failed command may have left the lease record different from
-// the guest record. The lease record is corrected as soon as the guest runs and the store works.
+// MarkLeaseRecordStale requests a repair of the guest's lease record, which holds the lease
+// protocol's own copy of the protection level and desired state. Call it when a failed command may
+// have changed only that copy. The repair happens once the guest runs and the database is writable.
 func (g *Guest) MarkLeaseRecordStale() {
 	select {
 	case g.leaseRecordStale <- struct{}{}:
@@ -42,10 +43,10 @@ func (g *Guest) maintainLeaseRecord(ctx context.Context) {
 	}
 }
 
-// reconcileLeaseRecord copies a running guest's protection level and desired state from its guest
-// record to its lease record. A command changes the lease record first, so the two differ if the
-// agent died in between. The guest could then be shown as protected although the peer would not
-// take it over.
+// reconcileLeaseRecord copies a running guest's protection level and desired state from the guest
+// record, which users see, to the lease record, which decides failovers. A command writes the lease
+// record first and the guest record second, so they differ if the agent died in between. The guest
+// could then be shown as protected although the peer would not take it over.
 func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 	for {
 		if !g.leaseRecordDiffers(ctx) {

@@ -27,8 +27,8 @@ func (g *Guest) killLeftover(ctx context.Context, reason string) {
 	}
 }
 
-// tryKillLeftover makes one attempt. It returns nil if no process of the guest remains on this
-// node.
+// tryKillLeftover makes one attempt to kill the QEMU process that a previous agent left. It returns
+// nil if no process of the guest remains on this node.
 func (g *Guest) tryKillLeftover(ctx context.Context, reason string) error {
 	client, err := g.attachGuard(ctx)
 	switch {

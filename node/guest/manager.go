@@ -110,8 +110,9 @@ func (a *Manager) IsAgentStopping() bool {
 	return a.ctx != nil && a.ctx.Err() != nil
 }
 
-// WaitForQEMUAdoption waits until every guest has checked for a process left by a previous agent. The
-// timeout is needed because a frozen guest is adopted only once it has a new lease.
+// WaitForQEMUAdoption waits until the agent has checked every guest for a QEMU process left by a
+// previous agent, and has adopted those that it found. It gives up after timeout, because a frozen
+// guest cannot be adopted until it has a new lease.
 func (a *Manager) WaitForQEMUAdoption(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -224,7 +225,7 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		a.tasks.Go(func() { a.addAfterCleanup(uuid) })
 	case g == nil && !record.Removed:
 		g = New(a.host, uuid, record, a.loadLocalState(uuid))
-		g.Secondary.RecheckHostPrerequisites() // now, so that the reply to the guest's creator lists what this host lacks
+		g.Secondary.RecheckHostPrerequisites() // check now, so that the reply to the peer says what this host lacks to run the new guest
 		a.Add(g)
 		a.loadOwner(g)
 	case g != nil:
@@ -254,8 +255,8 @@ func (a *Manager) addAfterCleanup(id string) {
 }
 
 // loadLocalState reads the local state of a guest that this node may have known before. If the
-// database was lost, it falls back to the metadata file in the guest's directory. That file records
-// whether this node wrote to the disks, which keeps such disks from being overwritten by a replica.
+// database was lost, it falls back to the metadata file in the guest's directory. That file tells
+// whether the guest ever ran from the local disks, in which case a replica must not overwrite them.
 func (a *Manager) loadLocalState(id string) records.LocalState {
 	var row store.Row[records.LocalState]
 	err := a.host.DB.View(func(tx *store.Tx) (err error) {
@@ -278,8 +279,9 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 	return row.Value
 }
 
-// loadOwner sets the owner of a guest whose lease record arrived before its guest record. The guest
-// must already be registered, so that a newer lease record is not missed.
+// loadOwner sets a new guest's owner from the stored lease record, which may have arrived from the
+// peer before the guest's own record. Call it after Add, so that a lease record that arrives
+// meanwhile is not missed.
 func (a *Manager) loadOwner(g *Guest) {
 	err := a.host.DB.View(func(tx *store.Tx) error {
 		row, err := records.Leases.Get(tx, g.ID)

@@ -20,15 +20,16 @@ import (
 // alarmStart is raised while a guest should run but fails to start.
 const alarmStart = "guest-failed"
 
-// waitForFailoverState waits until a new owner knows whether it must fail the guest over from its
-// open replica. The lease core reports the change of owner shortly before it reports the failover.
+// waitForFailoverState waits until this node, which has just become the guest's owner, knows
+// whether it must promote its replica. The wait is needed because the change of owner is reported
+// shortly before the failover that caused it.
 func waitForFailoverState(ctx context.Context, g *state.Guest) error {
 	return g.Await(ctx, func(s *state.State) bool {
 		return s.Replica() == nil || s.PendingFailover() != nil || s.LeaseDeadline() != 0
 	})
 }
 
-// runAsOwner is the role of the node that owns the guest. It keeps the guest in the desired state.
+// runAsOwner keeps the guest in its desired state for as long as this node owns the guest.
 func (g *Guest) runAsOwner(ctx context.Context) {
 	roleCtx, endRole := g.roleContext(ctx, true)
 	defer endRole()
@@ -67,7 +68,7 @@ func (g *Guest) clearStartAlarm() {
 // bringUp waits until the guest should and may run, then adopts, resumes or boots it.
 func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 	g.attempt = nil
-	if !g.Secondary.HasStandbyQEMU() { // if this agent has started a standby QEMU, no previous agent's process is left to adopt
+	if !g.Secondary.HasStandbyQEMU() { // a standby is started only after any previous agent's QEMU is gone, so there is nothing to adopt
 		if m, err := g.adopt(ctx); m != nil || err != nil {
 			return m, err
 		}
@@ -107,16 +108,16 @@ func (g *Guest) resumeMode() replication.PromotionStartMode {
 }
 
 // waitForStartPermission waits until the guest has a lease, any start delay has ended, and the
-// planner permits a start. That start becomes g.attempt. It returns the pending failover, if any.
-// If a guest has failed over but should stay stopped, the planner's permission is not needed,
-// because only the guest's disks are activated.
+// start planner permits a start, which it stores in g.attempt. It returns the pending failover, if
+// any. A guest that fails over but should stay stopped needs no permission from the planner,
+// because only its replica's disks are promoted.
 func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOver, err error) {
 	for {
 		st, changed := g.Watch()
 		if failover = st.PendingFailover(); failover != nil && failover.Epoch != st.Epoch() {
 			failover = nil
 		}
-		if st.PendingGuardArmRequestID() != 0 { // confirm at once: there is no QEMU process whose guard must enforce the lease
+		if st.PendingGuardArmRequestID() != 0 { // the guard is asked to enforce the lease; a stopped guest has no guard, so confirm at once
 			g.ClearGuardArmRequest(st.PendingGuardArmRequestID())
 			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.PendingGuardArmRequestID()})
 		}
@@ -159,7 +160,8 @@ func (g *Guest) hasLease() bool {
 	return st.HasLease()
 }
 
-// beginStart makes plan the current attempt and reports whether it did.
+// beginStart uses the start planner's permission, plan, to begin a start attempt. It reports
+// whether the attempt has begun.
 func (g *Guest) beginStart(plan *scheduler.AttemptGuestStart) (begun bool) {
 	if begun = g.BeginStart(plan); begun {
 		g.attempt = plan
@@ -167,9 +169,9 @@ func (g *Guest) beginStart(plan *scheduler.AttemptGuestStart) (begun bool) {
 	return begun
 }
 
-// storeDesiredState stores in the guest record whether the guest should run after a failover, as
-// the lease core reports it. The write also moves the record to the new epoch, so that later
-// commands on the former owner, which does not know of the failover, cannot affect the guest here.
+// storeDesiredState copies failover.Run, which says whether the guest should run, into the guest
+// record. The write also stamps the record with the new ownership epoch. The record then wins over
+// any that the former owner still writes, unaware of the failover.
 func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 	if g.State().Record().Epoch >= failover.Epoch {
 		return nil
@@ -184,9 +186,9 @@ func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 // durably marked outdated first, because the guest's writes will not be replicated right away.
 func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
-	// Even a guest with protection level none must outdate the replica: until the peer or the
-	// witness knows of that level, the peer could still take the guest over. Once either knows,
-	// DetachReplica returns immediately.
+	// Mark the replica outdated even for an unprotected guest. The guest may have been protected
+	// until recently, and the peer could take it over until the peer or the witness has learned of
+	// the change. After that, DetachReplica returns immediately.
 	if err := g.DetachReplica(ctx, g.host.Core); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}

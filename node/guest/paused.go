@@ -20,11 +20,11 @@ func (g *Guest) clearPaused() error {
 	return g.UpdateRecord(func(r *records.Guest) { r.Paused = nil })
 }
 
-// reconcileRunState repairs the run state of an adopted guest. It starts a guest that was left in
-// prelaunch. It also drops a pause request that the previous agent stored but never carried out,
-// and so never confirmed to the user.
+// reconcileRunState repairs the run state of a guest adopted from a previous agent. It starts a
+// guest that was left in QEMU's prelaunch state. If the record says paused but the guest runs, it
+// drops the pause request, because the previous agent died before confirming it to the user.
 func (g *Guest) reconcileRunState(ctx context.Context, m *state.Machine) error {
-	if status, _ := m.QueryStatus(ctx); status == "prelaunch" { // the previous agent died while setting up output blocking or userfaultfd
+	if status, _ := m.QueryStatus(ctx); status == "prelaunch" { // the previous agent started QEMU with stopped CPUs and died before it continued them
 		if err := m.CloseUserfaultDevice(ctx); err != nil {
 			return err
 		}

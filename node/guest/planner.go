@@ -36,14 +36,14 @@ type StartPlanner struct {
 
 	// These fields belong to the Run goroutine.
 	peer         scheduler.PeerNodeStateReport
-	staleInfoSeq uint64 // info from the peer up to this sequence number was received before the peer went down
+	staleInfoSeq uint64 // the peer's status reports up to this number predate its last outage and are stale
 	health       scheduler.LocalNodeAlarmReport
 	running      map[string]bool
 	failbacks    sync.WaitGroup
 }
 
-// peerDownTimeout is how long the peer may be silent before the planner considers it down. A
-// failover takes longer than this, and a switchover takes less.
+// peerDownTimeout is how long the peer may be silent before the planner considers it down. The peer
+// is silent for longer than this before a failover, but not during a planned switchover.
 const peerDownTimeout = time.Second
 
 // plannerTickInterval is how often the planner samples the time, the peer and the alarms.
@@ -111,7 +111,7 @@ func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 	}
 }
 
-// publish makes the guests' planner states available to SourceGuestState.
+// publish copies the scheduler's state of each guest to where GuestRecoveryStatus reads it.
 func (p *StartPlanner) publish() {
 	states := map[ha.GuestID]scheduler.RecoveryStatus{}
 	for _, g := range p.Guests.List() {
@@ -195,8 +195,8 @@ func (p *StartPlanner) observe(ctx context.Context) {
 			g.SetAlarmText(text)
 		}
 	}
-	// Queue the change of the peer's state first: a failover that is already queued was caused by
-	// it.
+	// Put these events at the front of the queue. A failover may already be queued, and the
+	// scheduler must first learn of its cause, which is that the peer is down.
 	p.mu.Lock()
 	p.queue = append(changes, p.queue...)
 	p.mu.Unlock()

@@ -76,7 +76,7 @@ func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (complete boo
 	}
 	received, _ := m.PostCopy.Progress()
 	g.host.Journal.Record(events.Info, "memory-arrived", g.Name(), fmt.Sprintf("all of the memory of %s is here now, %d MiB", g.Name(), received>>20))
-	g.recordMemoryArrived(ctx) // must be last: the migration counts as complete once this is recorded
+	g.recordMemoryArrived(ctx) // do this last, because it marks the migration as complete
 	return true
 }
 
@@ -101,9 +101,9 @@ func (g *Guest) recordMemoryArrived(ctx context.Context) {
 	}
 }
 
-// resumePostCopy resumes the memory transfer of an adopted guest. It must be called before the
-// first QMP command, because QEMU may be blocked on a missing page. If complete is true there is
-// nothing left to transfer, which the caller must confirm with verifyMemoryComplete.
+// resumePostCopy continues the post-copy migration of a guest adopted from a previous agent. Call
+// it before the first QMP command, because QEMU may be blocked on a missing page. complete is true
+// if QEMU accepts no more pages; the caller must then call verifyMemoryComplete.
 func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete bool, err error) {
 	m.PostCopy, err = g.Secondary.PostCopyEndpoint().ResumeMemoryPull(ctx, m.Guard().QEMUPID())
 	if errors.Is(err, postcopy.ErrStreamEnded) { // the previous agent may not have recorded completion
@@ -116,8 +116,8 @@ func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete 
 	return false, err
 }
 
-// verifyMemoryComplete kills an adopted guest that still misses pages although its transfer cannot
-// be resumed, and returns an error in that case.
+// verifyMemoryComplete checks that a QEMU that accepts no more post-copy pages has all of the
+// guest's memory. If not, it kills the guest and returns an error.
 func verifyMemoryComplete(ctx context.Context, m *state.Machine) error {
 	complete, err := m.IsPostcopyComplete(ctx)
 	for until := time.Now().Add(exitGracePeriod); err == nil && !complete && time.Now().Before(until) && ctx.Err() == nil; { // QEMU may be placing the last pages

@@ -15,8 +15,9 @@ import (
 	"vmctl/store"
 )
 
-// FinishRemoval completes an interrupted removal of a guest that this node owns. A previous agent
-// removed the guest from the lease core but exited before it updated the guest record.
+// FinishRemoval completes an interrupted removal of a guest that this node owns. In that case a
+// previous agent marked the guest's lease record as Gone, but exited before it marked the guest
+// record as Removed.
 func (a *Manager) FinishRemoval(leaseRecord ha.GuestRecord) error {
 	g := a.Get(string(leaseRecord.Guest))
 	if g == nil || !leaseRecord.Gone || !g.IsOwner() {
@@ -50,8 +51,8 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 		g.reportOrphanedFiles()
 		return
 	}
-	// Remove the metadata file first, so that leftover files do not look like a guest. The store lock
-	// keeps WriteMetadataFile from recreating the file meanwhile.
+	// Remove the metadata file first, so that leftover files do not look like a guest. Blocking
+	// record writes also keeps WriteMetadataFile from recreating the file meanwhile.
 	err := g.WithRecordWritesBlocked(func(state.State) error { return records.RemoveGuestMetadataFile(g.Layout.State) })
 	err = errors.Join(err, g.deleteFiles())
 	if err != nil {

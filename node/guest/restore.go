@@ -22,8 +22,9 @@ import (
 // SnapshotRestorer groups the methods that restore a guest from a snapshot.
 type SnapshotRestorer struct{ *Guest }
 
-// startPending carries out the pending restore, if there is one. It returns a nil machine if the
-// guest must be booted, which includes snapshots whose memory is absent or unusable.
+// startPending carries out the guest's pending snapshot restore, if there is one, and returns the
+// resumed machine. It returns nil if the caller must boot the guest: there is no restore, or the
+// snapshot's memory is absent or unusable.
 func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, error) {
 	st := g.State()
 	restore := st.PendingRestore()
@@ -78,8 +79,9 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	return nil
 }
 
-// finishInterrupted completes the restore of a guest that stays stopped. Until then, its disks
-// may be the old ones, or a mixture of old and new ones, under the snapshot's spec.
+// finishInterrupted completes an interrupted snapshot restore of a guest that is meant to stay
+// stopped. Such a guest may already have the snapshot's spec while some of its disks are still the
+// old ones.
 func (g SnapshotRestorer) finishInterrupted() error {
 	st := g.State()
 	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() {
@@ -108,8 +110,9 @@ func (g SnapshotRestorer) readMemory(ctx context.Context, from records.PendingRe
 	return snap.RunState == string(vm.StateRunning), snap.Time, devices, err
 }
 
-// memoryBaseline describes the guest's previous memory as a snapshot plus the pages changed since.
-// It returns nil if that is unknown.
+// memoryBaseline returns which pages of live, the RAM of the guest's previous QEMU, have changed
+// since the guest's last snapshot. A restore uses that to skip pages that are already correct. It
+// returns nil if the changes are unknown.
 func (g SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.IncrementalMemoryRestoreBase {
 	last := g.Primary.Capturer.LastSnapshotPageHashes()
 	if live == nil || last == nil {
@@ -165,7 +168,7 @@ func sweep(g *Guest) {
 	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record().Spec) {
 		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
 		g.host.Runner.RemoveReplicationFiles(g.Guest)
-		if err := removeIfExists(g.Layout.GuardConfigPath()); err != nil { // otherwise adopt would look for a guard
+		if err := removeIfExists(g.Layout.GuardConfigPath()); err != nil { // a leftover configuration would make adopt look for a running guard
 			g.Log.Warn("cannot remove the guard configuration of the stopped guest", "error", err)
 		}
 		return
@@ -248,7 +251,7 @@ func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestor
 	var live *memory.Image
 	if reused {
 		if live, err = memory.OpenImage(ram, int64(g.Spec().MemoryFileSize())); err == nil {
-			defer live.Close() // after the guest has resumed: unmapping takes 50 ms per GiB
+			defer live.Close() // unmap only after the guest has resumed, because unmapping takes 50 ms per GiB
 		}
 	}
 	var captured time.Time

@@ -69,9 +69,9 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// confirmAdoptedFailover tells the lease core that the failover of an adopted guest is complete, if
-// the core still considers it pending. The agent that performed the failover may have died before
-// the completion was stored.
+// confirmAdoptedFailover reports a failover as complete on behalf of a previous agent, which
+// resumed the guest here but died before the completion was stored. It acts only if the lease core
+// still lists that failover as pending.
 func (g *Guest) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
 	pending := func(s *state.State) bool { return s.PendingFailover() != nil && s.PendingFailover().Epoch == m.Epoch }
 	if !m.Adopted || g.Await(ctx, pending) != nil {
@@ -90,7 +90,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 	switch {
 	case !st.IsOwner():
 		severity := events.Warning
-		if st.LocalState().Left != nil { // a planned switchover
+		if st.LocalState().Left != nil { // this node switched the guest over on purpose
 			severity = events.Info
 		}
 		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, st.Owner()))

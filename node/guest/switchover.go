@@ -23,9 +23,9 @@ func (g *Guest) SwitchOver(ctx context.Context) error {
 	return g.SwitchOverWithProgress(ctx, func(migrate.Phase) {})
 }
 
-// SwitchOverWithProgress is like SwitchOver. For a live switchover it calls onPhase when the
-// ownership transfer begins and when the peer has become the owner. During both calls, the guest's
-// latest checkpoint is the final one, taken after the guest was paused.
+// SwitchOverWithProgress is like SwitchOver. For a live switchover it calls onPhase twice: when the
+// ownership transfer begins, and when the peer has become the owner. By the first call, the guest
+// is paused and its final checkpoint has been taken.
 func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate.Phase)) error {
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
@@ -38,7 +38,7 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 		return errors.New("it is not protected, so the peer has no copy of it")
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.CheckPeerAccepts() != nil: // by the peer's last known state; a node drain queries the peer beforehand
+	case g.host.CheckPeerAccepts() != nil: // uses the peer's last reported state, which a node drain refreshes beforehand
 		return g.host.CheckPeerAccepts()
 	case st.ReplicationPhase() != state.Synced:
 		return errors.New("its replica is not complete")
@@ -57,9 +57,9 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 	return nil
 }
 
-// TransferOwnership makes the peer the owner of a guest that has been paused or stopped since the
-// given checkpoint. The peer must already have all of the guest's data. onTransferred is called as
-// soon as the peer is the owner, before the potentially slow bookkeeping for the local disks.
+// TransferOwnership makes the peer the owner of a guest that has not run since the checkpoint
+// pausedAt. The peer must already have all of the guest's data. onTransferred is called as soon as
+// the peer is the owner, before the local disks are flushed, which may be slow.
 func (g *Guest) TransferOwnership(ctx context.Context, pausedAt records.SwitchoverPoint, onTransferred func()) error {
 	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 	if err == nil {
@@ -72,8 +72,8 @@ func (g *Guest) TransferOwnership(ctx context.Context, pausedAt records.Switchov
 // TransferStoppedGuest makes the peer the owner of a stopped guest. It fails if the guest has been
 // started in the meantime.
 func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
-	// Flush before taking OpLock, so that user commands wait only for what remains to be flushed
-	// below. Errors are detected there.
+	// Flush the disks before taking OpLock, so that the second flush, in RecordSwitchover, holds
+	// the lock only briefly. The second flush detects any error.
 	_ = g.Primary.FsyncDisks()
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()

@@ -8,10 +8,10 @@ import (
 	"vmctl/vm/guard"
 )
 
-// KillIfSwitchedOver kills any local QEMU process of a guest that this node has switched over to the
-// peer, according to the guest's lease record. A previous agent may have continued the guest
-// without knowing whether the switchover had been stored. KillIfSwitchedOver must run before this
-// agent tells the peer about the switchover.
+// KillIfSwitchedOver kills the guest's local QEMU if leaseRecord shows that this node has handed
+// the guest to the peer. Such a QEMU may exist if a previous agent could not tell whether the
+// handover was stored, and continued the guest. Call KillIfSwitchedOver before the peer is told of
+// the handover, or the guest would run twice.
 func (a *Manager) KillIfSwitchedOver(leaseRecord ha.GuestRecord) {
 	g := a.Get(string(leaseRecord.Guest))
 	if g == nil || !leaseRecord.Handed {

@@ -11,7 +11,8 @@ import (
 // StartTimeout is how long a start may take.
 const StartTimeout = time.Minute
 
-// WaitForExitHandling waits until the agent has decided what follows an exit of QEMU.
+// WaitForExitHandling waits until the agent has handled a recent exit of the guest's QEMU, which
+// includes deciding whether to restart the guest.
 func (g *Guest) WaitForExitHandling(ctx context.Context) error {
 	return g.Await(ctx, func(s *state.State) bool { return !s.HandlingExit() })
 }

@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// Alarm kinds for the replica of a guest that this node owns. The lease core raises the alarms for
-// an outdated replica and an expiring lease.
+// Kinds of alarms that a guest's owner raises about replication. The alarms for an outdated replica
+// and an expiring lease are raised in package ha instead.
 const (
 	alarmProtection = "protection-failed" // replication cannot start
 	alarmResync     = "resync-failing"    // the peer is reachable, but resyncs keep failing
@@ -47,8 +47,8 @@ type failureStreak struct {
 
 // countFailure adds a failed replication attempt to the streak of consecutive failures, and raises
 // the resync alarm once the streak is long enough. An attempt that began or ended with the peer
-// unreachable resets the streak, because another alarm covers that case. The first failure after
-// the replica was in sync starts a new streak, whatever the replica's phase is by then.
+// unreachable resets the streak, because an unreachable peer has its own alarm. The streak also
+// starts anew if the replica has been in sync since the last failure.
 func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, now time.Time) failureStreak {
 	if wasUnreachable || !s.host.Peer.IsReachable() {
 		return failureStreak{}
@@ -102,10 +102,11 @@ const (
 	rpoPollInterval = 500 * time.Millisecond
 )
 
-// rpoWatch debounces a guest's measured recovery point objective (RPO) into an alarm state.
+// rpoWatch decides when to raise and clear the alarm for a guest's RPO, which is the age of its
+// newest checkpoint. It ignores brief crossings of the limit.
 type rpoWatch struct {
 	on    bool
-	since time.Time // when the RPO crossed its limit; zero if the alarm already reflects that
+	since time.Time // when the RPO crossed its limit in either direction; zero once the alarm has followed
 	worst time.Duration
 }
 

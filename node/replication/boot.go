@@ -16,8 +16,9 @@ import (
 	"vmctl/vm"
 )
 
-// openStream sends the open request of a replication stream and returns the answer. Canceling ctx
-// closes conn only until the answer has arrived. On error conn is closed.
+// openStream asks the peer to open its replica for a replication stream on conn, and returns the
+// answer. Canceling ctx aborts the request, but does not affect conn after openStream has returned.
+// On error conn is closed.
 func openStream(ctx context.Context, conn *wire.Conn, request records.OpenReplicaRequest) (answer records.OpenReplicaResponse, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	err = transport.Call(conn, request, &answer)

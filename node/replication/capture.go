@@ -31,7 +31,7 @@ type SnapshotCapturer struct {
 	guest   *state.Guest
 	host    *PrimaryDeps
 
-	pauseMu  sync.Mutex // held during a capture, a hotplug and the creation of a protector
+	pauseMu  sync.Mutex // serializes captures, hotplugs and the start of replication
 	baseline atomic.Pointer[memory.SnapshotPageHashes]
 }
 
@@ -100,7 +100,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 			take.Spool.Baseline = last
 		}
 	}
-	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() { // the protector assigns the pause IDs, so it must make the pause
+	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() { // checkpoints and snapshots number their pauses from one counter, so let the checkpointer pause the guest
 		capture.GuestCapture, err = p.CaptureSnapshot(ctx, take, withMemory)
 		return capture, err
 	}
@@ -127,15 +127,15 @@ func (s *SnapshotCapturer) CaptureOffline(ctx context.Context, opts CaptureOptio
 		s.trackChanges(ctx, nil, opts.ID)
 	}
 	capture = &SnapshotCapture{capturer: s, id: opts.ID, GuestCapture: checkpoint.GuestCapture{Time: time.Now(), RunState: string(vm.StateStopped)}}
-	capture.dir, err = os.MkdirTemp(s.host.Place.Runtime, "t-") // after a crash the next agent removes it
+	capture.dir, err = os.MkdirTemp(s.host.Place.Runtime, "t-") // if this agent crashes, the next one removes the directory
 	return capture, errors.Join(err, capture.CheckValid())
 }
 
-// CheckValid returns an error if reads may no longer return the captured state, because the stopped
-// guest was started or changed owner.
+// CheckValid returns an error if the capture is of a stopped guest that has since been started or
+// has changed owner. The disks may then no longer have the captured content.
 func (i *SnapshotCapture) CheckValid() error {
 	if i.machine != nil {
-		return nil // QEMU fails the reads itself
+		return nil // a live capture is read through QEMU, which fails the reads if the capture is lost
 	}
 	return checkStillStopped(i.capturer.guest.State())
 }
@@ -190,8 +190,9 @@ func (i *SnapshotCapture) IncrementalBaseIDs(ctx context.Context) ([]string, err
 		return stored, nil
 	}
 	known, err := i.machine.PointInTimeViews().IncrementalBases(ctx)
-	// Trust a QEMU bitmap only if the ledger still tracks its snapshot. The bitmaps survive events
-	// that invalidate the ledger, such as a verification that finds a difference.
+	// Use a snapshot's dirty bitmap in QEMU only if the ledger still tracks that snapshot. When the
+	// ledger is invalidated, as after a failed verification, QEMU keeps its bitmaps, but they can
+	// no longer be trusted.
 	i.qemuBitmaps = slices.DeleteFunc(known, func(id string) bool { return id == i.id || !slices.Contains(stored, id) })
 	return slices.Concat(i.qemuBitmaps, stored), err
 }

@@ -99,7 +99,7 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 		s.reportCompat(name, result)
 		waitCtx, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
-			peerIsBack := result.Reason != "" && !wasSynced && now.ReplicationPhase() == state.Synced // the unreachable peer is back
+			peerIsBack := result.Reason != "" && !wasSynced && now.ReplicationPhase() == state.Synced // check again as soon as the replica is back in sync
 			return now.ProtectionLevel() != level || peerIsBack || !reflect.DeepEqual(shape, vm.HardwareOnlySpec(now.Record().Spec))
 		})
 		cancel()
@@ -119,9 +119,9 @@ func (s *Primary) CheckPeerQEMUCompat(ctx context.Context) (model.Trial, error) 
 	return model.Trial{State: model.TrialRefused, Reason: events.JoinLines(verdict.Reason)}, nil
 }
 
-// reportCompat publishes the result of a check and updates the alarm. An earlier verdict, even one
-// from a previous agent, stands while the peer is unreachable, because it depends on the QEMU
-// builds and not on the link.
+// reportCompat publishes whether the peer's QEMU can load the guest's state, and updates the alarm.
+// If the check got no answer, the earlier result and alarm are kept, even those from a previous
+// agent, because they depend on the QEMU builds and not on the link.
 func (s *Primary) reportCompat(name string, result model.Trial) {
 	now := s.guest.State()
 	noAnswer := result.State == model.TrialUnknown && now.Record().Spec.Protection.ResumesOnFailover()
@@ -136,8 +136,9 @@ func (s *Primary) reportCompat(name string, result model.Trial) {
 		fmt.Sprintf("after a failover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, result.Reason))
 }
 
-// runCompatCheck asks the peer for its QEMU build and, unless a verdict is cached, has it load a
-// test state.
+// runCompatCheck finds out whether the peer's QEMU can load the guest's state. It asks the peer for
+// its QEMU build. Unless a result for that build is cached, it then sends the device state of a
+// test VM with the guest's hardware for the peer to load.
 func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompatCheckResult, err error) {
 	defer func() {
 		if err != nil {

@@ -12,9 +12,8 @@ import (
 	"vmctl/vm/qga"
 )
 
-// thawTimeout is how long a capture tries to thaw the guest's file systems. Afterwards the guest's
-// clock.GuestClockSyncer keeps trying, as it does when an agent dies while the file systems are
-// frozen.
+// thawTimeout is how long a snapshot tries to thaw the guest's file systems. If they stay frozen,
+// clock.GuestClockSyncer thaws them when it next connects to the guest agent.
 const thawTimeout = 10 * time.Second
 
 // errNoGuestAgent is returned when there is no guest agent to freeze the file systems.

@@ -16,8 +16,9 @@ import (
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
 const resizeTimeout = 10 * time.Second
 
-// GrowDisk enlarges a disk of the running guest. It waits for the resize but not for the replica.
-// The disk may have grown even if GrowDisk fails; reconcileDiskSizes then corrects the spec.
+// GrowDisk enlarges a disk of the running guest. It returns once the local disk is resized; the
+// replica follows later. The disk may have grown even if GrowDisk fails, and reconcileDiskSizes
+// then corrects the spec.
 func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, diskIndex int, newSize int64) error {
 	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[diskIndex].Name)
 	return s.reconfigure(ctx, m, why, func(ctx context.Context) error { return s.growUnmirrored(ctx, m, diskIndex, newSize) })
@@ -61,8 +62,8 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		return
 	}
 	if s.guest.State().Protector() != nil && !slices.Equal(s.disks, sizes) {
-		// A previous agent died after stopping the mirrors, so the adopted protector still has the
-		// old disk sizes.
+		// A previous agent died in the middle of a resize. Replication was set up from the old disk
+		// sizes that it had stored, so close it and start anew.
 		s.CloseProtector()
 	}
 	mirrored := s.guest.State().Protector() != nil

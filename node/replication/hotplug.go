@@ -50,7 +50,7 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec vm.Spec
 }
 
 // completeHotplug finishes a hotplug that a previous agent left incomplete, by adding the missing
-// devices to the adopted guest. A guest in the middle of a hotplug has no disk mirrors.
+// devices. It skips a guest that is being replicated, because a hotplug first stops replication.
 func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
 	if m == nil || !m.Adopted || s.guest.State().Protector() != nil {
 		return
@@ -63,8 +63,9 @@ func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// renewGate closes the packet buffer on the guest's NICs (the gate) and waits until it is detached.
-// OutputBuffer.run then creates a new gate for the guest's current NICs.
+// renewGate replaces the buffer for the guest's outgoing packets (the gate) after a hotplug. It
+// closes the old buffer and waits until that is detached. OutputBuffer.run then creates a new one
+// for the guest's current NICs.
 func (o *OutputBuffer) renewGate(ctx context.Context) {
 	gate := o.currentGate()
 	if gate == nil {

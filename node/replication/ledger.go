@@ -32,13 +32,14 @@ func (s *Primary) RecordUnobservedQEMUExit() {
 	if s.guest.State().PendingFailover() != nil {
 		return
 	}
-	if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil { // covers a promoted replica that failed to start
+	if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil { // needed if a replica was promoted here but its guest never started
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
 
-// storePromotion saves the disk ledger of an unprotected guest that was migrated to this node. For
-// a protected guest, replication saves the ledger.
+// storePromotion durably records in the ledger that the local disks are no longer a replica. Only
+// an unprotected guest that was migrated here needs this call, because replication saves the ledger
+// of a protected guest.
 func (s *Primary) storePromotion() {
 	if err := s.guest.Ledger().PersistReplicaPromotion(); err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
@@ -61,8 +62,9 @@ func (s *Primary) markLedgerVerified() {
 // the guest has snapshots, QEMU must outlive the guest's shutdown until the agent has read the
 // bitmaps.
 
-// delayExit tells QEMU whether to stay alive after the guest has shut down, so that the agent can
-// still read its dirty bitmaps.
+// delayExit tells QEMU whether to stay alive after the guest has shut down. QEMU must do so for an
+// unprotected guest with snapshots, so that the agent can save the dirty bitmaps for the next
+// incremental snapshot.
 func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
 	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0
 	if wait == s.exitDelayed.Load() && !m.Adopted {
@@ -127,12 +129,12 @@ func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, i
 
 var errUntracked = errors.New("the changed blocks since that snapshot are unknown")
 
-// changedExtentsFromLedger returns the extents of a disk that may have changed since the snapshot
-// earlier.
+// changedExtentsFromLedger returns the extents of a disk that may have changed since an earlier
+// snapshot. The parameter earlier is that snapshot's ID.
 func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
 	name := i.capturer.guest.Spec().Disks[diskIndex].Name
 	var recent ledger.ChunksByDisk
-	if i.machine != nil { // read the bitmaps before the ledger, because their content may move into the ledger at any time
+	if i.machine != nil { // read QEMU's dirty bitmaps first: bits can move from them into the ledger at any time
 		t := i.capturer.primary.diskTracking(i.machine)
 		t.Disks = t.Disks[diskIndex : diskIndex+1]
 		var err error

@@ -31,8 +31,8 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 	return err
 }
 
-// startMirror connects QEMU's disks to the replicator, which is already listening. The guest's
-// writes are briefly not mirrored, so the replica is marked outdated first.
+// startMirror makes QEMU mirror the guest's disk writes to this agent, which forwards them to the
+// peer. The guest's writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
 	if m.Adopted {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
@@ -47,9 +47,9 @@ func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoi
 	return p.StartDiskMirrors(timeoutCtx)
 }
 
-// adoptMirror reuses the disk mirrors of a previous agent if no guest write has bypassed them, and
-// reports whether it succeeded. It marks the replica outdated, so that writes before the next
-// connection are recorded as dirty instead of blocking.
+// adoptMirror reuses the disk mirrors that a previous agent set up in QEMU, provided that they have
+// missed no guest write, and reports whether it did. It first marks the replica outdated, so that
+// the guest's writes need not wait until the peer is connected again.
 func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {
 	if !m.Adopted {
 		return false

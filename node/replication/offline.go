@@ -31,8 +31,8 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
-	// Record the epoch even for a guest that never ran. Without an epoch, its disks would be
-	// mistaken for a replica.
+	// A local Epoch of 0 means that the guest never ran here, so the disks would be mistaken for a
+	// replica. Record the current ownership epoch instead.
 	if now := s.guest.State(); now.LocalState().Epoch == 0 {
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Epoch = now.Epoch() }); err != nil {
 			return err
@@ -64,12 +64,12 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, Degrade: s.markOutdated,
 		RateLimit: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
 		InSync: func(ctx context.Context) error {
-			copier.AwaitFirstDataGeneration(ctx) // without a ledger generation common to both hosts, migrating back needs a full resync
+			copier.AwaitFirstDataGeneration(ctx) // both ledgers must store a common generation ID, or migrating back needs a full resync
 			finish()
 			return nil
 		},
 	}
-	dir, err := os.MkdirTemp(s.host.Place.Runtime, "t-") // after a crash the next agent removes it
+	dir, err := os.MkdirTemp(s.host.Place.Runtime, "t-") // if this agent crashes, the next one removes the directory
 	if err != nil {
 		return err
 	}

@@ -47,11 +47,11 @@ type OutputBuffer struct {
 	primary *Primary
 
 	mu        sync.Mutex
-	gate      *vm.OutputBuffer // the packet buffer; while nil, QEMU drops the packets of a guest that had one before
+	gate      *vm.OutputBuffer // the packet buffer, or nil; after a buffer has closed, QEMU drops packets until the next is installed
 	connected bool             // checkpoints are being taken
 	open      bool
 	marked    uint64 // sequence of the last checkpoint taken while packets were held; 0 if none
-	safe      bool   // the peer has committed checkpoint marked, so a failover rolls back no released output
+	safe      bool   // the peer has committed a checkpoint taken while packets were held, so a failover undoes no sent packet
 }
 
 var _ checkpoint.FailClosedOutputBuffer = (*OutputBuffer)(nil)
@@ -158,8 +158,9 @@ func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	wantOpen := !o.BlocksWhenUnprotected()
-	// isOutdatedIn must be checked under o.mu: a new connection calls StartBuffering, which takes
-	// o.mu, before it marks the replica in sync.
+	// Check isOutdatedIn under o.mu, so that the replica cannot get back in sync before the packets
+	// are let through. A new connection calls StartBuffering, which takes o.mu, before it marks the
+	// replica in sync.
 	if o.connected || o.open == wantOpen || wantOpen && !o.primary.isOutdatedIn(epoch) {
 		return
 	}
@@ -308,9 +309,10 @@ func (o *OutputBuffer) DroppedBytes() (dropped int64) {
 	return dropped
 }
 
-// onStop takes the packet buffer out of the network path if it is passing packets through, so that
-// the guest can send while no agent is running. That is safe because packets pass through only
-// while failover is impossible.
+// onStop runs when the agent stops handling the guest's packets. If the packet buffer is only
+// passing packets through, onStop removes it from the network path, so that the guest can send
+// while no agent is running. That is safe because packets pass through only while failover is
+// impossible.
 func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	guest := o.primary.guest
 	o.primary.host.Alarms.RaiseOrClear(alarmOutput, guest.Name(), false, "")
@@ -324,9 +326,9 @@ func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// PacketDelay returns how long the guest's packets have recently waited in the buffer. The bool is
-// true if output is being buffered and a failover would roll back no released output. Otherwise the
-// delays are zero.
+// PacketDelay returns how long the guest's packets have recently waited in the output buffer.
+// buffering is true if output buffering is in effect, so that a failover would undo no packet that
+// clients have seen. Otherwise the delays are zero.
 func (o *OutputBuffer) PacketDelay() (median, p99 time.Duration, buffering bool) {
 	o.mu.Lock()
 	gate, safe := o.gate, o.safe

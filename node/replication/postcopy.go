@@ -53,8 +53,8 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 			_ = transport.Call(conn, records.PostCopyAbort{}, &struct{}{}) // best effort: the peer also notices by itself
 		}
 	}()
-	// Record the attempt, so that the next agent resumes the guest if this agent dies just before
-	// the commit.
+	// Record that a switchover has begun. If this agent dies after pausing the guest but before the
+	// peer owns it, the next agent then knows to unpause the guest.
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Giving = m.Epoch }); err != nil {
 		return err
 	}

@@ -72,19 +72,20 @@ type Primary struct {
 	guest    *state.Guest
 	host     *PrimaryDeps
 	disks    []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
-	mode     string             // replicationMode of the current protector; only the Replicate goroutine uses it
+	mode     string             // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
 	reconfig reconfigSlot
 	dirty    dirtyLogCache
-	// quiesced is set if the last protector completed a switchover, so that QEMU was killed with no
-	// write in flight. Only the Replicate goroutine uses the field, and then RecordQEMUExit after
-	// Replicate has returned.
+	// quiesced is set if replication ended with a completed switchover, so that QEMU was killed
+	// with no write in flight. It needs no lock: Replicate writes it, and RecordQEMUExit uses it
+	// only after Replicate has returned.
 	quiesced    bool
 	exitDelayed atomic.Bool // QEMU stays alive after the guest's shutdown
-	// backgroundVerify is the running background verification, or nil.
+	// backgroundVerify is the periodic comparison of the replica with the guest, or nil if none is
+	// running.
 	backgroundVerify atomic.Pointer[backgroundJob]
 
 	mu         sync.Mutex
-	stopReason string // why replication last stopped; empty if the replica was in sync since
+	stopReason string // why replication last stopped; cleared when the replica is in sync again
 }
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
@@ -114,7 +115,7 @@ const (
 // Replicate closes its checkpoint.Protector and creates a new one. It applies the resize or hotplug
 // in between, while the disks have no mirrors.
 func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
-	defer s.CloseProtector() // an adopted machine has a protector even if ctx is already canceled
+	defer s.CloseProtector() // adopting a QEMU may have created a protector already, so close it even if the loop never runs
 	defer s.clearAlarms(alarmTracking)
 	s.completeHotplug(ctx, m)
 	s.Capturer.recoverInterrupted(ctx, m)
@@ -128,9 +129,9 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		s.reconcileDiskSizes(ctx, m)
 		level := s.level()
 		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == vm.ProtectNone) {
-			// The protection level changed while this agent adopted the guest, or the previous
-			// agent was killed before it had stopped the mirrors. stopMirror reports its own
-			// failure.
+			// The existing disk mirrors do not match the protection level. Either the level changed
+			// while this agent adopted the guest, or the previous agent died before it had stopped
+			// them. stopMirror logs its own errors.
 			_ = s.stopMirror(ctx)
 			s.CloseProtector()
 		}
@@ -171,8 +172,8 @@ func replicationMode(level string) string {
 	return level
 }
 
-// resumeGracePeriod is how long a guest that has just resumed here gets the CPUs to itself before
-// its memory is copied. Its clients are waiting for it at that moment.
+// resumeGracePeriod is how long replication waits after a guest has resumed on this node. Copying
+// the guest's memory at once would take CPU time from the guest while its clients are waiting.
 const resumeGracePeriod = 300 * time.Millisecond
 
 func waitAfterResume(ctx context.Context, m *state.Machine) {
@@ -190,7 +191,7 @@ func (s *Primary) level() string {
 // and blocks until ctx is canceled.
 func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 	s.guest.MarkUnreplicated()
-	if len(s.guest.State().LocalState().Sizes) > 0 && ctx.Err() == nil { // clear the sizes, so that the next agent does not look for mirrors
+	if len(s.guest.State().LocalState().Sizes) > 0 && ctx.Err() == nil { // stored disk sizes would tell the next agent that QEMU has disk mirrors
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Sizes = nil }); err != nil {
 			s.guest.Log.Warn("cannot record that the guest has no disk mirrors", "error", err)
 		}
@@ -203,8 +204,9 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 	<-ctx.Done()
 }
 
-// CloseProtector closes the protector that serves the mirrors, if there is one. Call it only when
-// QEMU has exited, is being left to the next agent, or has no mirrors any more.
+// CloseProtector closes the guest's checkpoint.Protector, if there is one. QEMU's disk mirrors
+// write to the protector, so call CloseProtector only when QEMU has exited, is being left to the
+// next agent, or has no mirrors any more.
 func (s *Primary) CloseProtector() {
 	protector := s.guest.State().Protector()
 	if protector == nil {
@@ -223,7 +225,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer s.clearAlarms(alarmProtection, alarmResync, alarmCheckpoint)
 	defer s.setFailing("")
 	name := s.guest.Name()
-	s.Capturer.pauseMu.Lock() // a snapshot and the new protector must not both assign pause IDs
+	s.Capturer.pauseMu.Lock() // wait for any snapshot: snapshots and checkpoints number their pauses from one counter
 	protector, err := s.ensureProtector(ctx, m)
 	s.Capturer.pauseMu.Unlock()
 	if err != nil {
@@ -248,8 +250,9 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			err = s.replicateOnce(ctx, m, protector)
 			s.Output.onDisconnected()
 		}
-		// An exited QEMU has written nothing since its last acknowledged write, so the replica is
-		// still valid. Marking it outdated now would prevent a switchover.
+		// After a switchover or an exit of QEMU, the disks no longer change, so the replica is
+		// still in sync. Wait here instead of marking it outdated, which would keep the peer from
+		// taking the guest.
 		if errors.Is(err, checkpoint.ErrSwitchedOver) || m.IsCausedByQEMUExit(ctx, err) {
 			<-ctx.Done()
 		}
@@ -260,8 +263,8 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			retry = minRetryDelay
 		}
 		streak = s.countFailure(streak, err, unreachable, time.Now())
-		// Writes may have bypassed a failed mirror. Starting a new mirror makes the resync compare
-		// them.
+		// A disk mirror that failed may have missed writes. Start a new mirror in that case, so
+		// that the resync compares the blocks that they touched.
 		mirrored = mirrored && !errors.Is(err, vm.ErrMirror)
 		if err := s.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
@@ -307,9 +310,9 @@ func (s *Primary) lastStopReason() string {
 	return s.stopReason
 }
 
-// beginAttempt sets the replication phase for a new attempt to connect and resync. It clears the
-// failure reason of the previous attempt unless the peer is still unreachable. Other reasons, such
-// as a disk resize, stay because they explain why the replica is outdated.
+// beginAttempt sets the replication phase for a new attempt to connect and resync. If the peer is
+// reachable, it also clears the previous attempt's error from the status. Any other reason for the
+// outdated replica, such as a disk resize, stays in the status.
 func (s *Primary) beginAttempt(phase state.ReplicationPhase) {
 	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peer.IsReachable()
 	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
@@ -346,9 +349,9 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 	if err := syncRecords(ctx, s); err != nil {
 		return err
 	}
-	// Boot files are sent in parallel with the disk resync. The checkpoint stream waits for them.
-	// Without checkpoints the disk stream waits instead, so that the replica is never in sync
-	// without its boot files.
+	// Send the boot files (kernel, initrd and CD images) in parallel with the disk resync. The
+	// replica must not get in sync without them, so the checkpoint stream waits for them. If the
+	// guest has no checkpoints, the disk stream waits instead.
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	bootFilesSent := make(chan struct{})
@@ -430,7 +433,7 @@ func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
 	if m.PostCopy != nil || len(now.LocalState().Sizes) != len(now.Record().Spec.Disks) {
 		return nil
 	}
-	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 { // an unprotected guest may still have mirrors if disk sizes are recorded
+	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.LocalState().Sizes) == 0 { // disk sizes stay stored until the mirrors are stopped, so there are no mirrors
 		return nil
 	}
 	s.disks = now.LocalState().Sizes
@@ -441,8 +444,8 @@ func (s *Primary) ServeAdoptedQEMUDiskMirrors(m *state.Machine) error {
 	return err
 }
 
-// ensureProtector returns the machine's protector and creates it if necessary. An adopted machine
-// already has one.
+// ensureProtector returns the checkpoint.Protector that replicates the running guest, and creates
+// it if necessary. It may already exist if QEMU was adopted from a previous agent.
 func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*checkpoint.Protector, error) {
 	if p := s.guest.State().Protector(); p != nil {
 		return p, nil
@@ -468,7 +471,8 @@ func (s *Primary) isOutdatedIn(epoch uint64) bool {
 	return now.IsReplicaDetached() && now.Epoch() == epoch
 }
 
-// newProtector creates a protector for the machine. The protector starts listening immediately.
+// newProtector creates the checkpoint.Protector that replicates the running guest. The protector
+// immediately listens for QEMU's disk mirror connections.
 func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
 	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().QEMUPID()
 	s.mode = replicationMode(spec.Protection.Level)

@@ -12,8 +12,8 @@ import (
 )
 
 // reconfiguration is a change to a running guest, such as a disk resize or a hotplug, that is
-// impossible while disk mirrors or checkpoints are active. Replicate applies it after closing one
-// protector and before creating the next.
+// impossible while disk mirrors or checkpoints are active. Replicate stops replication, applies the
+// change and starts replication again.
 type reconfiguration struct {
 	reason string // shown as the reason for the outdated replica
 	do     func(context.Context) error
@@ -56,7 +56,7 @@ func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, reason stri
 	case <-wait.Done():
 		failure = fmt.Errorf("cannot stop its disk mirrors to the peer: %w", wait.Err())
 	}
-	if s.reconfig.compareAndSwap(request, nil) { // withdrawn before it started
+	if s.reconfig.compareAndSwap(request, nil) { // the request was withdrawn before Replicate began it
 		return failure
 	}
 	select { // the request has already started, and has its own timeout

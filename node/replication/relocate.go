@@ -29,8 +29,8 @@ type DiskRelocation struct {
 	To            vm.DiskFile
 	Size          int64 // virtual size in bytes
 	RequiredBytes int64 // bytes allocated up front at the destination
-	// ToUserFile is set if To is the user's own path= file. Its outdated content is deleted at the
-	// end unless KeepOutdated is set.
+	// ToUserFile is set if To is the file that the user originally supplied (path=). That file's
+	// old content is deleted after the move, unless KeepOutdated is set.
 	ToUserFile, KeepOutdated bool
 	// OnProgress receives the bytes copied and the total. OnDowntime receives how long a running
 	// guest was paused to switch files.
@@ -39,10 +39,10 @@ type DiskRelocation struct {
 }
 
 const (
-	releaseFileTimeout   = 10 * time.Second       // for QEMU to release a file
-	maxSettleAttempts    = 5                      // attempts to close files that are no longer disks
-	pivotTimeout         = 2 * time.Second        // to finish the copy while the guest is paused
-	copyProgressInterval = 200 * time.Millisecond // between progress reports
+	releaseFileTimeout   = 10 * time.Second       // how long QEMU may take to close a file
+	maxSettleAttempts    = 5                      // how often to try to make QEMU close the files left over from a move
+	pivotTimeout         = 2 * time.Second        // how long the guest may be paused for the end of the copy
+	copyProgressInterval = 200 * time.Millisecond // time between progress reports
 )
 
 // DiskRelocator moves the disks of one guest to other files on the same host, one at a time. A
@@ -58,7 +58,7 @@ type DiskRelocator struct {
 	busy    bool // an operation has reserved the guest's disks
 	copying bool // files are being written outside QEMU, so unused files must not be deleted
 
-	background *backgroundJob // the current relocation, if it is preemptible
+	background *backgroundJob // the current relocation, if a user's command may cancel it
 }
 
 // TryReserveDisks cancels any background relocation and tries to reserve the guest's disks. If it
@@ -123,9 +123,9 @@ func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r Di
 	return err
 }
 
-// pivot pauses the guest, as for a checkpoint, and switches the disk to the new file. The guest
-// resumes only once QEMU uses the file that the stored state names. Otherwise an agent crash in
-// between could leave one of the two files without the latest writes.
+// pivot pauses the guest, finishes the copy and switches the disk to the new file. The guest stays
+// paused until QEMU and the agent's database name the same file. Otherwise, after a crash, the
+// database could name a file that lacks the latest writes.
 func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskRelocation) error {
 	return m.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		status, err := m.QueryStatus(ctx)
@@ -151,7 +151,7 @@ func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskReloc
 		if err := m.FinishRelocationCopy(timeoutCtx, r.Disk); err != nil {
 			return err
 		}
-		checkSameMachine := func(now state.State) error { // if this QEMU is gone, the files may have become a replica
+		checkSameMachine := func(now state.State) error { // if this QEMU has exited, the peer may own the guest and be replicating into these files
 			if now.Machine() != m {
 				return vm.ErrStopped
 			}
@@ -253,9 +253,9 @@ func (s *DiskRelocator) settle(ctx context.Context, m *state.Machine) error {
 	}
 }
 
-// settleAndResume makes QEMU use the files that the stored state names for the given disks, then
-// resumes the guest if a relocation paused it. It retries until QEMU complies or exits. An error
-// does not imply a failed switch: QEMU may merely have failed to close a leftover file.
+// settleAndResume makes QEMU use the files that the agent's database names for the given disks, and
+// then resumes the guest if a relocation paused it. It retries until QEMU complies or exits. An
+// error does not imply a failed switch: QEMU may merely have failed to close a leftover file.
 func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, disks ...int) (cleanupErr error) {
 	for _, i := range disks {
 		for {
@@ -380,9 +380,9 @@ func (s *DiskRelocator) reseal(r DiskRelocation) error {
 	return s.guest.Ledger().UpdateImageFingerprint(s.guest.Spec().Disks[r.Disk].Name)
 }
 
-// StageDiskFiles calls a function that writes new disk files of the guest, which may be running or
-// stopped. That function must also record the files as disks. Afterwards any of paths that is
-// neither a disk nor recorded as a future disk is deleted.
+// StageDiskFiles calls writeFiles to create new disk files at paths. The guest may be running or
+// stopped. writeFiles must also record each file as a disk of the guest or of its pending snapshot
+// restore, because StageDiskFiles afterwards deletes every path that is not so recorded.
 func (s *DiskRelocator) StageDiskFiles(ctx context.Context, paths []string, writeFiles func(context.Context) error) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()

@@ -30,8 +30,8 @@ type SecondaryService struct {
 	Journal *events.Journal
 	RAMDir  string
 	Compat  *QEMUCompatStateLoader
-	// PartnerOf returns the name of the other node of a guest: its owner or the holder of its
-	// replica.
+	// PartnerOf returns the name of the node with which this node shares a guest. That node either
+	// owns the guest or holds its replica.
 	PartnerOf func(guest string) string
 	// Dial connects to the named node.
 	Dial func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
@@ -47,10 +47,11 @@ type SecondaryService struct {
 	PeerUplinkedBridges func() []string
 	// SpareMemory returns how many more bytes the guest's memory image may use on this host.
 	SpareMemory func(g *state.Guest) int64
-	// Unmounted checks that the file system for path is mounted. It returns the mount point if not,
-	// and "" otherwise.
+	// Unmounted returns the mount point of the file system that should contain path if that file
+	// system is not mounted, and "" otherwise.
 	Unmounted func(path string) string
-	// Inspect runs a query in the lease core.
+	// Inspect calls query with the lease core, the state machine that decides which node may run
+	// each guest.
 	Inspect func(ctx context.Context, query func(*ha.LeaseCore)) error
 	// Find returns the secondary of a guest, or nil if the guest is unknown.
 	Find func(id string) *Secondary
@@ -62,7 +63,7 @@ type Secondary struct {
 	guest     *state.Guest
 	host      *SecondaryService
 	replicaMu sync.Mutex   // held while the replica is opened, closed or prepared
-	standby   *standbyQEMU // used only by maintainStandby while that runs, else by the guest's goroutine
+	standby   *standbyQEMU // needs no lock: maintainStandby owns it while running, and the guest's goroutine otherwise
 	incoming  incomingSlot
 	reported  bool // Run has been called before; only the guest's goroutine uses it
 	ages      ageEstimator
@@ -96,7 +97,7 @@ func (s *Secondary) Run(ctx context.Context) {
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
 	lastReport := ha.CandidateState{}
-	if !s.reported { // skip the first report if it says "no replica": the lease core assumes that, and each report costs a pass over all guests
+	if !s.reported { // the lease core starts out assuming "no replica", so do not report that: each report makes it scan all guests
 		lastReport, s.reported = ha.CandidateState{Guest: ha.GuestID(s.guest.ID)}, true
 	}
 	var last lastCheckpoint
@@ -154,10 +155,10 @@ func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
 	rebooted := now.LocalState().BootID != vm.HostBootID()
 	s.guest.SetReplicaMemoryLost(rebooted && !status.Complete)
 	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Complete {
-		// Without a checkpoint, the guest would boot from the replica's disks. That applies to
-		// protection level restart, and to any level after a reboot of this host, which loses the
-		// memory image. The owner's outdated flag determines whether the disks are in sync. After a
-		// reboot, the disks must also have been durable when this host went down.
+		// There is no checkpoint, because the protection level is restart or because a reboot of
+		// this host erased the memory image. A failover would boot the guest from the replica's
+		// disks. The owner tracks whether those are in sync, so only check here that they exist
+		// and, after a reboot, that they were flushed before this host went down.
 		candidate.Ready, candidate.Epoch = now.LocalState().Prepared != 0 && (!rebooted || now.Replica().DiskConsistency().Consistent), now.LocalState().Prepared
 		return candidate
 	}
@@ -268,7 +269,7 @@ func (s *Secondary) CleanUpAfterFailover(ctx context.Context) {
 // discardUndo deletes the undo logs of a replica that has been promoted. The guest has continued
 // from the disks, so they must not be rolled back any more.
 func (s *Secondary) discardUndo() {
-	s.replicaMu.Lock() // the disks become a replica again as soon as the owner changes
+	s.replicaMu.Lock() // if the peer takes the guest back, a new replica must not open these disks meanwhile
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()
 	if !now.IsOwner() || now.PendingFailover() != nil || now.LocalState().Prepared != 0 || now.Replica() != nil {
@@ -281,8 +282,9 @@ func (s *Secondary) discardUndo() {
 	}
 }
 
-// IsFailoverIncomplete reports whether a failover was interrupted before the replica was activated.
-// A QEMU left over from such a failover must never be resumed.
+// IsFailoverIncomplete reports whether a failover was interrupted before the replica's disks were
+// rolled back to the checkpoint. A QEMU left over from such a failover must never be resumed,
+// because its memory does not match the disks.
 func (s *Secondary) IsFailoverIncomplete(ctx context.Context) (bool, error) {
 	replica, err := s.open(ctx)
 	if errors.Is(err, errNoReplica) {

@@ -15,8 +15,8 @@ type ageEstimator struct {
 	lags     []int64 // local CLOCK_BOOTTIME at arrival minus the owner's timestamp, for recent checkpoints
 }
 
-// lagWindow is the number of recent checkpoints whose arrival delay is sampled. The smallest delay
-// approximates the offset between the two hosts' clocks.
+// lagWindow is the number of recent checkpoints for which the arrival time is compared with the
+// owner's timestamp. The smallest difference approximates the offset between the two hosts' clocks.
 const lagWindow = 16
 
 // observe records the owner's timestamp of the replica's newest checkpoint. stamp is 0 if there is

@@ -22,7 +22,7 @@ const (
 	maxBootFiles    = 2 + vm.MaxCDROMs
 )
 
-// serveBoot receives boot files from the guest's owner.
+// serveBoot receives the guest's kernel, initrd and CD images from the guest's owner.
 func (h *SecondaryService) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(time.Minute, 10*time.Second)
 	var offered, missing []records.BootFile

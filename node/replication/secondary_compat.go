@@ -13,9 +13,9 @@ import (
 	"vmctl/vm"
 )
 
-// QEMUCompatStateLoader performs the secondary's half of compatibility checks by loading the
-// owner's test state into a local QEMU. It loads one state at a time, because each load costs half
-// a CPU second.
+// QEMUCompatStateLoader tests whether this node's QEMU could resume a peer's guest, by loading a
+// sample device state that the peer sends. It loads one state at a time, because each load costs
+// half a CPU second.
 type QEMUCompatStateLoader struct {
 	place     vm.QEMUCompatCheckEnv
 	installed *vm.InstalledQEMU

@@ -42,9 +42,11 @@ func (s *Secondary) discardUnneededCopy() {
 	s.host.Journal.Record(events.Info, "copy-removed", now.Record().Spec.Name, fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and is not protected", now.Record().Spec.Name, now.OwnerName()))
 }
 
-// isCopyUnneeded reports whether the guest runs elsewhere without protection and its local files
-// are safe to delete. That holds for a replica, for disks whose acknowledged writes all reached the
-// owner, and for the boot files of a migration that ended before any disk was copied.
+// isCopyUnneeded reports whether the guest runs on the peer without protection, and this node has
+// files of it that are safe to delete. Those are:
+//   - a replica;
+//   - disks from which the guest ran here, if all their acknowledged writes reached the peer;
+//   - the kernel, initrd and CD images from a migration that ended before any disk was copied.
 func (s *Secondary) isCopyUnneeded() bool {
 	now := s.guest.State()
 	if !now.Record().Single || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {

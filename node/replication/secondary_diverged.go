@@ -19,11 +19,12 @@ import (
 	"vmctl/vm/disk"
 )
 
-// File names used for diverged disks, which are the disks of a former owner:
-//   - divergedDirPrefix starts the name of an epoch's directory.
+// Diverged disks are a guest's disks as this node last wrote them before the peer took over. They
+// are kept in one directory per ownership epoch, with these names:
+//   - divergedDirPrefix starts the name of such a directory.
 //   - removedSuffix marks a directory whose removal has begun.
 //   - inSyncMarker is a file that is present if the new owner had every acknowledged write.
-//   - relocatedInfix is part of the name of a link to a relocated disk.
+//   - relocatedInfix is part of the name of a link to a disk that is stored elsewhere.
 const (
 	divergedDirPrefix = "kept-epoch-"
 	removedSuffix     = ".removed"
@@ -80,9 +81,10 @@ func statDiverged(k *records.DivergedDisks) error {
 	})
 }
 
-// clearForReplica removes the old replica state and preserves a former owner's disks as diverged,
-// because they may hold writes that exist nowhere else. The disks listed in reused stay in place
-// and become the replica. If switchedOver is set, all disks do.
+// clearForReplica makes room for a new replica. It deletes the old replica's state. If the guest
+// last ran on this node, it also sets the disks aside as diverged, because they may hold writes
+// that exist nowhere else. The disks listed in reused stay in place and become the replica. After a
+// planned switchover (switchedOver), all disks do.
 func (s *Secondary) clearForReplica(place records.LocalState, request records.OpenReplicaRequest, switchedOver bool, reused []records.DiskSize) error {
 	s.closeLocked()
 	if err := s.RemoveReplica(); err != nil {

@@ -20,10 +20,11 @@ import (
 
 // divergedSuffix ends the name of a log of diverged blocks.
 //
-// A former owner's raw disks become the replica in place. Before the resync overwrites a block, the
-// old content is durably saved in the log. Later writes are logged too, so that the replica and the
-// log together still reproduce the old disk. This retention ends when the guest runs here again or
-// the log reaches its size limit.
+// After a failover, the former owner's raw disks become the new replica in place, although they may
+// hold writes that the new owner never received. Before the resync or a later write overwrites a
+// block, its old content is saved in the log, so that the replica and the log together can
+// reproduce the old disk. Logging ends when the guest runs here again or the log reaches its size
+// limit.
 
 const divergedSuffix = ".diverged"
 
@@ -45,9 +46,9 @@ func (s *Secondary) reusableDisks(place records.LocalState, request records.Open
 	return disks
 }
 
-// distrustUserFiles forces a full resync if a reused disk is a path= file. The user may have
-// changed the file from another system while this host was down, and the ledger has no recorded
-// inode and ctime (fingerprint) that would reveal the change.
+// distrustUserFiles forces a full resync if a file that the user supplied (path=) is about to
+// become the replica. The user may have changed that file from another system while this host was
+// down, and the ledger has no record of the file's inode and ctime that would reveal it.
 func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records.DiskSize) error {
 	for _, d := range reused {
 		if _, isUserFile := place.UserSuppliedDiskFile(d.Name); isUserFile {
@@ -57,8 +58,9 @@ func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records
 	return nil
 }
 
-// preserveInPlace moves all files except the reused disks into dir, the directory of diverged
-// disks, and creates an empty log there for each reused disk. It is idempotent.
+// preserveInPlace sets a former owner's disks aside in dir. The disks in reused stay where they
+// are, to become the replica; for each of them it creates an empty log in dir, which will receive
+// the overwritten blocks. All other files are moved into dir. It is idempotent.
 func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error {
 	if err := (durable.FileSystem{}).MakeDir(dir); err != nil {
 		return err
@@ -76,8 +78,8 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 			return err
 		}
 	}
-	// Remove the logs of an interrupted attempt, which are empty. A log whose disk is not reused
-	// this time would wrongly record the content of the disk's new replica.
+	// Remove the empty block logs that an interrupted attempt left. If a log's disk is not reused
+	// this time, the log would save blocks of the new replica as if they were the old disk's.
 	logs, _ := filepath.Glob(filepath.Join(dir, "*"+divergedSuffix))
 	for _, log := range logs {
 		if err := os.Remove(log); err != nil {
@@ -85,8 +87,8 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 		}
 	}
 	for _, d := range reused {
-		// An interrupted attempt may have linked the disk as diverged. Removing the diverged
-		// disks would then delete the replica.
+		// An interrupted attempt may have put a symbolic link to this disk into dir. Remove the
+		// link, because deleting dir also deletes the link's target, which is now the replica.
 		if link := filepath.Join(dir, d.Name+relocatedInfix+vm.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
 			if err := os.Remove(link); err != nil {
 				return err
@@ -99,9 +101,9 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 	return disk.SyncDirectory(s.guest.Layout.DisksDir())
 }
 
-// moveToDiverged moves a file into a directory of diverged disks. It tolerates an inSyncMarker or a
-// link to a relocated disk that is already there, because each attempt creates those files anew and
-// an interrupted attempt may have moved them.
+// moveToDiverged moves a file into a directory of diverged disks. The marker file and the symbolic
+// links are created anew by every attempt, so if an interrupted attempt has already moved the same
+// one, moveToDiverged just deletes the duplicate.
 func moveToDiverged(from, to string) error {
 	err := disk.DurableRenameNoReplace(from, to)
 	sameLink := linkTarget(from) != "" && linkTarget(from) == linkTarget(to)
@@ -157,7 +159,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.DivergedBloc
 	return &checkpoint.DivergedBlockLogConfig{
 		Log: func(name string) string {
 			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
-				return "" // the log belongs to the image that rescueDiverged moved aside, not to the new replica
+				return "" // rescueDiverged has moved the old image aside, so the new replica's blocks must not be logged
 			}
 			return s.divergedLog(place, name)
 		},
@@ -224,10 +226,10 @@ func (s *Secondary) reportRetentionEnded(was *records.DivergedBlockLog, why stri
 	s.host.NotifyPeer()
 }
 
-// rescueDiverged preserves a former owner's disk before the replica image that shares its blocks is
-// deleted or shrunk. If the old disk has unreplicated writes, the image is moved to the diverged
-// disks and the log of diverged blocks is applied to it, which restores the old disk. Otherwise the
-// logging of diverged blocks just stops.
+// rescueDiverged is called before a replica image is deleted or shrunk. That image, together with
+// the log of its overwritten blocks, may be the only copy of the disk that this node had before a
+// failover. If that disk has unreplicated writes, rescueDiverged moves the image aside and applies
+// the log to it, which restores the old disk. Otherwise it just stops the logging.
 func (s *Secondary) rescueDiverged(name string) error {
 	place := s.guest.State().LocalState()
 	log := s.divergedLog(place, name)
@@ -265,8 +267,8 @@ func (s *Secondary) rescueDiverged(name string) error {
 	return os.Remove(log)
 }
 
-// rescueBeforeRemoval calls rescueDiverged for each disk that is missing from wanted or smaller
-// there.
+// rescueBeforeRemoval calls rescueDiverged for each replica image that is about to be deleted or
+// shrunk. wanted lists the disks that the replica will have afterwards.
 func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
 	for _, d := range s.guest.State().LocalState().Disks {
 		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
@@ -304,8 +306,8 @@ func (s *Secondary) ExportDivergedDisks(ctx context.Context, diverged records.Di
 	return files, exact && retained != nil && retained.Epoch == diverged.Epoch && !isFromEarlierBoot(*retained), nil
 }
 
-// exportBase returns the path of the raw image that supplies the blocks which did not diverge, or
-// "".
+// exportBase returns the path of the raw image to which a log of diverged blocks is applied to
+// rebuild the old disk, or "" if there is no such image.
 func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
 	if rescued := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 		return rescued

@@ -67,7 +67,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 			return nil, err
 		}
 	}
-	if mode == StayStopped { // store the ledger now: once the migration returns, the user may edit the disks
+	if mode == StayStopped { // record the images' change times now, to detect later edits of the stopped guest's disks
 		if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil {
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
@@ -93,7 +93,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 // resumeFromReplica resumes the guest from its last checkpoint, or from the previous one if QEMU
 // rejects the last. The returned string describes the method for the event log.
 func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver) (*state.Machine, string, error) {
-	if s.standby == nil { // a running standby already has all prerequisites
+	if s.standby == nil { // a running standby proves that this host can run the guest
 		if err := s.host.Runner.Platform.CheckPrerequisites(s.guest.Spec()); err != nil {
 			return nil, "", fmt.Errorf("resume %s: %w", s.guest.Name(), err)
 		}
@@ -120,8 +120,9 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 		}
 		m, how, err = s.resumeFromPrevious(ctx, failover.Epoch, last, rep, err)
 	} else if err == nil {
-		// Check the protection level too, because buffering may have stopped after the checkpoint.
-		// The level becomes ft before buffering starts, and changes before buffering stops.
+		// Output buffering may have been turned off after the checkpoint was taken, so check the
+		// protection level too. The level is enough to tell, because it always changes before
+		// buffering starts or stops.
 		m.OutputWasBuffered = last.OutputBuffered && s.guest.Spec().Protection.Level == vm.ProtectFT
 	}
 	if err != nil {
@@ -173,8 +174,8 @@ func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last
 	if !errors.Is(standbyErr, errNoStandby) {
 		s.warn("standby-failed", fmt.Sprintf("resuming %s in a new QEMU, because its standby failed: %s", s.guest.Name(), events.JoinLines(standbyErr.Error())))
 	}
-	// Promote again for the new QEMU. That succeeds unless the standby may already have run the
-	// guest.
+	// Get the checkpoint from the replica again, for a new QEMU. The replica refuses if the failed
+	// standby may already have run the guest.
 	if last, err = rep.Promote(ctx, epoch); err != nil {
 		return nil, "", errors.Join(standbyErr, err)
 	}

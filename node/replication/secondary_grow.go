@@ -44,7 +44,7 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 		return nil, err
 	}
 	replica, err := s.openLocked(ctx)
-	if err == nil && request.Grow { // no stream may follow, so close now to record the resized images in the ledger
+	if err == nil && request.Grow { // closing records the resized images in the ledger; do it now, because a resync might never follow
 		s.closeLocked()
 		replica, err = s.openLocked(ctx)
 	}

@@ -73,8 +73,8 @@ func (s *Secondary) closeIfImageLost() {
 }
 
 // releaseLost prepares the rebuild of a replica whose image file was deleted or replaced. The
-// rebuild creates a deleted file again. A file that has replaced a path= file is never overwritten,
-// because its records.UserSuppliedDiskFile.Fingerprint is left empty.
+// rebuild creates a deleted file again. If the user has replaced a file that they supplied (path=),
+// releaseLost clears the file's Fingerprint, which keeps the new file from being overwritten.
 func (s *Secondary) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
@@ -96,6 +96,6 @@ func (s *Secondary) releaseLost() error {
 			return err
 		}
 	}
-	s.opened = nil // a rebuild may give the paths to new files
+	s.opened = nil // the rebuild may create new files at these paths, which must not count as replaced
 	return nil
 }

@@ -69,7 +69,7 @@ func (h *SecondaryService) openPages(ctx context.Context, guest string, request 
 			return memory, err
 		}
 		if staged, err := h.postCopyStore().Open(guest, request.Token, false); err != nil {
-			return nil, err // the memory is not staged either, so no commit will follow
+			return nil, err // this node has not set the memory aside for this migration, so waiting is pointless
 		} else {
 			staged.Close()
 		}

@@ -46,17 +46,18 @@ const (
 type incomingMigration struct {
 	memory      records.IncomingPostCopy
 	ready       chan error    // receives the result of starting the incoming QEMU; capacity 1
-	requestDone chan struct{} // closed when the source's request has ended
+	requestDone chan struct{} // closed when servePostCopy has finished with the source's connection
 
 	mu         sync.Mutex
 	machine    *state.Machine
 	pull       *postcopy.MemoryPull
 	loaded     bool
-	wasRunning bool // the guest was running and is to resume
+	wasRunning bool // the guest was running, not paused, when the source stopped it
 	aborted    bool
 }
 
-// incomingSlot passes an expected migration from the connection handler to maintainStandby.
+// incomingSlot passes an incoming post-copy migration from the connection handler to
+// maintainStandby, the goroutine that starts the QEMU for it.
 type incomingSlot struct {
 	mu   sync.Mutex
 	next *incomingMigration
@@ -168,7 +169,7 @@ func (s PostCopyEndpoint) runIncoming(ctx context.Context, a *incomingMigration)
 	s.standby = &standbyQEMU{Machine: m, startedAt: time.Now(), incoming: a}
 	a.ready <- nil
 	select {
-	case <-ctx.Done(): // leave the QEMU running for the promotion that follows
+	case <-ctx.Done(): // this node may now own the guest, so leave the QEMU running to resume it
 	case <-a.requestDone:
 		if s.guest.IsOwner() {
 			<-ctx.Done() // this node now owns the guest, so ctx is about to be canceled
@@ -344,7 +345,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 	if err := s.confirmSwitchover(ctx, a); err != nil {
 		return err
 	}
-	if err := m.ConnectNICs(); err != nil { // early, because a bridge takes a moment to start forwarding
+	if err := m.ConnectNICs(); err != nil { // connect the NICs early, because a bridge takes a moment to start forwarding
 		return err
 	}
 	if err := run.BlockNetworkOutputIfRequired(ctx, s.guest, m); err != nil {
@@ -383,8 +384,9 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 	return nil
 }
 
-// confirmSwitchover asks the source whether it committed the switchover with this memory. It
-// retries, because the source's agent may be restarting.
+// confirmSwitchover asks the source to confirm that it gave up the guest in migration a, so that
+// the memory it serves is the guest's latest. It retries, because the source's agent may be
+// restarting.
 func (s PostCopyEndpoint) confirmSwitchover(ctx context.Context, a *incomingMigration) error {
 	for until := time.Now().Add(confirmTimeout); ; task.Sleep(ctx, replicaPollInterval) {
 		conn, err := s.dialPages(ctx, records.PostCopyPagesRequest{Token: a.memory.Token, Given: true})
@@ -431,9 +433,9 @@ func (s PostCopyEndpoint) IsServingMemory() bool {
 // post-copy migrations.
 func (s PostCopyEndpoint) ServedBytes() int64 { return s.servedBytes.Load() }
 
-// FinishIncomingMigration tells the source to free the guest's memory, all of which has arrived,
-// and records that the migration is complete. It retries an unreachable source for a while. That
-// delays nothing, because replication to that node could not start either.
+// FinishIncomingMigration is called when all of the guest's memory has arrived by post-copy. It
+// tells the source to free its copy, and records that the migration is complete. It retries an
+// unreachable source for a while; replication to that node could not start meanwhile anyway.
 func (s PostCopyEndpoint) FinishIncomingMigration(ctx context.Context) error {
 	memory := s.guest.State().LocalState().Arriving
 	if memory == nil {

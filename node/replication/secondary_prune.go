@@ -15,8 +15,9 @@ type DivergedDiskRetentionPolicy struct {
 	// KeepNewest is how many of a guest's newest sets of diverged disks, one per epoch, are always
 	// retained, counted across both nodes. A negative value retains all.
 	KeepNewest int
-	// MinAge is how long older diverged disks are retained if they have acknowledged writes that
-	// the new owner never received. If MinAgeForAll is set, MinAge applies to all diverged disks.
+	// MinAge is the minimum time for which diverged disks beyond the KeepNewest newest are
+	// retained. It applies only to disks with acknowledged writes that the new owner never
+	// received, unless MinAgeForAll is set.
 	MinAge       time.Duration
 	MinAgeForAll bool
 }

@@ -19,10 +19,10 @@ import (
 // reconcile opens the replica with the disks that the owner requests, whatever state the local
 // files are in. The caller must hold s.replicaMu.
 //
-// A replica of the owner's epoch is reused, with its checkpoint and undo logs, if its disks are the
-// same or have only grown. Every other replica is rebuilt, and so is one whose files contradict its
-// record. That is safe because an owner marks the replica outdated before it opens a stream. A Grow
-// request comes without that mark, so it never rebuilds.
+// A replica from the current ownership epoch is reused, with its checkpoint and undo logs, if its
+// disks are the same or have only grown. Any other replica is rebuilt, and so is a damaged one.
+// That is safe because the owner marks the replica outdated before it opens a stream. A request
+// that only enlarges the disks (Grow) comes without that mark, so it never causes a rebuild.
 func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRequest) (replica *checkpoint.Replica, err error) {
 	switch place := s.guest.State().LocalState(); {
 	case request.Grow && len(s.lostImages()) > 0:
@@ -65,9 +65,9 @@ func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, reques
 	return s.openLocked(ctx)
 }
 
-// rebuild creates a replica with a new identity and no checkpoint. Existing images keep their
-// content and their ledger, which tells the owner what to compare. Each step inspects the files
-// rather than the record, so an interrupted rebuild can be repeated.
+// rebuild creates a replica with a new ID and no checkpoint. Existing images keep their content and
+// their ledger, which tells the owner what to compare. Each step looks at the files themselves
+// instead of trusting the stored state, so an interrupted rebuild can be repeated.
 func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
 	if err := s.unseal(); err != nil {
 		return nil, err
@@ -172,8 +172,8 @@ func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.Disk
 	return nil
 }
 
-// nonDefaultImages returns the images of the wanted disks that are not at their default paths. Each
-// disk gets a raw file of its own.
+// nonDefaultImages returns the replica's image file for each wanted disk that cannot use its
+// default path. A replica must be raw, so a relocated disk in another format gets a new raw file.
 func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []records.DiskSize) (images []records.RelocatedDisk) {
 	for _, d := range moved {
 		switch {

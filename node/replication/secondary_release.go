@@ -17,10 +17,10 @@ type lastCheckpoint struct {
 	since           time.Time
 }
 
-// releaseImage invalidates the checkpoint of a stopped guest, which frees its memory image and
-// stops its standby. That is necessary because admission control does not count stopped guests, and
-// the owner invalidates checkpoints only when a guest shuts itself down. The disks are not
-// affected. pending is true while there is an image to release.
+// releaseImage invalidates the replica's checkpoint of a stopped guest, which frees the memory
+// image and stops the standby. The disks are not affected. The memory must be freed because
+// admission control does not count stopped guests, and the owner asks for it only when a guest
+// shuts itself down. pending is true while there is still an image to free.
 func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
 	now := s.guest.State()
 	if now.Replica() == nil || !now.IsStoppedAndIdle() {
@@ -37,8 +37,8 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 	if time.Since(last.since) < releaseDelay {
 		return true
 	}
-	// Ask the lease core whether the guest is stopped. The guest's record may be stale, and the
-	// lease core decides whether a failover resumes the guest.
+	// The local guest record may be stale. Confirm that the guest is stopped with the lease core
+	// (package ha), whose view decides whether a failover would resume the guest.
 	stopped := false
 	err = s.host.Inspect(ctx, func(c *ha.LeaseCore) {
 		known := c.StatusForGuest(ha.GuestID(s.guest.ID)).Guests

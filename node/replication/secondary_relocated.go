@@ -16,9 +16,9 @@ import (
 	"vmctl/vm/disk"
 )
 
-// The user may have relocated disks to other directories on this host. These disks still belong to
-// the guest. They either become the replica in place, or are preserved as diverged while the new
-// replica is created in the same directory.
+// This file handles disks that the user moved to other directories while this node owned the guest.
+// When the peer takes over, such a disk either becomes the replica in place, or is preserved as a
+// diverged disk while a new replica image is created next to it.
 
 // isExternal reports whether a disk is outside the guest's own disk directory.
 func (s *Secondary) isExternal(d records.RelocatedDisk) bool {
@@ -74,8 +74,9 @@ func (s *Secondary) newImagesNextTo(moved []records.RelocatedDisk) (images []rec
 	return images
 }
 
-// linkRelocated creates symbolic links to the relocated disks in the guest's disk directory, which
-// is about to be preserved as diverged.
+// linkRelocated creates a symbolic link in the guest's disk directory for each disk that is stored
+// elsewhere. The directory is about to be set aside as diverged, and the links make those disks
+// part of it.
 func (s *Secondary) linkRelocated(moved []records.RelocatedDisk) error {
 	for _, d := range moved {
 		if !s.isExternal(d) {

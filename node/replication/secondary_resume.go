@@ -21,8 +21,8 @@ const standbyResumeTimeout = 3 * time.Second
 // errNoStandby means that no standby was running. It is not reported as a standby failure.
 var errNoStandby = errors.New("there was no standby")
 
-// resumeInStandby resumes the guest in its standby QEMU. After an error the standby is gone, but
-// the checkpoint is still usable unless the replica was already activated.
+// resumeInStandby resumes the guest in its standby QEMU. After an error the standby is gone, but a
+// new QEMU can still use the checkpoint, unless the standby got as far as committing it.
 func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
 	w := s.standby
 	if w == nil {
@@ -53,8 +53,8 @@ func (s *Secondary) resumeInNewQEMU(ctx context.Context, epoch uint64, from repl
 	return s.host.Runner.StartFromSavedState(ctx, s.guest, epoch, s.savedState(from, rep), vm.StartOptions{Replica: true})
 }
 
-// savedState describes a checkpoint for the runner to resume from. Its Final hook activates the
-// replica, which consumes the checkpoint.
+// savedState converts a checkpoint to the form from which package run resumes a guest. Its Commit
+// callback rolls the disks back to the checkpoint, which cannot be used again afterwards.
 func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica) run.SavedState {
 	return run.SavedState{
 		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections,

@@ -19,7 +19,7 @@ import (
 
 // standbyQEMU is a pre-started QEMU that waits for the guest's device state. It has the replica's
 // memory image and disks open while checkpoints are applied to them. It executes no guest code
-// until a failover has claimed it under the new epoch.
+// until a failover has made this node the guest's owner.
 type standbyQEMU struct {
 	*state.Machine
 	startedAt time.Time
@@ -43,8 +43,8 @@ const (
 	guardExitTimeout = time.Second
 )
 
-// maintainStandby keeps a standby running for the replica until ctx is canceled. A standby that is
-// ready at that point is left running for the caller.
+// maintainStandby keeps a standby QEMU running for the replica until ctx is canceled. It leaves the
+// standby running when it returns, so that a failover can use it.
 func (s *Secondary) maintainStandby(ctx context.Context) {
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
@@ -154,8 +154,8 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 	return status.RAMPath, ""
 }
 
-// startStandby starts the standby. It needs no lease, because it executes no guest code and its
-// guard only allows a claim under a future epoch.
+// startStandby starts the standby QEMU. The standby needs no lease, because its guard lets it run
+// the guest only after a failover has begun a new ownership epoch.
 func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	s.setStandbyStatus(model.StandbyStarting, "")
 	// Check the spec again. If the guest has just lost its protection, discardUnneededCopy may have
@@ -167,8 +167,9 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	prepared := s.guest.State().LocalState().Prepared
 	request := s.host.Runner.NewStartRequest(s.guest, prepared+1, guard.Forever, vm.StartOptions{Incoming: true, Replica: true, Disconnected: true})
 	request.Layout.RAMFile = ram
-	// Track the QEMU binary too, because the compatibility check only covers the version installed
-	// now.
+	// Remember the QEMU binary along with the disks and the memory image, so that a QEMU upgrade
+	// restarts the standby. Only the installed QEMU is tested for whether it can load the guest's
+	// state.
 	w, err := newStandbyQEMU(request.Spec, append(vm.DiskPaths(request.Spec, request.Layout, true), ram, s.host.Runner.Host.QEMU))
 	if err != nil {
 		return err
@@ -186,7 +187,8 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	return nil
 }
 
-// newStandbyQEMU records the identity of the files before QEMU opens them.
+// newStandbyQEMU returns a standbyQEMU that has no process yet. It notes the inodes and sizes of
+// files before QEMU opens them, so that a later replacement is detected.
 func newStandbyQEMU(spec vm.Spec, files []string) (*standbyQEMU, error) {
 	w := &standbyQEMU{startedAt: time.Now(), hardware: string(records.HardwareHash(spec)), files: map[string]os.FileInfo{}}
 	for _, path := range files {

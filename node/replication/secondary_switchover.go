@@ -10,11 +10,12 @@ import (
 	"vmctl/vm"
 )
 
-// After a switchover the former owner's disks are identical to those that the new owner started
-// from. They become the replica in place: nothing is stored twice, and only later writes cross the
-// link. This requires both nodes to name the same records.SwitchoverPoint. The former owner records
-// it at the switchover and writes nothing afterwards. The new owner derives it from the state that
-// it resumed or booted, so it names a different moment if it had to use an older checkpoint.
+// After a switchover, the former owner's disks are identical to those that the new owner started
+// from. They become the replica in place, so only later writes cross the link.
+//
+// To prove that the disks are identical, both nodes must name the same records.SwitchoverPoint. The
+// former owner records the checkpoint at which it stopped, and writes nothing afterwards. The new
+// owner names the state that it started from, which differs if it had to use an older checkpoint.
 
 // switchoverMoment returns the epoch and checkpoint at which this node transferred the guest, if
 // the local disks can become the replica unchanged. Otherwise it returns nil.

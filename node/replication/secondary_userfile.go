@@ -21,9 +21,9 @@ import (
 // so the replica of a qcow2 user file is a separate file in the same directory. It is copied back
 // when this node next owns the guest.
 
-// awaitSpec waits until this node has the version of the spec that a request is based on. The owner
-// may have detached a path= file and added another disk of the same name, whose replica must not
-// overwrite that file.
+// awaitSpec waits until this node has the version of the guest's spec on which the owner's request
+// is based. An older spec is dangerous if the owner has replaced a user-supplied (path=) disk by
+// another disk of the same name: the new disk's replica would overwrite the user's file.
 func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenReplicaRequest) error {
 	place := s.guest.State().LocalState()
 	switch {
@@ -65,8 +65,9 @@ func (s *Secondary) releaseDetached(request records.OpenReplicaRequest) error {
 	return nil
 }
 
-// restoreDivergedName gives a path= file its name back if an interrupted rebuild has set the file
-// aside. Otherwise the file would be deleted with the diverged disks.
+// restoreDivergedName renames a user-supplied (path=) file back to its original name if an
+// interrupted rebuild of the replica has set it aside as a diverged disk. Otherwise the user's file
+// would be deleted with the diverged disks.
 func (s *Secondary) restoreDivergedName(f records.UserSuppliedDiskFile) error {
 	epoch := s.guest.State().LocalState().Epoch
 	target, preserved := disk.FollowSymlinks(f.Path), s.divergedPath(f, epoch)
@@ -83,8 +84,8 @@ func (s *Secondary) restoreDivergedName(f records.UserSuppliedDiskFile) error {
 	return disk.DurableRenameNoReplace(preserved, target)
 }
 
-// replicaImage is like replicaDisk, but resolves symbolic links for a path= file. Any other link
-// was not created by vmctl and is not followed.
+// replicaImage returns the path of the replica's image of a disk. It resolves a symbolic link only
+// if the user supplied that path (path=), because vmctl itself creates no links there.
 func (s *Secondary) replicaImage(name string) string {
 	path := s.replicaDisk(name)
 	if f, _ := s.guest.State().LocalState().UserSuppliedDiskFile(name); f.Path == path {
@@ -98,8 +99,9 @@ func (s *Secondary) divergedPath(f records.UserSuppliedDiskFile, epoch uint64) s
 	return fmt.Sprintf("%s.%s%d-%.8s", disk.FollowSymlinks(f.Path), divergedDirPrefix, epoch, s.guest.ID)
 }
 
-// replicaUserFiles returns the records of the path= files for a new replica. It first preserves the
-// diverged content of those files. It is idempotent until its result is stored.
+// replicaUserFiles decides which user-supplied (path=) files a new replica may use as its images,
+// and marks the others Outdated in the list that it returns. It first preserves the content of
+// files that may hold unreplicated writes. It can be repeated until its result is stored.
 func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenReplicaRequest, reused []records.DiskSize) ([]records.UserSuppliedDiskFile, error) {
 	s.closeLocked()
 	switchedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
@@ -157,9 +159,9 @@ func (s *Secondary) retainDiverged(f records.UserSuppliedDiskFile, epoch uint64)
 	return true, errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(preserved)))
 }
 
-// withUserFiles completes the list of a new replica's images. A disk that is replicated into its
-// path= file needs no other image. Any other disk without an image is placed in the directory that
-// the user chose for it.
+// withUserFiles adjusts moved, the list of replica images that are not at their default paths. It
+// drops each disk that is replicated directly into the user's own file (path=). It adds a new image
+// for each other disk whose directory the user chose.
 func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserSuppliedDiskFile) []records.RelocatedDisk {
 	moved = slices.Clone(moved)
 	add := func(former records.RelocatedDisk) {
@@ -188,7 +190,7 @@ func (s *Secondary) createUserFiles(epoch uint64) error {
 			continue
 		}
 		err := os.WriteFile(f.Path, nil, 0o600)
-		if err == nil { // if the path is a symbolic link, the replica would not sync the target's directory
+		if err == nil { // sync here, because the replica would sync the directory of a symbolic link and not that of its target
 			err = disk.SyncDirectory(filepath.Dir(disk.FollowSymlinks(f.Path)))
 		}
 		if err != nil {

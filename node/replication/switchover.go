@@ -8,10 +8,9 @@ import (
 	"vmctl/node/records"
 )
 
-// RecordSwitchover syncs the disks of a paused or stopped guest and records the epoch and
-// checkpoint at which the peer took the guest over. The new owner continues from the same content,
-// so the local disks can become its replica in place. Nothing is recorded if the new owner has
-// already turned them into a replica.
+// RecordSwitchover fsyncs the disks of a paused or stopped guest and records the checkpoint at
+// which the peer took the guest over. The peer continues from the same content, so the local disks
+// can later become the replica without being copied. Nothing is recorded if they already have.
 func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
 	err := s.FsyncDisks()
 	if err == nil {

@@ -10,11 +10,12 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A disk that was replicated into another file is moved back into the user's path= file by an
-// ordinary relocation. The outdated path= file is renamed first, and is deleted only after the disk
-// is complete under the original name.
+// If a disk that the user supplied (path=) was replicated into another file, it is later copied
+// back by an ordinary disk relocation. The user's outdated file is renamed first, and is deleted
+// only after the copy is complete under the original name.
 
-// backgroundJob is a preemptible relocation or verification that no user waits for.
+// backgroundJob is a disk relocation or replica verification that vmctl started by itself. A user's
+// command may cancel it.
 type backgroundJob struct {
 	cancel context.CancelFunc
 	done   chan struct{}

@@ -55,8 +55,8 @@ func (c *GuestCommands) autostart(ctx context.Context, g *guest.Guest) error {
 }
 
 // inStartOrder sorts guests so that each follows its dependencies, and otherwise by descending
-// priority. The order matters because the planner makes a guest wait only for dependencies that are
-// already meant to run.
+// priority. Dependencies must be started first, because a guest does not wait for a dependency
+// whose desired state is still "stopped".
 func inStartOrder(guests []*guest.Guest) (ordered []*guest.Guest) {
 	slices.SortStableFunc(guests, func(a, b *guest.Guest) int {
 		return cmp.Compare(b.Spec().Recovery.Priority, a.Spec().Recovery.Priority)

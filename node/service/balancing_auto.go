@@ -25,8 +25,9 @@ func (b *Balancer) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			c.Log.Warn("skipping this round of load balancing", "error", err)
 		}
-		// Act only if the load history covers the averaging period, window. Up to two minutes may
-		// be missing: the current minute and the first minute of the period.
+		// Migrate only if the load was measured over nearly the whole averaging window. The history
+		// has one point per minute, so the window's first minute and the current minute may be
+		// missing.
 		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.isAuto() {
 			return
 		}

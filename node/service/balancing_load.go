@@ -77,8 +77,9 @@ func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime ti
 	return p, seconds, nil
 }
 
-// migrationBytes estimates how many bytes migrating the guest sends. A guest with checkpoints also
-// sends its memory back afterwards.
+// migrationBytes estimates how many bytes migrating the guest sends. An unprotected guest sends its
+// memory and its disks. A protected guest costs only its memory, which is sent during the migration
+// or, if the peer has checkpoints, back to the new replica afterwards.
 func migrationBytes(v api.VM, used api.GuestUsage) int64 {
 	if v.Protection.Level == vm.ProtectNone {
 		return used.ResidentBytes + used.DiskBytes
@@ -86,9 +87,8 @@ func migrationBytes(v api.VM, used api.GuestUsage) int64 {
 	return used.ResidentBytes
 }
 
-// lastSeenOnPeer returns when the guest last ran on the host that does not own it now, according to
-// the load history in past. It does not matter why the guest moved. If last is later than that
-// time, lastSeenOnPeer returns last.
+// lastSeenOnPeer returns when the guest last ran on a host other than its current owner, according
+// to the load history in past. It returns last instead if that time is later.
 func lastSeenOnPeer(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
 	for _, point := range past {
 		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {

@@ -76,8 +76,8 @@ func (c *GuestCommands) admitForFailover(verb string, spec vm.Spec, force bool) 
 	return append(warnings, admitted.Warnings...), err
 }
 
-// admitDisks returns an error if a new guest's disks do not fit on this host, or on the peer if
-// they are replicated.
+// admitDisks returns an error if a new guest's disks do not fit on this host or, for a protected
+// guest, on the peer.
 func (c *GuestCommands) admitDisks(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
 	if err := images.CheckFileSizeLimit(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
 		return nil, specError(err)

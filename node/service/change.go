@@ -100,13 +100,14 @@ func (c *GuestCommands) applySpec(ctx context.Context, g *guest.Guest, old, spec
 	}
 	return storeWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
 		r.Spec = spec
-		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // a protected guest must not be Single, or the peer would delete its new replica
+		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // Single tells the peer to delete its copy, so clear it when the guest gets protection
 	})
 }
 
-// storeWithLevel passes a guest's new protection level to the lease core, and then stores a record
-// update that sets the same level. If the store fails, the lease core gets the old level back, so
-// that failovers follow the level that the user sees.
+// storeWithLevel changes a guest's protection level in two places: first in the lease core, which
+// decides failovers, and then in the guest record, by calling update. If the record cannot be
+// stored, the lease core gets the old level back, so that failovers follow the level that the user
+// sees.
 func storeWithLevel(ctx context.Context, g *guest.Guest, level string, update func(*records.Guest)) error {
 	before := g.Spec().Protection.Level
 	if err := changeLeaseLevel(ctx, g, before, level); err != nil {
@@ -117,7 +118,7 @@ func storeWithLevel(ctx context.Context, g *guest.Guest, level string, update fu
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
 		if changeLeaseLevel(ctx, g, level, before) != nil {
-			g.MarkLeaseRecordStale() // the lease core uses the same store
+			g.MarkLeaseRecordStale() // the undo needs the same failing database, so have it retried later
 		}
 	}
 	return err

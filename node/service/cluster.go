@@ -80,15 +80,14 @@ func (c *Cluster) reconnect(ctx context.Context, addr string) (api.Cluster, erro
 	return c.Cluster(ctx)
 }
 
-// joinBits is the number of low bits that count agent starts in an incarnation number, which
-// identifies one run of a node's lease core. The bits above them change when the node joins a
-// cluster.
+// joinBits splits a node's incarnation number, which tells the peer and the witness that the node's
+// agent has restarted. The low joinBits bits count agent starts, and the higher bits count joins to
+// the cluster.
 const joinBits = 32
 
-// newIncarnation restarts the lease core with a higher incarnation number than any node of this
-// name has had in the cluster. The number counts a node's agent starts, and the peer and the
-// witness discard messages with a lower number than they have seen. A replacement host would
-// otherwise count from one.
+// newIncarnation restarts the lease core with an incarnation number (a count of agent starts) that
+// is higher than any that a node of this name has used in the cluster. A replacement host would
+// otherwise count from one, and the peer and the witness would discard its messages as stale.
 func (c *Cluster) newIncarnation(ctx context.Context) error {
 	record, _ := c.Members.MembershipAndTLSIdentity()
 	var failed error
@@ -116,9 +115,9 @@ func (c *Cluster) reloadCore() error {
 // mode.
 const joinTimeout = 3 * time.Second
 
-// awaitPeer waits until the peer and the tiebreaker mode are known, so that the reply to a join
-// shows them. A reachable peer is not enough: the peer's acknowledgement of a heartbeat does not
-// carry the mode.
+// awaitPeer waits until this node has the peer's status and the cluster's tiebreaker mode (witness,
+// fence, bias or none), so that the reply to a join shows both. The mode can arrive later than the
+// peer's first message, so it is checked separately.
 func (c *Cluster) awaitPeer(ctx context.Context, mode ha.TiebreakerMode) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()

@@ -44,7 +44,8 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 }
 
 // checkWatchdogMinimum returns an error if the lease would be shortened below what a node's
-// watchdog needs. An unreachable peer is skipped; it raises its own alarm later.
+// hardware watchdog needs. An unreachable peer is not checked; it raises an alarm later if the
+// lease is too short for its watchdog.
 func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration) error {
 	if length >= c.Core.LeaseDuration() {
 		return nil

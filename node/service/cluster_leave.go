@@ -42,8 +42,9 @@ func (c *Cluster) Leave(ctx context.Context) error {
 	return nil
 }
 
-// forgetCluster forgets the cluster and the peer's guests, and returns those guests. Record
-// exchange is suspended meanwhile, so nothing more is learned about them.
+// forgetCluster deletes this node's cluster membership and its records of the peer's guests, and
+// returns those guests. Records from the peer are not accepted meanwhile, so that the guests do not
+// reappear.
 func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
 	defer c.Exchange.SuspendPeerRecordMerges()()
 	for _, g := range c.Guests.List() {
@@ -57,10 +58,10 @@ func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest,
 	return peerGuests, c.becomeStandalone(ctx, peerGuests)
 }
 
-// becomeStandalone reconfigures the lease core for a single node. A running core cannot drop guests
-// that the peer owns, so the core is reloaded without them, as after an agent restart. That is
-// safe: the new core grants nothing until all earlier leases have expired, and the remaining guests
-// need no lease.
+// becomeStandalone reconfigures the lease core, which decides where guests may run, for a single
+// node. A running core cannot drop the peer's guests, so the core is reloaded without them, as
+// after an agent restart. The reload is safe because the new core grants no lease until all earlier
+// ones have expired. The remaining guests are unprotected and need no lease.
 func (c *Cluster) becomeStandalone(ctx context.Context, peerGuests []*guest.Guest) error {
 	var failed error
 	err := c.Core.WithCore(ctx, func(core *ha.LeaseCore) {

@@ -13,8 +13,8 @@ import (
 	"vmctl/node/lease"
 )
 
-// Cluster manages cluster membership and the tiebreaker from one node. It is safe for concurrent
-// use.
+// Cluster manages this node's cluster membership and the cluster's tiebreaker: the witness, fencing
+// or preferred node that prevents split brain. It is safe for concurrent use.
 type Cluster struct {
 	Node     string
 	Log      *slog.Logger

@@ -150,8 +150,9 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	return c.Cluster(ctx)
 }
 
-// checkTiebreakerChange returns an error if there is a tiebreaker and the peer is unreachable.
-// After a change, neither node could take over the other's guests.
+// checkTiebreakerChange refuses to change the tiebreaker, such as the witness, while the peer is
+// unreachable. The nodes would then disagree on the tiebreaker, and neither could take over the
+// other's guests. A cluster that has no tiebreaker may always get one.
 func (c *Cluster) checkTiebreakerChange(ctx context.Context, what string) error {
 	core, err := c.coreStatus(ctx)
 	if err != nil {

@@ -131,7 +131,7 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	}
 	g := c.Guests.NewGuest(spec)
 	if former > 0 {
-		g = c.Guests.NewGuestAtEpoch(spec, former+2) // skip one epoch, which the peer may have used for a failover
+		g = c.Guests.NewGuestAtEpoch(spec, former+2) // a removed guest had this UUID up to epoch former, and a failover of it may have used former+1
 	}
 	local, _ := images.RequiredSpace(spec)
 	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.StagingStateDir()) })()
@@ -175,8 +175,8 @@ func create(ctx context.Context, c *GuestCommands, spec vm.Spec, opts createOpti
 	return v, nil
 }
 
-// awaitPeerCPU gives a peer that has just started time to probe its CPU, so that a new guest's
-// hardware does not depend on a race.
+// awaitPeerCPU waits briefly for a peer that has just started to report its CPU features. A new
+// guest's CPU model is chosen from the features of both hosts.
 func (c *GuestCommands) awaitPeerCPU(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -224,8 +224,9 @@ func (c *GuestCommands) admit(spec vm.Spec, images vm.SourceImages, force bool) 
 	return slices.Concat(images.ReferencedFileWarnings(spec), warnings, addresses.Warnings, disks), err
 }
 
-// resolveNameConflict checks whether the peer created a guest with the same name at the same time.
-// Both nodes keep the guest with the lower UUID, and do so before either guest is started.
+// resolveNameConflict handles the case that the peer created a guest with the same name as g at the
+// same time. The guest with the lower UUID wins. If g loses, it is removed before it has been
+// started, and an error is returned.
 func (c *GuestCommands) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
 	if !c.Core.IsPeerReachable() {
 		c.Exchange.TriggerSync()
@@ -283,7 +284,7 @@ func (c *GuestCommands) register(ctx context.Context, g *guest.Guest) error {
 	g.MarkRemoved()
 	<-g.CleanupDone()
 	return errors.Join(err, c.DB.Update(func(tx *store.Tx) error {
-		if former != nil { // the peer may not know of the removal yet
+		if former != nil { // put the removed guest's tombstone back, because the peer may not have seen it yet
 			_, err := records.Guests.Put(tx, g.ID, *former)
 			return err
 		}

@@ -144,7 +144,7 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 		file = diskSpec.Name
 	}
 	relocation.To = vm.DiskFile{Path: vm.UnusedDiskPath(dir, file, format), Format: format}
-	if relocation.To.Path == diskSpec.Path { // this is the path of the user's deleted path= file, so do not reuse it
+	if relocation.To.Path == diskSpec.Path { // the spec names this path for the user's own file, so avoid it even though that file is gone
 		relocation.To.Path = vm.UnusedDiskPath(dir, file+"-moved", format)
 	}
 	status.To = relocation.To.Path

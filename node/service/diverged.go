@@ -15,8 +15,8 @@ import (
 	"vmctl/node/task"
 )
 
-// LocalDivergedDisks returns, by guest UUID, the disks that this node retains as it last wrote them
-// before a failover. The result is advertised to the peer.
+// LocalDivergedDisks returns this node's diverged disks by guest UUID. Those are a guest's disks as
+// this node last wrote them before the peer took over. The result is advertised to the peer.
 func (c *GuestCommands) LocalDivergedDisks() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range c.Guests.List() {

@@ -54,8 +54,8 @@ func (o FailoverPredictor) Without(ctx context.Context, failedMember string, loc
 	return list, nil
 }
 
-// predict extends the lease core's prediction of who may run a guest with how the guest would be
-// started.
+// predict returns what would happen to guest v after the failure. decided says only whether the
+// guest would fail over. predict adds whether it would resume, boot or stay down, and how soon.
 func (o FailoverPredictor) predict(v api.VM, decided ha.VoterLossPrediction, status api.Status) api.Outlook {
 	c := o.Commands
 	out := api.Outlook{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDsWithNames(decided.Reason)}

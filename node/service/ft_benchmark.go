@@ -20,11 +20,12 @@ import (
 // a guest.
 type FTBenchmark struct{ *GuestCommands }
 
-// Limits on the length of a measurement, and the share of it that measures the baseline.
+// Limits on the length of a measurement, and how much of it runs without output buffering, for
+// comparison.
 const (
 	minFTBenchmark  = 5 * time.Second
 	maxFTBenchmark  = time.Hour
-	baselineDivisor = 4 // the first quarter of a measurement is the baseline
+	baselineDivisor = 4 // the first quarter of a measurement runs without output buffering
 )
 
 // TryHeld buffers the guest's network output for a limited time, as level ft would, measures the

@@ -15,8 +15,8 @@ import (
 // tuneTimeout is long enough for an emulated guest to rebuild its initramfs.
 const tuneTimeout = 30 * time.Minute
 
-// Tune applies tuning steps inside a guest through the guest agent. With dryRun it only reports the
-// steps.
+// Tune adapts an imported Linux guest to QEMU by running a script in it through the guest agent.
+// With dryRun it only reports the steps that it would take.
 func (h *GuestHardwareEditor) Tune(ctx context.Context, guestName string, dryRun bool) (api.Tuned, error) {
 	g, err := h.Commands.OwnedGuest(guestName)
 	if err != nil {

@@ -13,8 +13,9 @@ import (
 
 // This file has the building blocks of GuestCommands that snapshots, backups and imports also use.
 
-// CreateWithDefaults creates a guest, choosing the best hardware where the spec leaves it open. If
-// writeDisks is not nil, it is called to write the disks before the guest is registered.
+// CreateWithDefaults creates a guest, with the best available CPU model and I/O settings where the
+// spec names none. If writeDisks is not nil, it is called to write the disks before the guest is
+// registered.
 func (c *GuestCommands) CreateWithDefaults(ctx context.Context, spec vm.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
 	return create(ctx, c, c.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }

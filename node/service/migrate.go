@@ -13,23 +13,23 @@ import (
 	"vmctl/node/guest"
 )
 
-// Migrator migrates guests to the peer. A live migration copies memory by checkpoints, so it
-// temporarily raises the protection level of a guest that has none. The guest's own level is stored
-// in its record, so whichever node owns the guest afterwards restores that level, even after a
-// crash.
+// Migrator migrates guests to the peer. A live migration copies memory by sending checkpoints, so a
+// guest without checkpoints gets a higher protection level for the duration. The original level is
+// saved in the guest's record, and whichever node owns the guest afterwards restores it, even after
+// a crash.
 type Migrator struct {
 	Commands *GuestCommands
 
-	capacityMu sync.Mutex // see migrate.Migration.CapacityLock
+	capacityMu sync.Mutex // makes concurrent migrations check the destination's capacity one at a time
 
 	mu     sync.Mutex
 	active map[string]bool // UUIDs that this agent is migrating
 }
 
 const (
-	requestTimeout       = 3 * time.Second        // for one request to the peer or the lease core
-	finalizeInterval     = 100 * time.Millisecond // between scans for migrations to finalize
-	evacuatePollInterval = 200 * time.Millisecond // between checks that another migration has ended
+	requestTimeout       = 3 * time.Second        // limits one request to the peer or the lease core
+	finalizeInterval     = 100 * time.Millisecond // time between scans for ended migrations that need cleanup
+	evacuatePollInterval = 200 * time.Millisecond // how often a node drain checks whether a guest's migration has ended
 )
 
 // migrationJob is this node's side of one migration. Package migrate decides the order of the
@@ -39,7 +39,7 @@ type migrationJob struct {
 	guest     *guest.Guest
 	options   api.MigrationOptions
 	draining  bool          // the node is being drained
-	status    api.Migration // the status before the first phase; never changed
+	status    api.Migration // names the guest, source and destination; never changed
 	progress  func(api.Migration)
 	diskBytes int64 // bytes that the disks need on the destination
 }

@@ -9,9 +9,10 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Aftermath returns a suffix for the error of an aborted migration, and a hint, if the guest is not
-// running as before. During a migration even an unprotected guest needs a lease, so the guest
-// freezes if its host is cut off from both the peer and the witness.
+// Aftermath describes a guest that an aborted migration has left stopped, frozen or about to
+// freeze. It returns text to append to the error message and a hint for the user, or "" if the
+// guest runs as before. Even an unprotected guest can freeze, because it needs a lease during a
+// migration.
 func (j *migrationJob) Aftermath() (text, hint string) {
 	g := j.guest
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)

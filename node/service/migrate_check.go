@@ -93,9 +93,9 @@ func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs 
 }
 
 // divergedAtRisk describes the data that a migration would put at risk. After an earlier failover,
-// the destination may retain acknowledged writes that exist nowhere else, as blocks that differ
-// from its replica. After the migration, the old disks could not be rebuilt exactly from those
-// blocks.
+// the destination may hold acknowledged writes that exist nowhere else. It keeps them as a log of
+// blocks on top of its replica. Once the guest runs from that replica, the old disks can no longer
+// be rebuilt exactly.
 func divergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
 	for _, k := range diverged {
 		if k.Blocks && !k.Inexact && !k.Whole {

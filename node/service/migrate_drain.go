@@ -12,8 +12,8 @@ import (
 	"vmctl/vm"
 )
 
-// drainOptions are the migration options for draining a node: the defaults of `vmctl migrate`.
-// Their Check method fills in the fields that are unset here.
+// drainOptions are the migration options for draining a node. They equal the defaults of `vmctl
+// migrate`, because MigrationOptions.Check fills in the fields that are unset here.
 var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 
 // Evacuate migrates a guest to the peer because this node is being drained. The guest keeps its

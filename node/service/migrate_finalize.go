@@ -42,9 +42,9 @@ func (m *Migrator) RunPostMigrationCleanup(ctx context.Context) {
 }
 
 // needsFinalizing reports whether a migration has ended with this node as the owner, so that the
-// guest's own settings can be restored. It returns true even if the guest fails to start, because
-// until then the user cannot change the setting that prevents the start. It returns false for a
-// frozen guest, whose QEMU does not respond.
+// guest's original protection level and run state can be restored. That includes a guest that fails
+// to start, because the user cannot correct its spec before then. It excludes a frozen guest, whose
+// QEMU does not respond.
 func needsFinalizing(now state.State) bool {
 	if now.Record().Move == nil || !now.IsOwner() || now.PendingFailover() != nil || !now.HasLease() {
 		return false
@@ -56,8 +56,8 @@ func needsFinalizing(now state.State) bool {
 // finalize ends a migration: it restores the guest's protection level and run state and clears the
 // migration record.
 func (m *Migrator) finalize(g *guest.Guest) error {
-	// After finalization, the source deletes an unprotected guest's disks, so the copy here must be
-	// durable first. Flush before taking the lock, so that other commands do not wait.
+	// Once the migration is finalized, the source deletes an unprotected guest's disks, so the copy
+	// here must be durable first. Flush before taking OpLock, so that other commands do not wait.
 	before := g.State()
 	if migration := before.Record().Move; migration != nil && migration.From != m.Commands.Node && migration.Protection.Level == vm.ProtectNone {
 		if err := flushDisks(g); err != nil {
@@ -93,8 +93,8 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	})
 }
 
-// resumeAfterMigration unpauses a guest that was paused for its migration, unless the user already
-// has.
+// resumeAfterMigration unpauses a guest that was paused for its migration. It does nothing if the
+// user has already unpaused the guest.
 func (m *Migrator) resumeAfterMigration(g *guest.Guest, migration *records.Migration) error {
 	now := g.State()
 	if paused := now.Record().Paused; !migration.Still || paused == nil || !*paused || !now.IsRunning() {

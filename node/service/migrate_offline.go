@@ -15,9 +15,9 @@ import (
 	"vmctl/vm"
 )
 
-// ReuseReplica reports whether the destination's replica can be used without a resync. It always
-// returns false if the peer keeps disk ledgers, which track written areas. A resync then copies
-// only what changed, and also detects outside changes to either copy.
+// ReuseReplica reports whether an offline migration may skip the resync, because the destination's
+// replica is already up to date. Only a peer on an older release without ledgers qualifies. With
+// ledgers, a resync is cheap and also detects edits made outside vmctl.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
 	peerInfo, _ := j.Commands.Exchange.PeerInfo()
 	return !peerInfo.Ledgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growPeer(ctx)
@@ -70,11 +70,11 @@ func (j *migrationJob) isReplicaCurrent(ctx context.Context) (current bool) {
 	return err == nil && current
 }
 
-// growPeer applies the resizes that the peer missed while the guest was stopped. It reports whether
-// the replica now has all of the guest's disks at their current sizes.
+// growPeer enlarges the peer's replica of any disk that was resized while the guest was stopped. It
+// reports whether the replica now has all of the guest's disks at their current sizes.
 func (j *migrationJob) growPeer(ctx context.Context) bool {
 	if peerInfo, _ := j.Commands.Exchange.PeerInfo(); !peerInfo.Grows {
-		return true // a peer that cannot enlarge replicas has missed nothing, because resizes are refused
+		return true // the peer's release cannot enlarge replicas, so no resize was allowed
 	}
 	sizes, err := j.guest.Primary.DiskSizes(ctx)
 	if err == nil {
@@ -86,8 +86,9 @@ func (j *migrationJob) growPeer(ctx context.Context) bool {
 	return err == nil
 }
 
-// detachReplica stops relying on the peer's replica of a stopped, unprotected guest that stays on
-// this node, because that replica is about to be deleted.
+// detachReplica marks the peer's replica outdated after a failed migration of a stopped,
+// unprotected guest, because the peer is about to delete that replica. from is the migration's
+// source.
 func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from string) error {
 	if from != m.Commands.Node || g.IsRunning() { // a running guest's replica is marked outdated when its disk mirrors stop
 		return nil

@@ -95,6 +95,6 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	return nil
 }
 
-// Release restores the guest's own protection level and run state, and ends the destination's
-// reservation.
+// Release restores the protection level and run state that the guest had before the migration. That
+// also frees the capacity that the destination reserved for the guest.
 func (j *migrationJob) Release() error { return j.finalize(j.guest) }

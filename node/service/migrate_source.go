@@ -22,7 +22,8 @@ func (j *migrationJob) Await(ctx context.Context, test func(migrate.SourceGuestS
 	return j.guest.Await(ctx, func(s *state.State) bool { return test(migrationState(*s)) })
 }
 
-// migrationState converts a guest's state. It may run under the guest's lock, so it takes no locks.
+// migrationState converts a guest's state to the form that package migrate uses. It may run under
+// the guest's lock, so it takes no locks.
 func migrationState(now state.State) migrate.SourceGuestState {
 	compat := now.QEMUCompatCheckResult()
 	s := migrate.SourceGuestState{
@@ -79,8 +80,8 @@ func (j *migrationJob) UpdateThrottle(change func(*migrate.ThrottleSettings)) {
 	j.guest.Primary.Pacer.UpdateThrottle(func(p *checkpoint.MigrationThrottle) { change((*migrate.ThrottleSettings)(p)) })
 }
 
-// Pause pauses the guest for the whole migration and returns when it did so. Whichever node owns
-// the guest afterwards unpauses it.
+// Pause pauses the guest for the whole migration and returns the time of the pause. Whichever node
+// owns the guest afterwards unpauses it.
 func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
 	g := j.guest
 	g.OpLock.Lock()

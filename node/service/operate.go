@@ -91,8 +91,8 @@ func (c *GuestCommands) start(ctx context.Context, g *guest.Guest, force bool) (
 	if err := c.awaitLease(ctx, g); err != nil {
 		return nil, err
 	}
-	// If QEMU has just exited, wait until the agent has handled the exit. It must do so under the
-	// old desired state, which this request is about to change.
+	// If QEMU has just exited, wait until the agent has handled the exit. Otherwise the agent would
+	// see the new desired state, "running", and mistake a requested stop for an unexpected exit.
 	if err := g.WaitForExitHandling(ctx); err != nil {
 		return nil, err
 	}
@@ -241,8 +241,9 @@ func (c *GuestCommands) Promote(ctx context.Context, guestName string, confirmPe
 	if err != nil {
 		return api.VM{}, err
 	}
-	// Refuse if this node has no disks of the guest. The lease core cannot tell a missing replica
-	// from an outdated one, and would take the guest from the only node that has its disks.
+	// Refuse if this node has no disks of the guest. The lease protocol treats a missing replica
+	// like an outdated one, which the operator may force, so it would take the guest from the only
+	// node that has its disks.
 	if now := g.State(); confirmPeerOff && !c.Core.IsPeerReachable() && string(now.Owner()) != c.Node && !now.LocalState().HasDisks() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), c.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())

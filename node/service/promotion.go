@@ -14,8 +14,9 @@ import (
 	"vmctl/vm"
 )
 
-// promotionAdvice returns how an operator can run a guest here that appears to be down and will not
-// start automatically. It returns nil if no promotion is needed or possible.
+// promotionAdvice returns the command that forces a guest to run on this node, and what that would
+// lose. It applies to a guest that appears to be down and will not fail over automatically. It
+// returns nil if no such promotion is needed or possible.
 func promotionAdvice(ctx context.Context, c *GuestCommands, g *guest.Guest) *api.Promotion {
 	now := g.State()
 	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone {
@@ -57,10 +58,10 @@ func isolationWarning(core ha.LeaseCoreStatus, node, peer string) string {
 	return fmt.Sprintf("%s reaches neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
 }
 
-// ownerPromotionCost describes what a guest loses if an operator makes its last owner run it
-// without a lease. peerOutdated means that the peer or the witness has stored that the peer's
-// replica is outdated, so the peer cannot have taken over. Otherwise the peer may have taken over.
-// Its copy then has a higher epoch and replaces this node's.
+// ownerPromotionCost describes what a guest loses if an operator forces it to run on this node, its
+// last known owner, without a lease. peerOutdated means that the peer's replica is durably marked
+// outdated, so the peer cannot have taken over. Otherwise the peer may have done so, and its copy
+// will replace this node's when it returns.
 func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
 	cost := name + " boots from its own disks, and loses nothing that it had written"
 	if frozen {
@@ -95,8 +96,8 @@ func needsManualPromotion(core ha.LeaseCoreStatus, id ha.GuestID) bool {
 	return i >= 0 && BlocksFailoverPersistently(core.Guests[i].Verdict)
 }
 
-// BlocksFailoverPersistently reports whether the lease core's reason for not failing a guest over
-// will stay the same for as long as the guest's owner is unreachable.
+// BlocksFailoverPersistently reports whether verdict, the reason why a guest has not failed over,
+// will hold for as long as the guest's owner is unreachable. Waiting does not help in that case.
 func BlocksFailoverPersistently(verdict ha.LeaseVerdict) bool {
 	switch verdict {
 	case ha.NoTiebreaker, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:
@@ -109,10 +110,10 @@ func hasNodeAlarm(core ha.LeaseCoreStatus, kind ha.AlarmKind) bool {
 	return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind})
 }
 
-// replicaPromotionCost describes what a guest loses if it is promoted from its replica. outdated
-// means that the owner continued without the replica. lastSeen is when the owner was last
-// reachable, or zero if that is unknown or the replica was already behind. This node cannot know
-// what the owner did later.
+// replicaPromotionCost describes what a guest loses if an operator forces it to run from this
+// node's replica. outdated means that the owner went on writing without the replica. lastSeen is
+// when the owner was last reachable, or zero if that is unknown or the replica was outdated by
+// then.
 func replicaPromotionCost(name, owner string, from records.ReplicaRecoveryPoint, outdated bool, lastSeen, now time.Time) string {
 	stateTime := from.Time
 	if stateTime.IsZero() {

@@ -144,11 +144,11 @@ func (r *OrphanedGuestRegistrar) Register(ctx context.Context, nameOrUUID string
 	if err != nil {
 		return api.VM{}, err
 	}
-	epoch, err := r.lastEpoch(ctx, f, option.ConfirmPeerOff) // checked last, because the answer may change
+	epoch, err := r.lastEpoch(ctx, f, option.ConfirmPeerOff) // ask who owns the guest last, so that the answer is still fresh below
 	if err != nil {
 		return api.VM{}, err
 	}
-	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // skip one epoch, which the peer may have used for a failover
+	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // skip epoch+1, which a failover on the peer may have used
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s was registered from its files in %s", g.Name(), f.Path))
@@ -204,7 +204,8 @@ func (r *OrphanedGuestRegistrar) findOrphan(name string) (match orphanDir, err e
 	return match, api.Errorf(api.NotFound, "register %s: there are no files of such a guest", name).WithHint("`vmctl vm register` lists those that are here.")
 }
 
-// lastEpoch verifies that no other host runs the guest, and returns the highest known epoch.
+// lastEpoch returns the highest ownership epoch that the guest is known to have had. It fails if
+// another host owns the guest or may be running it.
 func (r *OrphanedGuestRegistrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) (uint64, error) {
 	c, here := r.Commands, r.membership()
 	if f.known != nil && !r.canSkipPeer(confirmed) {
@@ -295,7 +296,7 @@ func (r *OrphanedGuestRegistrar) buildGuest(ctx context.Context, f orphanDir, na
 
 // takeOwnership makes this node the owner of a stopped guest.
 func (r *OrphanedGuestRegistrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
-	g.OpLock.Lock() // no start before the peer knows the new owner
+	g.OpLock.Lock() // keep the guest from being started until the peer knows its new owner
 	defer g.OpLock.Unlock()
 	c, record := r.Commands, g.State().Record()
 	ctx = context.WithoutCancel(ctx) // must run to completion from here
@@ -335,8 +336,8 @@ func (r *OrphanedGuestRegistrar) takeOwnership(ctx context.Context, f orphanDir,
 	return r.awaitPeerAck(ctx, g, epoch)
 }
 
-// peerAckTimeout is how long the peer has to learn of a new epoch. It is longer than any lease that
-// the peer may have held.
+// peerAckTimeout is how long the peer may take to learn that this node owns a newly registered
+// guest. It is longer than any lease that the peer may have held.
 const peerAckTimeout = 40 * time.Second
 
 // awaitPeerAck waits until the peer knows that this node owns the guest, which cancels any failover

@@ -117,7 +117,7 @@ func checkDisksChangeable(g *guest.Guest, verb string) error {
 	case now.IsRunning() && !now.HasLease():
 		return api.Errorf(api.Unsafe, "%s a disk of %s: neither the peer nor the witness confirms that this node may run the guest", verb, g.Name()).
 			WithHint("See `vmctl ha why %s`.", g.Name())
-	case !now.IsRunning() && now.PendingFailover() != nil: // its files are still a replica's
+	case !now.IsRunning() && now.PendingFailover() != nil: // the disk files have not been promoted from a replica yet
 		return api.Errorf(api.Conflict, "%s a disk of %s: the failover or switchover to this node has not finished", verb, g.Name()).WithHint("Try again in a moment.")
 	case !now.IsRunning() && now.ShouldRun():
 		return api.Errorf(api.Conflict, "%s a disk of %s: the guest is still starting", verb, g.Name()).

@@ -12,9 +12,9 @@ import (
 // SpecChange is a requested change to a guest's spec.
 type SpecChange struct {
 	Spec vm.Spec
-	// Wrap, if set, is called instead of applying the spec directly. It must call change, which
-	// applies the spec, and it creates or removes disk files before or after that call. If Wrap is
-	// nil, the set of disks must not change.
+	// Wrap lets a change add or remove disks. If Wrap is set, it is called with the validated spec
+	// and must call change, which applies that spec. It creates or deletes disk files before or
+	// after that call. If Wrap is nil, the set of disks must not change.
 	Wrap func(complete vm.Spec, change func() error) (warnings []string, err error)
 }
 

@@ -10,10 +10,10 @@ import (
 	"vmctl/vm/network"
 )
 
-// warnUnfiltered returns a warning, and logs an event, for each NIC that would get the MAC spoofing
-// filter by default but cannot. requested are the NICs before defaults are applied, so that a
-// filter that the user turned off can be told from one left unset. NICs in before, which the guest
-// already had, are not reported again.
+// warnUnfiltered returns a warning, and logs an event, for each NIC that should get the MAC
+// spoofing filter by default but cannot. The list requested holds the NICs as the user gave them,
+// without defaults, so that a filter turned off on purpose causes no warning. NICs that the guest
+// already had, listed in before, are skipped.
 func (c *GuestCommands) warnUnfiltered(guest string, requested, before []vm.NIC) (warnings []string) {
 	for i, nic := range requested {
 		had := slices.ContainsFunc(before, func(old vm.NIC) bool { return reflect.DeepEqual(old, nic) })

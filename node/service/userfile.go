@@ -51,8 +51,9 @@ func shownSpec(g *guest.Guest) vm.Spec {
 	return spec
 }
 
-// storedDisks restores the paths that shownSpec hides. Each disk in changed whose name, path,
-// format and size are still as shown gets its stored path, format and size back.
+// storedDisks undoes shownSpec for a spec that the user has edited. shownSpec hides the path of
+// some disks. If the user left a disk's name, path, format and size as they were shown, the disk
+// gets its stored path, format and size back.
 func storedDisks(changed, shown, stored []vm.Disk) []vm.Disk {
 	changed = slices.Clone(changed)
 	for i, d := range changed[:min(len(changed), len(shown), len(stored))] {
@@ -113,8 +114,8 @@ func (d *DiskMover) RunCopyBackToUserFiles(ctx context.Context) {
 	})
 }
 
-// returnDisk copies one due disk back to the user's file. Being preempted by a user's command is
-// not an error.
+// returnDisk copies one of the guest's disks back to the file that the user supplied (path=). It
+// returns nil if a user's command cancels the copy.
 func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -155,7 +156,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	return fmt.Errorf("cannot return disk %s of %s to %s: %w", diskSpec.Name, g.Name(), diskSpec.Path, err)
 }
 
-// planReturn plans the relocation of a disk to the file that its spec names.
+// planReturn plans the copy of disk i back to the file that the user supplied (path=).
 func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
 	diskSpec := g.Spec().Disks[i]
 	refuse := func(code api.Code, why any) error {

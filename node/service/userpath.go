@@ -76,8 +76,9 @@ func readsFrom(d vm.Disk, path string) bool {
 	return same != ""
 }
 
-// refuseHoldingUserDisks refuses to remove a guest whose directory contains a path= disk. Older
-// versions of vmctl accepted such disks.
+// refuseHoldingUserDisks refuses to remove a guest whose directory contains a disk file that the
+// user supplied (path=), because the removal would delete that file. Only older versions of vmctl
+// accepted such a path.
 func (c *GuestCommands) refuseHoldingUserDisks(g *guest.Guest) error {
 	for _, user := range c.Guests.List() {
 		for _, d := range user.Spec().Disks {

@@ -71,7 +71,8 @@ func (c *GuestCommands) dueForVerify(now time.Time, tried, unclean map[string]ti
 		if eligible && now.Sub(tried[g.ID]) >= verifyRetryInterval && isVerifyDue(last, now) {
 			return g
 		}
-		// After an unclean shutdown, give the guest one poll interval to recover before verifying.
+		// The ledger asks for an early verification after an unclean shutdown. Wait one poll
+		// interval first, so that the guest can recover.
 		if !eligible || !g.Ledger().NeedsReplicaVerification() {
 			delete(unclean, g.ID)
 		} else if due, seen := unclean[g.ID]; !seen {

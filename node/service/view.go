@@ -69,7 +69,7 @@ func viewBrief(ctx context.Context, c *GuestCommands, g *guest.Guest, query stat
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}
-	if !now.IsRunning() && !v.Run && (now.PendingFailover() != nil || now.LocalState().Prepared != 0) { // Prepared covers the time before the first lease, when no failover is pending yet
+	if !now.IsRunning() && !v.Run && (now.PendingFailover() != nil || now.LocalState().Prepared != 0) { // Prepared != 0: the disks are still a replica, and the failover is about to be reported
 		v.Reason = cmp.Or(v.Reason, reasonTakingOver)
 	}
 	return v

@@ -80,9 +80,9 @@ func (c *GuestCommands) Why(ctx context.Context, guestName string) (api.Why, err
 	return why, nil
 }
 
-// currentReason returns the lease core's explanation of its latest decision about a guest, with
-// up-to-date times. The stored text dates from the decision, so it would claim that an unreachable
-// owner was seen 0.0 s ago.
+// currentReason returns the text that explains why this node does or does not run a guest. If this
+// node is waiting for the owner's lease to expire, the text is built anew, because the stored one
+// would always say that the owner was seen 0.0 s ago.
 func currentReason(verdict ha.Note, owner string, core ha.LeaseCoreStatus) string {
 	if verdict.Verdict != ha.LeaseAlive || core.PeerLastSeen == 0 {
 		return verdict.Reason

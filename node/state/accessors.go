@@ -19,15 +19,15 @@ func (s State) LocalState() records.LocalState { return s.local }
 // Owner returns the node that owns the guest, or "" if that is not known yet.
 func (s State) Owner() ha.NodeID { return s.owner }
 
-// Epoch returns the current ownership epoch.
+// Epoch returns the guest's ownership epoch, a number that increases with every change of owner.
 func (s State) Epoch() uint64 { return s.epoch }
 
 // LeaseDeadline returns the lease expiry in CLOCK_BOOTTIME, or 0 if there is no lease yet.
 func (s State) LeaseDeadline() int64 { return s.deadline }
 
-// PendingGuardArmRequestID returns the ID of the lease core's pending request to make the guard
-// enforce a lease, or 0 if there is none. The core makes this request when a guest that ran without
-// a lease gets one.
+// PendingGuardArmRequestID returns the ID of the pending request to arm the guard, which makes the
+// guard enforce the lease, or 0 if there is none. The lease core (package ha) makes this request
+// when a guest that ran without a lease gets one.
 func (s State) PendingGuardArmRequestID() uint64 { return s.arm }
 
 // PendingFailover returns the pending failover to this node, or nil.
@@ -37,18 +37,20 @@ func (s State) PendingFailover() *ha.TakeOver { return s.failover }
 // cannot take over.
 func (s State) IsReplicaDetached() bool { return s.detached }
 
-// IsReplicaAttached reports whether the peer's replica is eligible for failover, and the peer knows.
+// IsReplicaAttached reports whether the peer's replica is marked as in sync and the peer has
+// confirmed that mark, so that the peer can take the guest over.
 func (s State) IsReplicaAttached() bool { return s.attached }
 
-// AckedLeaseChangeCount returns the number of lease record changes that the peer or the witness has
-// acknowledged.
+// AckedLeaseChangeCount returns how many changes of the guest's lease record (its owner, protection
+// level and desired state) the peer or the witness has acknowledged.
 func (s State) AckedLeaseChangeCount() uint64 { return s.settled }
 
-// LeaseVerdict returns the lease core's explanation of its latest decision.
+// LeaseVerdict returns the lease core's latest explanation of why this node may or may not run the
+// guest.
 func (s State) LeaseVerdict() ha.Note { return s.verdict }
 
-// PermittedStartAttempt returns the start that the planner has permitted and that has not begun
-// yet, or nil.
+// PermittedStartAttempt returns the start planner's unused permission to start the guest, or nil.
+// The planner decides in which order guests start.
 func (s State) PermittedStartAttempt() *scheduler.AttemptGuestStart { return s.plan }
 
 // Machine returns the guest's QEMU process on this node, or nil.
@@ -77,7 +79,8 @@ func (s State) Removed() bool { return s.removed }
 // LeftCluster reports whether the guest was removed because this node left the cluster.
 func (s State) LeftCluster() bool { return s.leftCluster }
 
-// InPlannedStop reports whether a switchover, restore or node shutdown suspends the restart policy.
+// InPlannedStop reports whether the guest is being stopped on purpose, for a switchover, restore or
+// node shutdown. The guest's restart policy does not apply to such a stop.
 func (s State) InPlannedStop() bool { return s.plannedStop }
 
 // MigratingOffline reports whether an offline migration blocks starts.
@@ -127,11 +130,11 @@ func (s State) CheckpointSequence() uint64 { return s.sequence }
 // ReplicaMemoryBytes returns the bytes that the replica's memory image occupies.
 func (s State) ReplicaMemoryBytes() int64 { return s.imageSize }
 
-// ReplicaMemoryLost reports whether a host reboot lost the replica's memory, so the guest can only
-// boot.
+// ReplicaMemoryLost reports whether a reboot of this host erased the replica's copy of the guest's
+// memory, so that a failover can only boot the guest.
 //
-// The stored flag is polled, and a switchover can follow the first new checkpoint within one poll
-// interval. The replica is therefore asked whether such a checkpoint has arrived.
+// memoryLost is refreshed by polling, so it may still be set just after a new checkpoint has
+// arrived. ReplicaMemoryLost therefore also asks the replica.
 func (s State) ReplicaMemoryLost() bool {
 	return s.memoryLost && (s.replica == nil || !s.replica.HasCommittedSinceOpen())
 }

@@ -1,5 +1,6 @@
 // Package state holds what this node knows about one guest: the record that both nodes share, the
-// state of the local files, the lease core's decisions, and the running QEMU process.
+// state of the local files, the lease core's decisions, and the running QEMU process. The
+// lease core (package ha) decides which node may run the guest.
 //
 // Other packages read a State, which is a copy, and change the original only through the named
 // transitions of Guest. A transition is atomic and wakes the goroutines that wait for a change,
@@ -12,7 +13,7 @@
 // requests change independently. The usual transitions are:
 //
 //	From                   Transition                          To
-//	Probing                FinishLeftoverQEMUCheck                 Stopped, StartPending, Failed, Remote
+//	Probing                FinishLeftoverQEMUCheck             Stopped, StartPending, Failed, Remote
 //	Probing                FinishStart (adoption)              Running
 //	Remote                 SetOwner, RenewLease, TakeOver      Stopped, StartPending
 //	Stopped                UpdateRecord (run)                  StartPending
@@ -26,8 +27,8 @@
 //	                       YieldOwnership, BeginPlannedStop,
 //	                       BeginStopForNodeShutdown
 //	Stopping               EndPlannedStop                      Running
-//	Running, Stopping      EndQEMUSupervision                      Exiting
-//	Exiting                FinishQEMUExitHandling                          Stopped, StartPending, Failed, Remote
+//	Running, Stopping      EndQEMUSupervision                  Exiting
+//	Exiting                FinishQEMUExitHandling              Stopped, StartPending, Failed, Remote
 //	Stopped                BeginOfflineMigration               MigratingOffline
 //	MigratingOffline       EndOfflineMigration                 Stopped
 //	any without QEMU       SetOwner, YieldOwnership            Remote

@@ -38,7 +38,8 @@ type NodeDeps struct {
 	Layout func(id string) vm.Layout
 	DB     *store.DB
 	Log    *slog.Logger
-	// OnRecordWritten is called after a change of a guest record that the peer needs to learn.
+	// OnRecordWritten is called after this node has changed a guest record, so that the change can
+	// be sent to the peer.
 	OnRecordWritten func()
 }
 
@@ -78,7 +79,8 @@ func (g *Guest) updateQuietly(change func(*State)) {
 	change(&g.state)
 }
 
-// WakeWaiters wakes all waiters without a change, for conditions that depend on more than the state.
+// WakeWaiters makes the callers of Await and Watch check their conditions again, although the state
+// has not changed. Call it after changing something outside State that they wait for.
 func (g *Guest) WakeWaiters() { g.update(func(*State) {}) }
 
 // Watch returns the current state and a channel that is closed on the next update.
@@ -143,9 +145,9 @@ func (g *Guest) MergeRecord(record records.Guest) {
 	})
 }
 
-// UpdateRecord durably changes the guest record and notifies the peer. It starts from the stored
-// record if that is newer, because a record from the peer is stored before it is merged and must
-// not be lost in between.
+// UpdateRecord durably changes the guest record and notifies the peer. If the database has a newer
+// record than the one in memory, change is applied to the newer one. That happens when a record
+// from the peer has been stored but not yet passed to MergeRecord.
 func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
@@ -202,8 +204,8 @@ func (g *Guest) UpdateLocalIf(check func(State) error, change func(*records.Loca
 	return nil
 }
 
-// FailoverKeptAllWrites reports whether the node that took the guest over after epoch had every
-// acknowledged write. It returns false if that is unknown.
+// FailoverKeptAllWrites reports whether the failover that ended the given ownership epoch went to a
+// replica that had every acknowledged write. It returns false if that is unknown.
 func (g *Guest) FailoverKeptAllWrites(epoch uint64) bool {
 	inSync := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {

@@ -9,8 +9,9 @@ import (
 	"vmctl/ha"
 )
 
-// The methods that receive the lease core's decisions only record them, and must not block. The
-// guest's goroutine acts on them.
+// The lease core (package ha) decides which node may run a guest. The methods in this file that
+// receive its decisions must not block, so they only record them. The guest's goroutine acts on the
+// decisions later.
 
 // SetOwner sets the guest's owner and epoch, unless a later epoch is already known. It resets the
 // lease, the planned start and the replica status of the previous epoch.
@@ -28,8 +29,8 @@ func (g *Guest) SetOwner(owner ha.NodeID, epoch uint64) {
 	})
 }
 
-// RenewLease records a new lease deadline. The machine's lease goroutine forwards the deadline to the
-// guard.
+// RenewLease records a new lease deadline. If the guest is running, another goroutine forwards the
+// deadline to the guard.
 func (g *Guest) RenewLease(renewal ha.Renew) {
 	// Nothing waits for the renewal of a stopped guest's lease, so do not wake any waiters.
 	extended := false
@@ -73,10 +74,10 @@ func (g *Guest) YieldOwnership(yield ha.Yield) {
 	})
 }
 
-// ConfirmReplicaState records the lease core's confirmation that the replica is durably marked as
-// in sync (attached) or as outdated. A confirmation that does not match the latest request is
-// ignored. Accepting it could let the guest make unreplicated writes while the replica is still
-// eligible for failover.
+// ConfirmReplicaState records the lease core's answer to requestReplicaState: the replica is now
+// durably marked as in sync (attached) or as outdated. An answer to an older request is ignored.
+// Otherwise a late "outdated" could let the guest make unreplicated writes while the peer can still
+// take over.
 func (g *Guest) ConfirmReplicaState(epoch uint64, attached bool) {
 	g.update(func(s *State) {
 		if s.epoch != epoch || s.requestedInSync != attached {
@@ -121,8 +122,8 @@ func (g *Guest) DetachReplica(ctx context.Context, leaseCore LeaseEventSink) err
 // attachTimeout is how long the peer may take to store that its replica is in sync.
 const attachTimeout = 10 * time.Second
 
-// AttachReplica marks the peer's replica in sync and waits until the peer knows. If this node fails
-// any time after the call succeeds, the peer takes the guest over.
+// AttachReplica marks the peer's replica as in sync and waits until the peer has confirmed that
+// mark. If this node fails after the call has succeeded, the peer takes the guest over.
 func (g *Guest) AttachReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
@@ -137,8 +138,8 @@ func (g *Guest) AttachReplica(ctx context.Context, leaseCore LeaseEventSink) err
 	return nil
 }
 
-// ClearGuardArmRequest records that the guard now enforces the lease, as the lease core asked in the
-// request with the given ID.
+// ClearGuardArmRequest marks the request with the given ID as done. In that request, the lease core
+// asked for the guard to start enforcing the guest's lease.
 func (g *Guest) ClearGuardArmRequest(requestID uint64) {
 	g.updateQuietly(func(s *State) {
 		if s.arm == requestID {
@@ -151,5 +152,6 @@ func (g *Guest) ClearGuardArmRequest(requestID uint64) {
 // the lease record.
 func (g *Guest) CountAckedLeaseChange() { g.update(func(s *State) { s.settled++ }) }
 
-// SetLeaseVerdict stores the lease core's explanation of its latest decision.
+// SetLeaseVerdict stores the lease core's latest explanation of why this node may or may not run
+// the guest.
 func (g *Guest) SetLeaseVerdict(note ha.Note) { g.update(func(s *State) { s.verdict = note }) }

@@ -13,8 +13,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// openLedger loads the disk ledger, the record of disk generations and written areas, that the
-// previous agent left. local must be the local state as that agent left it.
+// openLedger loads the ledger of the guest's disks from the guest's state directory. local must be
+// the local state as it was stored when this agent started.
 func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, LogName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
@@ -32,8 +32,8 @@ func (g *Guest) diskPath(name string) string {
 	return g.DiskFile(vm.Disk{Name: name}).Path
 }
 
-// referencedFiles returns the data files and backing files that a disk's image refers to. Only a
-// path= disk may have any.
+// referencedFiles returns the external data files and backing files of a disk's image. Only an
+// image that the user supplied (path=) can have any.
 func (g *Guest) referencedFiles(name string) (data, backing []string) {
 	for _, d := range g.Spec().Disks {
 		if file := g.DiskFile(d); d.Name == name && file.Path == d.Path {

@@ -13,21 +13,21 @@ type LifecycleStage string
 
 // Values of LifecycleStage.
 const (
-	Probing          LifecycleStage = "probing"           // a previous agent's QEMU process may still exist
+	Probing          LifecycleStage = "probing"           // the agent has yet to check for a QEMU left by a previous agent
 	Remote           LifecycleStage = "remote"            // this node is not known to own the guest
 	Stopped          LifecycleStage = "stopped"           // the guest should not run
-	StartPending     LifecycleStage = "start pending"     // the guest waits for a lease, a delay or the planner
+	StartPending     LifecycleStage = "start pending"     // the guest waits for a lease, for a delay to end, or for its turn to start
 	Starting         LifecycleStage = "starting"          // a start attempt is in progress
 	Running          LifecycleStage = "running"           // QEMU runs, although the guest may be paused
 	Stopping         LifecycleStage = "stopping"          // QEMU still runs, but is meant to exit
 	Exiting          LifecycleStage = "exiting"           // QEMU has exited, and the exit is being handled
 	Failed           LifecycleStage = "failed"            // the guest should run, but could not; a retry may follow
 	MigratingOffline LifecycleStage = "migrating offline" // the stopped guest's disks are copied to the peer
-	Removed          LifecycleStage = "removed"           // final; QEMU and the files may not be gone yet
+	Removed          LifecycleStage = "removed"           // the guest was deleted; its QEMU and files may not be gone yet
 )
 
-// Lifecycle derives the guest's stage. The underlying facts overlap, for example when a running
-// guest is removed, so the first case that applies wins.
+// Lifecycle derives the guest's stage from its state. Several cases can apply at once, as when a
+// running guest is removed, and the first one wins.
 func (s State) Lifecycle() LifecycleStage {
 	switch {
 	case s.removed:
@@ -57,8 +57,8 @@ func (s State) Lifecycle() LifecycleStage {
 // FinishLeftoverQEMUCheck records that the check for a previous agent's QEMU process is done.
 func (g *Guest) FinishLeftoverQEMUCheck() { g.update(func(s *State) { s.probed = true }) }
 
-// PermitStart stores the planner's permission to start the guest. It ignores a permission for
-// another epoch, or for a guest that this node does not own.
+// PermitStart stores the start planner's permission to start the guest now. It ignores a permission
+// from another ownership epoch, or for a guest that this node does not own.
 func (g *Guest) PermitStart(plan scheduler.AttemptGuestStart) {
 	g.update(func(s *State) {
 		if s.epoch == plan.Epoch && s.IsOwner() {
@@ -67,10 +67,10 @@ func (g *Guest) PermitStart(plan scheduler.AttemptGuestStart) {
 	})
 }
 
-// BeginStart reports whether the start that the planner permitted may begin, and uses up the
-// permission if so. It refuses if the permission was withdrawn, the guest is meant to be stopped,
-// or an offline migration is in progress. Once the start has begun, a stop request waits for it to
-// finish.
+// BeginStart enters the stage Starting and reports whether it did. plan is the permission stored by
+// PermitStart, which can be used only once. BeginStart refuses if that permission was withdrawn,
+// the guest is meant to be stopped, or an offline migration is in progress. Once the start has
+// begun, a stop request waits for it to finish.
 func (g *Guest) BeginStart(plan *scheduler.AttemptGuestStart) (begun bool) {
 	g.update(func(s *State) {
 		if begun = s.plan == plan && s.ShouldRun() && !s.migratingOffline; begun {
@@ -83,7 +83,8 @@ func (g *Guest) BeginStart(plan *scheduler.AttemptGuestStart) (begun bool) {
 // AbortStart ends a start attempt that produced no QEMU process.
 func (g *Guest) AbortStart() { g.update(func(s *State) { s.starting = false }) }
 
-// FinishStart records that the guest runs in m, which was booted, resumed or adopted.
+// FinishStart records that the guest now runs in the QEMU process m, which this agent started or
+// adopted from a previous agent.
 func (g *Guest) FinishStart(m *Machine) {
 	g.update(func(s *State) { s.machine, s.plan, s.failure, s.starting = m, nil, "", false })
 }
@@ -108,12 +109,14 @@ func (g *Guest) FailAndDelayStart(reason string, delay time.Duration) {
 	g.update(func(s *State) { s.failure, s.noStartBefore = reason, time.Now().Add(delay) })
 }
 
-// ResetFailures forgets the failure, the restarts and the start delay when a user starts the guest.
+// ResetFailures clears the failure reason, the count of automatic restarts and the start delay. It
+// is called when a user starts the guest.
 func (g *Guest) ResetFailures() {
 	g.update(func(s *State) { s.noStartBefore, s.restarts, s.failure = time.Time{}, nil, "" })
 }
 
-// ScheduleRestart counts an automatic restart and delays it.
+// ScheduleRestart counts an automatic restart, and keeps the guest from starting until delay has
+// passed.
 func (g *Guest) ScheduleRestart(delay time.Duration) {
 	g.update(func(s *State) {
 		s.restarts = append(s.restarts, time.Now())
@@ -132,14 +135,14 @@ func (g *Guest) DelayStartUntil(at time.Time) { g.update(func(s *State) { s.noSt
 // ClearStartDelay ends the start delay.
 func (g *Guest) ClearStartDelay() { g.DelayStartUntil(time.Time{}) }
 
-// BeginPlannedStop suspends the restart policy for a switchover or restore, and delays the next
-// start.
+// BeginPlannedStop announces that the guest is about to be stopped for a switchover or a snapshot
+// restore, so that its restart policy is not applied. It also blocks starts until delay has passed.
 func (g *Guest) BeginPlannedStop(delay time.Duration) {
 	g.update(func(s *State) { s.plannedStop, s.noStartBefore = true, time.Now().Add(delay) })
 }
 
-// EndPlannedStop puts the restart policy back in force. The start delay ends only if allowStart is
-// true.
+// EndPlannedStop undoes BeginPlannedStop, so that the guest's restart policy applies again. If
+// allowStart is true, it also ends the start delay.
 func (g *Guest) EndPlannedStop(allowStart bool) {
 	g.update(func(s *State) {
 		s.plannedStop = false
@@ -152,8 +155,8 @@ func (g *Guest) EndPlannedStop(allowStart bool) {
 // BeginStopForNodeShutdown suspends the restart policy because this node shuts down.
 func (g *Guest) BeginStopForNodeShutdown() { g.update(func(s *State) { s.plannedStop = true }) }
 
-// BeginOfflineMigration blocks starts if the guest is stopped and is meant to stay so, and reports
-// whether it did. A refusal leaves starts unblocked.
+// BeginOfflineMigration keeps the guest from being started until EndOfflineMigration is called. It
+// does so, and returns true, only if the guest is stopped and is meant to stay stopped.
 func (g *Guest) BeginOfflineMigration() (begun bool) {
 	g.update(func(s *State) {
 		begun = !s.IsRunning() && !s.MayBeStarting() && !s.ShouldRun() && !s.removed
@@ -175,8 +178,9 @@ func (g *Guest) MarkLeftCluster() { g.update(func(s *State) { s.removed, s.leftC
 // SetAlarmText stores the text of the active alarm about the guest, or "" if there is none.
 func (g *Guest) SetAlarmText(text string) { g.update(func(s *State) { s.alarm = text }) }
 
-// SetInstantRestore sets the instant restore in the record of a guest that is not stored yet. It
-// wakes no waiters.
+// SetInstantRestore notes in the guest's record that its disks are still being streamed from a
+// backup (an instant restore). The change is made only in memory, so use it before the record is
+// first stored. It wakes no waiters.
 func (g *Guest) SetInstantRestore(restore *records.InstantRestore) {
 	g.updateQuietly(func(s *State) { s.record.Filling = restore })
 }

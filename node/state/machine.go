@@ -10,7 +10,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// Machine is the QEMU process that runs the guest on this node, with the epoch in which it runs.
+// Machine is the QEMU process that runs the guest on this node, together with the agent's state for
+// that process.
 type Machine struct {
 	*vm.Machine
 	Epoch       uint64
@@ -19,7 +20,7 @@ type Machine struct {
 	StopLease   func()                  // stops lease forwarding to the guard; may be nil
 	PostCopy    *postcopy.MemoryPull    // post-copy transfer; nil if all memory was present at the start
 	Restored    bool                    // resumed from a snapshot
-	CapturedAt  time.Time               // when the clock of the resumed state was last correct; zero if not resumed
+	CapturedAt  time.Time               // time from which the resumed guest's clock continues; zero if not resumed
 	LastAlive   time.Time               // last sign of life; set only when the guest is stopped as hung
 	PostCopyErr error                   // why post-copy failed; set only when the guest is killed for that
 
@@ -30,10 +31,10 @@ type Machine struct {
 	// which the guest was resumed. It is nil if the guest was not resumed.
 	ResumedConnections []byte
 	OutputWasBuffered  bool                                // clients saw no output from after the checkpoint that the guest resumed from
-	Connections        atomic.Pointer[network.ConnTracker] // nil until the guest is supervised
-	// Gate is the buffer that has blocked the guest's network output since before the guest first
-	// ran, as degraded=hold requires. It is nil if output was not blocked, or once regular output
-	// buffering has taken the buffer over.
+	Connections        atomic.Pointer[network.ConnTracker] // tracks the guest's TCP connections; nil until the start has finished
+	// Gate is the packet buffer that was installed before the guest's CPUs started, because
+	// `degraded: hold` forbids network output from an unprotected guest. It is nil if no buffer was
+	// needed, or once replication has taken the buffer over.
 	Gate *vm.OutputBuffer
 
 	serialInUse atomic.Bool // a client is connected to the serial console
@@ -63,8 +64,8 @@ func (g *Guest) Hotplugger(m *Machine) vm.Hotplugger {
 	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().local.Replica}
 }
 
-// GuestClockLostTime returns the time that the guest's clock has lost and not regained, including a
-// pause in progress.
+// GuestClockLostTime returns how far the guest's clock is behind because of pauses that have not
+// been corrected yet, including a pause in progress.
 func (m *Machine) GuestClockLostTime() time.Duration {
 	if m.Clock == nil {
 		return 0

@@ -6,11 +6,11 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// Transitions in the owner role.
+// The following methods are used on the node that owns the guest.
 
 // BeginReplicationAttempt sets the replication phase for a new attempt to replicate the guest.
-// lastStopReason is why the previous attempt ended. If the peer is reachable and that text is still
-// shown as the phase's reason, the reason is cleared.
+// lastStopReason is why the previous attempt ended. Once the peer is reachable, that text is
+// obsolete, so it is removed from ReplicationPhaseReason.
 func (g *Guest) BeginReplicationAttempt(phase ReplicationPhase, peerReachable bool, lastStopReason string) {
 	g.update(func(s *State) {
 		if s.phase = phase; peerReachable && s.reason == lastStopReason {
@@ -24,8 +24,8 @@ func (g *Guest) MarkReplicaSynced() {
 	g.update(func(s *State) { s.phase, s.reason, s.resyncFailure = Synced, "", "" })
 }
 
-// MarkReplicaOutdated enters the phase Outdated. Unlike DetachReplica, it does not tell the lease
-// core.
+// MarkReplicaOutdated sets the replication phase, which users see, to Outdated. That does not keep
+// the peer from taking over; DetachReplica does.
 func (g *Guest) MarkReplicaOutdated(reason string) {
 	g.update(func(s *State) { s.phase, s.reason = Outdated, reason })
 }
@@ -51,8 +51,8 @@ func (g *Guest) SetActiveReplicaVerification(v *model.Verification) {
 // MarkReplicaDiffers records that an in-sync replica was found to differ. It wakes no waiters.
 func (g *Guest) MarkReplicaDiffers() { g.updateQuietly(func(s *State) { s.replicaDiffers = true }) }
 
-// ClearReplicaDiffers undoes MarkReplicaDiffers and reports whether the mark was set. It wakes no
-// waiters.
+// ClearReplicaDiffers clears the flag that a verification found differences in the replica, and
+// reports whether the flag was set. It wakes no waiters.
 func (g *Guest) ClearReplicaDiffers() (differed bool) {
 	g.updateQuietly(func(s *State) { differed, s.replicaDiffers = s.replicaDiffers, false })
 	return differed
@@ -63,8 +63,8 @@ func (g *Guest) SetQEMUCompatCheckResult(result model.Trial) {
 	g.update(func(s *State) { s.compatCheck = result })
 }
 
-// BeginFTBenchmark turns temporary output buffering on. It returns false if another measurement
-// is in progress.
+// BeginFTBenchmark temporarily turns on output buffering, to measure the overhead of protection
+// level ft. It returns false if such a measurement is already in progress.
 func (g *Guest) BeginFTBenchmark() (begun bool) {
 	g.update(func(s *State) { begun, s.measuringFT = !s.measuringFT, true })
 	return begun
@@ -91,7 +91,7 @@ func (g *Guest) UpdateMigrationThrottle(change func(*checkpoint.MigrationThrottl
 	})
 }
 
-// Transitions in the peer role.
+// The following methods are used on the node that holds the guest's replica.
 
 // SetReplica stores the open replica, or nil after it was closed.
 func (g *Guest) SetReplica(r *checkpoint.Replica) { g.update(func(s *State) { s.replica = r }) }
@@ -115,8 +115,8 @@ func (g *Guest) SetStandbyStatus(status records.StandbyStatus) {
 	g.update(func(s *State) { s.standby = status })
 }
 
-// SetReplicaRecoveryPoint stores the earlier state from which the guest would start if its
-// out-of-sync replica were promoted.
+// SetReplicaRecoveryPoint stores the last consistent state of the local replica. The guest would
+// start from that state if the replica were promoted while it is out of sync.
 func (g *Guest) SetReplicaRecoveryPoint(f records.ReplicaRecoveryPoint) {
 	g.update(func(s *State) { s.fallback = f })
 }

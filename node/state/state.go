@@ -37,13 +37,13 @@ type State struct {
 	arm             uint64
 	failover        *ha.TakeOver // pending failover to this node
 	detached        bool         // the replica is durably outdated
-	attached        bool         // the replica is eligible for failover, and the peer knows
+	attached        bool         // the peer has confirmed that its replica is in sync and can take over
 	requestedInSync bool         // the replica state last sent to the lease core
 	settled         uint64       // counts lease record changes that the peer or the witness has acknowledged
 	verdict         ha.Note
 
 	// Decisions of the start planner.
-	plan *scheduler.AttemptGuestStart // a permitted start that has not begun
+	plan *scheduler.AttemptGuestStart // unused permission to start the guest, or nil
 
 	// Runtime state on this node.
 	machine          *Machine              // nil if QEMU is not running
@@ -53,8 +53,8 @@ type State struct {
 	starting         bool                  // a start attempt is in progress
 	handlingExit     bool                  // QEMU has exited, and the exit is being handled
 	removed          bool                  // the guest was removed
-	leftCluster      bool                  // removed because this node left the cluster; files stay
-	plannedStop      bool                  // stopped for a switchover, restore or node shutdown; no restart policy
+	leftCluster      bool                  // the guest was dropped when this node left the cluster; its files stay
+	plannedStop      bool                  // a switchover, restore or node shutdown stops the guest; do not restart it
 	migratingOffline bool                  // disks are being copied to the peer; blocks starts
 	failure          string                // why the guest is not running although it should
 	restarts         []time.Time
@@ -62,7 +62,7 @@ type State struct {
 	alarm            string    // text of an active alarm about the guest
 	streamedFraction float64   // fraction of the disks streamed so far in an instant restore
 
-	// State in the owner role.
+	// State that is used while this node owns the guest.
 	phase          ReplicationPhase    // replication state of the peer's replica
 	reason         string              // why replication is in that phase
 	resyncFailure  string              // why resync keeps failing; empty otherwise
@@ -72,7 +72,7 @@ type State struct {
 	measuringFT    bool                          // output is buffered temporarily to measure the overhead
 	pace           *checkpoint.MigrationThrottle // set while the guest is about to be migrated
 
-	// State in the peer role.
+	// State that is used while this node holds the guest's replica.
 	sequence             uint64                       // sequence number of the replica's newest checkpoint
 	imageSize            int64                        // bytes that the replica's memory image occupies
 	memoryLost           bool                         // a host reboot lost the replica's memory; the guest can only boot
@@ -101,8 +101,8 @@ func (s *State) IsStoppedAndIdle() bool {
 	return !s.ShouldRun() && !s.IsRunning() && !s.MayBeStarting() && !s.plannedStop && !s.migratingOffline && s.failover == nil && s.record.Move == nil
 }
 
-// ShouldRun reports whether the guest's desired state is running. During a failover, the lease
-// core's value overrides the record written by the former owner.
+// ShouldRun reports whether the guest's desired state is running. During a failover, the former
+// owner's guest record may be stale, so the value that came with the failover decision is used.
 func (s *State) ShouldRun() bool {
 	if s.failover != nil && s.record.Epoch < s.failover.Epoch {
 		return s.failover.Run
@@ -111,9 +111,10 @@ func (s *State) ShouldRun() bool {
 }
 
 // ProtectionLevel returns the protection level that currently applies to the guest running here.
-// During a migration, the spec of an unprotected guest has a temporary higher level. On the
-// destination, ProtectionLevel ignores that level even before the migration is finalized. The
-// exception is an adopted QEMU process, which may still have a previous agent's disk mirrors.
+//
+// A migration temporarily raises the level in an unprotected guest's spec. On the destination,
+// ProtectionLevel returns none for such a guest at once, before the spec is changed back. The
+// exception is a QEMU adopted from a previous agent, which may still have disk mirrors.
 func (s *State) ProtectionLevel() string {
 	migration := s.record.Move
 	if migration != nil && migration.From != string(s.self) && migration.Protection.Level == vm.ProtectNone && s.machine != nil && !s.machine.Adopted {
@@ -129,7 +130,8 @@ func (s *State) MustBufferOutput() bool {
 	return level == vm.ProtectFT || level == vm.ProtectResume && s.measuringFT
 }
 
-// PendingRestore returns the snapshot restore that is pending in this epoch, or nil.
+// PendingRestore returns the unfinished snapshot restore of the guest, or nil. A restore is void
+// once the guest has changed owner.
 func (s *State) PendingRestore() *records.PendingRestore {
 	if r := s.local.Restore; r != nil && s.IsOwner() && r.Epoch == s.epoch {
 		return r

@@ -9,10 +9,11 @@ import (
 
 const (
 	// diskStatsTTL is how long cached disk statistics are served. It is just below the usual
-	// Prometheus scrape interval of 15 s, so that each such scrape queries QEMU. QEMU is assumed to
-	// be responsive for the same time.
+	// Prometheus scrape interval of 15 s, so that each such scrape queries QEMU. IsKnownRunning
+	// also assumes that QEMU stays responsive for this long after it has answered.
 	diskStatsTTL = 14 * time.Second
-	// runStateTTL limits how long a run state change stays unnoticed if its event was missed.
+	// runStateTTL is how long QEMU's run state is cached. A QMP event normally invalidates the
+	// cached state sooner, so this limit matters only if an event was missed.
 	runStateTTL = time.Minute
 )
 

@@ -9,11 +9,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// DeleteUnusedDiskFiles deletes the source files of finished disk relocations and the target files
-// of failed ones. No relocation may be in progress.
+// DeleteUnusedDiskFiles deletes the files left over from moving disks to other files: the old file
+// after a successful move, and the new file after a failed one. No move may be in progress.
 func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 	unused := g.State().local.Unused
-	if len(unused) == 0 { // a relocation lists its files before it creates any, so nothing can be left
+	if len(unused) == 0 { // a disk move lists each file in Unused before creating it, so there are no leftovers
 		return nil
 	}
 	var done, used []string

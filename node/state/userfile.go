@@ -12,8 +12,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// OutdatedSuffix is appended to the name of a user's outdated file while its replacement is
-// written.
+// OutdatedSuffix is appended to the name of a disk file that the user supplied (path=) while the
+// disk's newer data is copied back to the original name.
 const OutdatedSuffix = ".outdated"
 
 // RecordUserSuppliedDiskFiles records the disk files that the user supplied (path=) for a guest
@@ -50,7 +50,7 @@ func (g *Guest) UndoUserDiskFileRenames() (err error) {
 			paths = append(paths, f.Path)
 		}
 	}
-	for _, d := range st.record.Spec.Disks { // a relocated disk has no UserFiles entry for its original file
+	for _, d := range st.record.Spec.Disks { // UserFiles does not list the path= file of a disk that was moved elsewhere
 		if d.Path != "" && st.IsOwner() && g.DiskFile(d).Path != d.Path {
 			paths = append(paths, d.Path)
 		}

@@ -12,8 +12,8 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// StateFields mirrors private fields of state.State, so that a test can begin in any state without
-// the lease core, the database writes and the QEMU process that lead there.
+// StateFields has an exported copy of private fields of state.State. It lets a test put a guest
+// into any state directly, without the lease protocol, a database or QEMU.
 type StateFields struct {
 	Record      records.Guest
 	Local       records.LocalState
