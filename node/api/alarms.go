@@ -11,7 +11,7 @@ type NodeAlarms struct {
 	Alarms []Alarm `json:"alarms"`
 }
 
-// Alarmer lists active alarms.
+// Alarmer is the part of the API that lists the active alarms.
 type Alarmer interface {
 	// Standing returns the active alarms of this node and of a reachable peer. If localOnly is
 	// true, it does not ask the peer.

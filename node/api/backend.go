@@ -25,9 +25,9 @@ type Machines interface {
 	// Remove deletes a guest, its disks and its replica. With force it kills a running guest, and
 	// proceeds even if the peer is unreachable.
 	Remove(ctx context.Context, name string, force bool) error
-	// RemoveKept deletes diverged disks: the copy of a guest's disks that the owner at the given
-	// epoch set aside after a failover. It deletes them on both nodes, or only on this node if
-	// localOnly is true.
+	// RemoveKept deletes diverged disks, the copy of a guest's disks that its former owner set
+	// aside after a failover. epoch, the counter of ownership changes, selects the copy. RemoveKept
+	// acts on both nodes, or only on this node if localOnly is true.
 	RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error
 }
 
@@ -101,7 +101,7 @@ type Thirds interface {
 type Observer interface {
 	// Status returns the status summary of the node, the cluster and the guests.
 	Status(ctx context.Context) (Status, error)
-	// HA returns the state of the lease protocol as this node sees it.
+	// HA returns each guest's owner and lease, as this node sees them.
 	HA(ctx context.Context) (HAStatus, error)
 	// Why explains why a guest does or does not run on this node.
 	Why(ctx context.Context, name string) (Why, error)
@@ -118,7 +118,8 @@ type Hosts interface {
 	Emptying(ctx context.Context) (Emptying, error)
 	// Shutdown drains the node and then stops its agent.
 	Shutdown(ctx context.Context) (Shutdown, error)
-	// NotifyTest sends a test notification to every target.
+	// NotifyTest sends a test notification to every configured webhook, mail address, program and
+	// system log.
 	NotifyTest(ctx context.Context) ([]NotifyTest, error)
 }
 
@@ -128,13 +129,14 @@ type Registrar interface {
 	// Unregistered lists the guests whose files are on this node but which are missing from its
 	// database.
 	Unregistered(ctx context.Context) ([]Unregistered, error)
-	// Register adds such a guest to the database, as a stopped guest. guest is a UUID or a name.
+	// Register adds a guest whose files are on this node to the node's database, as a stopped
+	// guest. guest is a UUID or a name.
 	Register(ctx context.Context, guest string, option Registration) (VM, error)
 }
 
 // Router locates the node that must serve a request about a guest.
 type Router interface {
-	// Route returns nil if this node serves the request, a transport to the peer if the peer owns
-	// the guest, and an error if that peer is unreachable.
+	// Route returns a transport to the peer if the peer owns the named guest, or an error if that
+	// peer is unreachable. Otherwise it returns nil, and this node serves the request.
 	Route(name string) (http.RoundTripper, error)
 }

@@ -80,9 +80,9 @@ type Backup struct {
 	StoredBytes int64          `json:"stored_bytes"`
 	Disks       []SnapshotDisk `json:"disks"`
 
-	// Origin is the name of the cluster that wrote the backup, or of the node if it was not in a
-	// cluster. Origin and OriginID are "unknown" if another cluster wrote the backup with a release
-	// that recorded no origin.
+	// Origin names the cluster that wrote the backup, or the node if it was standalone. Older vmctl
+	// releases did not record this. For their backups from other clusters, Origin and OriginID are
+	// "unknown".
 	Origin   string `json:"origin"`
 	OriginID string `json:"origin_id"`
 	Foreign  bool   `json:"foreign"` // written by another cluster
@@ -97,8 +97,8 @@ type BackupList struct {
 	Warnings []string `json:"warnings,omitempty"` // warnings about missing backups
 }
 
-// BackupWork is the progress or result of a backup operation. Its phases are those of SnapshotWork,
-// plus BackupCopying.
+// BackupWork is the progress or result of a backup operation. Its Phase is one of the phases of a
+// snapshot operation, or BackupCopying or BackupPruning.
 type BackupWork struct {
 	SnapshotWork
 	Place  string  `json:"place"`
@@ -114,7 +114,7 @@ type BackupTestOptions struct {
 	ID    string `json:"id,omitempty"`    // backup ID or a prefix of it; empty means the newest
 	Place string `json:"place,omitempty"` // name of the backup target; empty means any
 
-	Origin string `json:"origin,omitempty"` // name or ID of the cluster that wrote the backup; same default as in BackupRestoreOptions
+	Origin string `json:"origin,omitempty"` // name or ID of the cluster that wrote the backup; empty prefers this cluster
 	// Console is the console output that shows that the guest is up; the default is "login:". A
 	// response from the guest agent also passes the test.
 	Console        string  `json:"console,omitempty"`
@@ -131,9 +131,9 @@ type BackupCheck struct {
 	Broken    []string `json:"broken"`  // backups that are not fully readable, with the affected parts
 	// ReadOnly is set if the target rejects writes, so nothing was repaired.
 	ReadOnly bool `json:"read_only,omitempty"`
-	// Incomplete is set if backup records or pack files are missing from the target's repository.
-	// The target is not pruned until the files are restored, or a check with AcceptLoss gives them
-	// up.
+	// Incomplete is set if files are missing from the target's repository. The target is then not
+	// pruned until the user restores the files, or gives them up with
+	// BackupCheckOptions.AcceptLoss.
 	Incomplete bool     `json:"incomplete,omitempty"`
 	Accepted   []string `json:"accepted,omitempty"` // missing files that this check gave up as lost; see AcceptLoss
 	Warnings   []string `json:"warnings,omitempty"`
@@ -143,8 +143,8 @@ type BackupCheck struct {
 type BackupPruned struct {
 	Removed []Backup `json:"removed"`
 	Kept    int      `json:"kept"`
-	// OtherOrigins is the number of backups that the prune left alone because another cluster than
-	// the selected one wrote them.
+	// OtherOrigins is the number of backups that were skipped because they come from other
+	// clusters. A prune applies only to the cluster in BackupPruneOptions.Origin.
 	OtherOrigins int `json:"other_origins,omitempty"`
 	// FreedBytes is the space that was freed. WaitingBytes will be freed later, because another
 	// writer is using the target.
@@ -182,10 +182,10 @@ type GuestBackup struct {
 	Place      string   `json:"place"` // target with the newest backup; empty if there is none
 	Time       *Time    `json:"time"`  // capture time of the newest backup
 	AgeSeconds *float64 `json:"age_seconds"`
-	// Waiting lists the targets to which a backup has yet to be copied.
+	// Waiting lists the backup targets to which the guest's latest snapshot has yet to be copied.
 	Waiting []string `json:"waiting,omitempty"`
-	// Tried is the result of the restore test of the newest backup that has been tested. It is null
-	// if no backup has been tested.
+	// Tried is the result of a restore test, which boots a guest from a backup. It refers to the
+	// newest tested backup, and is null if no backup has been tested.
 	Tried *BackupTrial `json:"tried"`
 	// Unscheduled is set if the guest was restored from another cluster's backup and has no
 	// schedule in this cluster.
@@ -198,7 +198,7 @@ type BackupTrial struct {
 	Place string `json:"place"`
 	Made  Time   `json:"made"` // capture time of the backup
 	Time  Time   `json:"time"`
-	// Seconds is the time from the start of the test guest until it first responded.
+	// Seconds is how long the guest that was restored for the test took to boot.
 	Seconds float64 `json:"seconds"`
 	Failed  string  `json:"failed,omitempty"` // reason for the failure; empty if the test passed
 }
@@ -213,7 +213,7 @@ type BackupOptions struct {
 
 // BackupRemoveOptions holds the parameters for removing a backup.
 type BackupRemoveOptions struct {
-	Place string // target with the backup; may be empty if only one has it
+	Place string // name of the backup target; may be empty if only one target holds the backup
 	Force bool   // allow removing the last good backup
 }
 
@@ -250,7 +250,8 @@ type BackupKeeper interface {
 	Backups(ctx context.Context, vm string) (BackupList, error)
 	// Backup backs up a guest to a target.
 	Backup(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error)
-	// KeepReplica backs up this node's replica of a guest on behalf of the guest's owner.
+	// KeepReplica backs up a guest that runs on the peer from this node's replica of it. The peer
+	// makes this call.
 	KeepReplica(ctx context.Context, vm string, options ReplicaOptions, onProgress func(ReplicaWork)) (ReplicaWork, error)
 	// RestoreBackup restores a guest from a backup or, if options.As is set, creates a new guest
 	// from the backup.

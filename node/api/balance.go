@@ -56,7 +56,7 @@ type Service struct {
 // Balancer is the part of the API for load balancing: of guests across the hosts, and of
 // connections to a virtual IP address (a Service) across its backends.
 type Balancer interface {
-	// Balance returns the current recommendation.
+	// Balance returns which guest, if any, should migrate to even out the hosts' load.
 	Balance(ctx context.Context) (Balance, error)
 	// SetAuto turns automatic balancing on or off.
 	SetAuto(ctx context.Context, on bool) (Balance, error)
@@ -73,15 +73,16 @@ type Balancer interface {
 type Outlook struct {
 	VM      string  `json:"vm"`
 	Fate    string  `json:"fate"`              // goes-on (keeps running), halts (loses its lease), resumes or boots (fails over), or stays-down
-	Node    string  `json:"node"`              // node whose lease state machine made this prediction
+	Node    string  `json:"node"`              // node that made this prediction
 	Seconds float64 `json:"seconds,omitempty"` // time until failover
 	Reason  string  `json:"reason"`
 }
 
-// Forecaster asks the nodes' lease state machines to predict the effect of a failure.
+// Forecaster is the part of the API that predicts what a host or witness failure would do to the
+// guests.
 type Forecaster interface {
 	// Without predicts what happens to each guest if the node or witness named failedMember fails.
-	// If localOnly is true, it does not ask the peer.
+	// If localOnly is true, only this node is asked for its prediction.
 	Without(ctx context.Context, failedMember string, localOnly bool) ([]Outlook, error)
 }
 
@@ -109,8 +110,8 @@ func (b *Backend) removeService(r request) (empty, error) {
 	return empty{}, b.Balancer.RemoveService(r.Context(), r.PathValue("name"))
 }
 
-// Balance returns the load balancer's recommendation. If the *bool argument is not nil, Balance
-// first turns automatic balancing on or off.
+// Balance returns which guest, if any, should migrate to even out the hosts' load. If setAuto is
+// not nil, Balance first turns automatic balancing on or off.
 func (l Loads) Balance(ctx context.Context, setAuto *bool) (out Balance, err error) {
 	if setAuto != nil {
 		return out, l.Client.call(ctx, http.MethodPut, "/v1/balance/auto", Switch{*setAuto}, &out)

@@ -41,6 +41,6 @@ func (c Caller) set(header http.Header) {
 
 // ClaimedCaller returns the caller that a request header names. The result is not verified.
 func ClaimedCaller(header http.Header) Caller {
-	v, _ := url.ParseQuery(header.Get(callerHeader)) // use whichever fields parse
+	v, _ := url.ParseQuery(header.Get(callerHeader)) // if the header is malformed, use the fields that could be parsed
 	return Caller{User: v.Get("user"), SudoUser: v.Get("sudo"), Login: v.Get("login"), Address: v.Get("address")}
 }

@@ -17,10 +17,11 @@ import (
 
 // Client is an API client for one agent. Its methods return *Error on failure.
 type Client struct {
-	// Force skips the agent's failover capacity check, and the free space check when a disk is
-	// enlarged.
+	// Force makes the agent skip two checks: that one node alone could run all protected guests,
+	// and that there is enough free space to enlarge a disk.
 	Force bool
-	// Caller is sent to the agent, unless the context of a call carries another caller.
+	// Caller names the user on whose behalf the calls are made, for the audit log. WithCaller
+	// overrides it for one call.
 	Caller Caller
 
 	socket       string
@@ -43,13 +44,14 @@ func NewRemoteClient(nodeName string, transport http.RoundTripper) *Client {
 }
 
 func newClient(name string, transport http.RoundTripper) *Client {
-	// The API has no redirects of its own. One from net/http's path cleaning would lead to a
-	// different call, so it is not followed.
+	// Do not follow redirects. The API sends none itself, but net/http redirects a path that
+	// contains ".." or "//", and the cleaned path could be a different API call.
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &Client{socket: name, http: &http.Client{Transport: transport, CheckRedirect: noRedirect}, pingInterval: defaultPingInterval}
 }
 
-// peerTransport marks each request as forwarded, so that the receiver does not forward it again.
+// peerTransport carries requests to the other node's agent. It marks them as forwarded, so that the
+// other agent serves them itself instead of forwarding them back.
 type peerTransport struct{ next http.RoundTripper }
 
 func (m *peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -171,7 +173,7 @@ func (c *Client) Status(ctx context.Context) (out Status, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/status", nil, &out)
 }
 
-// HA returns the state of the lease protocol as this node sees it.
+// HA returns each guest's owner and lease, as the agent's node sees them.
 func (c *Client) HA(ctx context.Context) (out HAStatus, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/ha", nil, &out)
 }

@@ -30,7 +30,7 @@ func (c BackupClient) RemovePlace(ctx context.Context, targetName string) error 
 }
 
 func targetPath(name, rest string) (string, error) {
-	if name == "" || name == "." || name == ".." { // such a name would turn the URL into that of another call
+	if name == "" || name == "." || name == ".." { // in a URL path, such a name would address a different API call
 		return "", Errorf(NotFound, "no backup target is named %q", name).WithHint("`vmctl backup target ls` lists them.")
 	}
 	return "/v1/backup/places/" + url.PathEscape(name) + rest, nil
@@ -48,12 +48,14 @@ func (c BackupClient) Plan(ctx context.Context, target string, plan BackupPlan) 
 	return out, c.call(ctx, http.MethodPut, path, plan, &out)
 }
 
-// Check verifies that all backups on a target are readable. It reports progress like Run.
+// Check verifies that all backups on a target are readable. It calls onProgress with each progress
+// update, and finally with the result.
 func (c BackupClient) Check(ctx context.Context, target string, options BackupCheckOptions, onProgress func(BackupWork) error) (BackupWork, error) {
 	return c.streamTargetCall(ctx, target, "check", options, onProgress)
 }
 
-// Prune removes expired backups and unreferenced data from a target. It reports progress like Run.
+// Prune removes expired backups and unreferenced data from a target. It calls onProgress with each
+// progress update, and finally with the result.
 func (c BackupClient) Prune(ctx context.Context, target string, options BackupPruneOptions, onProgress func(BackupWork) error) (BackupWork, error) {
 	return c.streamTargetCall(ctx, target, "prune", options, onProgress)
 }
@@ -76,7 +78,8 @@ func (c BackupClient) Run(ctx context.Context, guestName string, options BackupO
 	return requireBackupDone(streamGuestCall(ctx, c.Client, guestName, "backup", options, onProgress))
 }
 
-// Restore restores a guest from a backup. It reports progress like Run.
+// Restore restores a guest from a backup. It calls onProgress with each progress update, and
+// finally with the result.
 func (c BackupClient) Restore(ctx context.Context, guestName string, options BackupRestoreOptions, onProgress func(BackupWork) error) (BackupWork, error) {
 	if options.As == "" {
 		return requireBackupDone(streamGuestCall(ctx, c.Client, guestName, "restore-backup", options, onProgress))
@@ -90,7 +93,7 @@ func (c BackupClient) Restore(ctx context.Context, guestName string, options Bac
 
 // Remove removes a backup and returns its description. A prefix of the backup's ID is sufficient.
 func (c BackupClient) Remove(ctx context.Context, guestName, backupID string, options BackupRemoveOptions) (out Backup, err error) {
-	if backupID == "" || backupID == "." || backupID == ".." { // such an ID would turn the URL into that of another call
+	if backupID == "" || backupID == "." || backupID == ".." { // in a URL path, such an ID would address a different API call
 		return out, Errorf(NotFound, "there is no backup %q", backupID).WithHint("`vmctl backup ls` lists them.")
 	}
 	query := url.Values{"place": {options.Place}, "force": {strconv.FormatBool(options.Force)}}

@@ -21,7 +21,8 @@ func (c *Client) Shutdown(ctx context.Context) (out Shutdown, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/node/shutdown", nil, &out)
 }
 
-// NotifyTest sends a test notification to every target.
+// NotifyTest sends a test notification to every configured webhook, mail address, program and
+// system log.
 func (c *Client) NotifyTest(ctx context.Context) (out []NotifyTest, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/node/notify-test", nil, &out)
 }
@@ -37,9 +38,9 @@ func (c *Client) Register(ctx context.Context, uuidOrName string, option Registr
 	return out, c.callVM(ctx, http.MethodPost, "node/unregistered", uuidOrName, "", option, &out)
 }
 
-// RemoveKept deletes diverged disks: the copy of a guest's disks that the owner at the given epoch
-// set aside after a failover. If localOnly is set, only the node that receives the call deletes
-// them.
+// RemoveKept deletes diverged disks, the copy of a guest's disks that its former owner set aside
+// after a failover. divergedEpoch selects the copy; see Kept.Epoch. If localOnly is set, only the
+// node that receives the call deletes it.
 func (c *Client) RemoveKept(ctx context.Context, guestName string, divergedEpoch uint64, localOnly bool) error {
 	return c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("/kept/%d?here=%t", divergedEpoch, localOnly), nil, nil)
 }

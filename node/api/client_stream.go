@@ -87,7 +87,7 @@ func (c *Client) fetchEvents(ctx context.Context, filter EventFilter, limit int,
 		if line.Error != nil {
 			return line.Error
 		}
-		if filter.After > 0 && line.Sequence <= filter.After { // older agents ignore the after parameter
+		if filter.After > 0 && line.Sequence <= filter.After { // an older agent ignores the "after" parameter and also sends earlier events
 			continue
 		}
 		if err := each(line.Event); err != nil {

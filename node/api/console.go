@@ -31,7 +31,7 @@ type ConsoleOptions struct {
 	Key         string `json:"key,omitempty"`
 }
 
-// ConsoleLink is a single-use login link for an administrator.
+// ConsoleLink is a single-use link that logs an administrator in to the web console.
 type ConsoleLink struct {
 	URL         string `json:"url"`
 	Expires     Time   `json:"expires"`

@@ -32,12 +32,12 @@ const (
 	DiskMoved   = "done"
 )
 
-// DefaultDirectory, as DiskMoveOptions.Directory, moves a disk to the directory in which vmctl
-// creates the guest's disks.
+// DefaultDirectory is a special value of DiskMoveOptions.Directory. It moves a disk to the
+// directory in which vmctl creates the guest's disks.
 const DefaultDirectory = "default"
 
-// OriginalFile, as DiskMoveOptions.Directory, moves a disk back to the file that the user gave with
-// the disk's path= option.
+// OriginalFile is a special value of DiskMoveOptions.Directory. It moves a disk back to the file
+// that the user named in the disk's path= option.
 const OriginalFile = "original"
 
 // DiskMoveOptions holds the destination of a disk relocation.
@@ -61,7 +61,7 @@ func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(D
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally
 // with the result. If ctx is done before that, the disk stays in its old location.
 func (c *Client) MoveDisk(ctx context.Context, guestName, diskName string, options DiskMoveOptions, onProgress func(DiskMove) error) (last DiskMove, err error) {
-	if diskName == "" || diskName == "." || diskName == ".." { // such a name would turn the URL into that of another call
+	if diskName == "" || diskName == "." || diskName == ".." { // in a URL path, such a name would address a different API call
 		return last, Errorf(NotFound, "%s has no disk %q", guestName, diskName)
 	}
 	last, err = streamGuestCall(ctx, c, guestName, "disks/"+url.PathEscape(diskName)+"/move", options, onProgress)

@@ -5,9 +5,9 @@ import (
 	"strconv"
 )
 
-// KeptExportOptions selects the diverged disks to export (see Kept) by the epoch of their former
-// owner, and the directory to write them to. The disks and the directory are on the node that
-// receives the call.
+// KeptExportOptions holds the parameters for exporting diverged disks, the copy of a guest's disks
+// that its former owner set aside after a failover. Epoch selects the copy; see Kept. The copy and
+// Directory are on the node that receives the call.
 type KeptExportOptions struct {
 	Epoch     uint64 `json:"epoch"`
 	Directory string `json:"directory"`
@@ -26,10 +26,12 @@ type KeptExport struct {
 	Exact bool `json:"exact"`
 }
 
-// KeptExporter exports diverged disks (see Kept) as complete disk images, which it rebuilds from
-// the retained blocks.
+// KeptExporter exports diverged disks, the copy of a guest's disks that its former owner set aside
+// after a failover. If the node has retained only the blocks that differ from its replica, the
+// export rebuilds complete images.
 type KeptExporter interface {
-	// ExportKept writes the diverged disks of the named guest to image files.
+	// ExportKept writes the disks that this node set aside after a failover of the named guest to
+	// image files.
 	ExportKept(ctx context.Context, name string, options KeptExportOptions, onProgress func(KeptExport)) (KeptExport, error)
 }
 
@@ -45,8 +47,8 @@ func (b *Backend) removeDiverged(r request) (empty, error) {
 	return empty{}, b.Machines.RemoveKept(r.Context(), r.guest(), epoch, r.flag("here"))
 }
 
-// ExportKept writes diverged disks to image files. It calls onProgress with each progress update,
-// and finally with the result.
+// ExportKept writes the disks that a node set aside after a guest's failover to image files. It
+// calls onProgress with each progress update, and finally with the result.
 func (c *Client) ExportKept(ctx context.Context, guestName string, options KeptExportOptions, onProgress func(KeptExport) error) (KeptExport, error) {
 	last, err := streamGuestCall(ctx, c, guestName, "export-kept", options, onProgress)
 	if err == nil && !last.Done {

@@ -9,8 +9,8 @@ import (
 // request is an HTTP request as a route's handler sees it.
 type request struct {
 	*http.Request
-	// query returns a query parameter. Handlers read parameters only through query, which lets a
-	// test compare them with the route table.
+	// query returns a URL query parameter. Handlers must read parameters only through this
+	// function, so that a test can check that Routes declares each parameter that a handler reads.
 	query func(name string) string
 }
 
@@ -45,11 +45,12 @@ type endpoint struct {
 	format  responseFormat
 
 	forwarded bool                // the request is forwarded to the node that owns the guest
-	longLived bool                // the response is a stream, so the request is admitted through Lanes.Streams
-	available func(*Backend) bool // nil if every backend serves the route
+	longLived bool                // the response is a long-lived stream, which has its own concurrency limit
+	available func(*Backend) bool // reports whether a Backend implements the route; nil means always
 }
 
-// bodyType returns the reflect.Type of T, or nil if T is the type named empty.
+// bodyType returns the reflect.Type of T. It returns nil for the placeholder type empty, which
+// stands for no body.
 func bodyType[T any]() reflect.Type {
 	if t := reflect.TypeFor[T](); t != reflect.TypeFor[empty]() {
 		return t
@@ -57,8 +58,8 @@ func bodyType[T any]() reflect.Type {
 	return nil
 }
 
-// decodeBody decodes the JSON request body. If In is the type named empty, it leaves the body
-// unread.
+// decodeBody decodes the JSON request body. It reads nothing if In is the placeholder type empty,
+// which stands for no body.
 func decodeBody[In any](r request) (in In, err error) {
 	if bodyType[In]() != nil {
 		err = readJSON(r.Request, &in)
@@ -104,14 +105,14 @@ func reportsProgress[In, Out any](handle func(*Backend, request, In, func(Out)) 
 }
 
 // streams returns an endpoint whose handler writes the response itself, possibly for as long as the
-// client stays connected. For the format jsonLines, Out is the type of one line. For other formats,
-// Out is the type named empty.
+// client stays connected. Out is the type of one line of a jsonLines response. For other formats,
+// pass the placeholder type empty.
 func streams[Out any](format responseFormat, handle func(*Backend, http.ResponseWriter, request)) endpoint {
 	return endpoint{out: bodyType[Out](), format: format, longLived: true, serve: handle}
 }
 
-// parsing returns e with In as its documented request body type. It is for handlers that parse the
-// body themselves.
+// parsing returns e with In as the request body type that the OpenAPI document shows. It is for
+// handlers that parse the body themselves, whose signatures do not reveal that type.
 func parsing[In any](e endpoint) endpoint {
 	e.in = bodyType[In]()
 	return e

@@ -10,7 +10,7 @@ type ExportedGuest struct {
 	UUID    string         `json:"uuid"`
 	Time    Time           `json:"time"`   // capture time
 	State   string         `json:"state"`  // guest state at the capture time
-	Memory  bool           `json:"memory"` // includes RAM, so an import resumes instead of booting
+	Memory  bool           `json:"memory"` // the export includes RAM, so the imported guest resumes instead of booting
 	Bytes   int64          `json:"bytes"`  // logical size
 	Disks   []SnapshotDisk `json:"disks"`
 	Machine string         `json:"machine"`
@@ -33,7 +33,7 @@ type ExportWork struct {
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
 }
 
-// Values of ExportWork.Phase. A dry run ends with the phase MigrationChecked instead.
+// Values of ExportWork.Phase. The last phase of a dry run is "checked" (MigrationChecked).
 const (
 	ExportWriting = "writing"
 	ExportReading = "reading"
@@ -53,9 +53,9 @@ type ExportOptions struct {
 	// Disk selects the guest disk when the output holds only one. It may be empty if the guest has
 	// a single disk.
 	Disk string `json:"disk,omitempty"`
-	// Replace confirms that Device may be overwritten. If Replace is empty, the call only returns a
-	// description of the device. To overwrite it, repeat the call with that description's
-	// TargetDevice.Mark as Replace.
+	// Replace confirms that Device may be overwritten, which takes two calls. The first, with an
+	// empty Replace, only returns a TargetDevice that describes the device. The second passes that
+	// TargetDevice's Mark as Replace.
 	Replace string `json:"replace,omitempty"`
 }
 

@@ -17,8 +17,9 @@ const (
 	// showTimeout limits how long the node that owns a guest may take to answer a forwarded request
 	// for the guest's status. After that, this node answers from what it knows itself.
 	showTimeout = 2 * time.Second
-	// ownerCheckInterval is how often this node checks that the owner is still reachable while the
-	// owner serves a forwarded request. A connection to a dead host does not close by itself.
+	// ownerCheckInterval is how often this node checks that the peer is still reachable while it
+	// waits for the peer to serve a forwarded request. The check is needed because a connection to
+	// a dead host does not close by itself.
 	ownerCheckInterval = 500 * time.Millisecond
 )
 
@@ -80,7 +81,8 @@ func (b *Backend) showFromOwner(w http.ResponseWriter, r *http.Request, peer htt
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
-// forward proxies a request to the owner, and aborts it if the owner becomes unreachable.
+// forward proxies a request to the node that owns the guest, and aborts the request if that node
+// becomes unreachable.
 func (b *Backend) forward(w http.ResponseWriter, r *http.Request, peer http.RoundTripper) {
 	// Buffer the request body first. net/http closes it when the response starts, and a proxy that
 	// was still reading the body would then abort the request.
@@ -106,7 +108,8 @@ func (b *Backend) forward(w http.ResponseWriter, r *http.Request, peer http.Roun
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
-// watchOwner calls cancel when two consecutive checks find the owner unreachable.
+// watchOwner calls cancel when two consecutive checks find that the node that owns the named guest
+// is unreachable.
 func (b *Backend) watchOwner(ctx context.Context, name string, cancel context.CancelCauseFunc) {
 	ticker := time.NewTicker(ownerCheckInterval)
 	defer ticker.Stop()

@@ -4,9 +4,9 @@ import (
 	"context"
 )
 
-// HeldTrial is the progress or result of measuring what protection level ft would cost a guest.
-// That level buffers the guest's network output until the peer has the next checkpoint. The field
-// Before is measured without buffering, and the field With is measured with it.
+// HeldTrial is the progress or result of measuring the overhead of protection level ft, which
+// buffers ("holds") a guest's network output until the peer has the next checkpoint. Before is the
+// overhead without buffering, and With is the overhead with it.
 type HeldTrial struct {
 	VM       string   `json:"vm"`
 	State    string   `json:"state"`    // measuring (without buffering), holding (with buffering) or done
@@ -53,7 +53,8 @@ type HeldOptions struct {
 // Holder is the part of the API that measures the overhead of buffering a guest's network output,
 // as protection level ft does.
 type Holder interface {
-	// TryHeld buffers the guest's output for a limited time and recommends a protection level.
+	// TryHeld turns on the network output buffering of level ft for a limited time, measures its
+	// overhead and recommends a protection level.
 	TryHeld(ctx context.Context, name string, options HeldOptions, onProgress func(HeldTrial)) (HeldTrial, error)
 }
 

@@ -26,8 +26,8 @@ type Fitter interface {
 	AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (VM, error)
 	// RemoveNIC removes a NIC, identified by its MAC address or its position in the spec.
 	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
-	// Tune adjusts the operating system inside a guest through the guest agent. If dryRun is true,
-	// it only reports the steps.
+	// Tune adapts an imported Linux guest to QEMU, by running a script in it through the QEMU
+	// guest agent. If dryRun is true, it only reports the changes that it would make.
 	Tune(ctx context.Context, name string, dryRun bool) (Tuned, error)
 }
 
@@ -84,7 +84,7 @@ func (c Fitting) Add(ctx context.Context, guestName, disksOrNICs string, deviceS
 
 // Remove removes a disk or NIC from a guest.
 func (c Fitting) Remove(ctx context.Context, guestName, disksOrNICs, deviceID string, deleteDiskFile bool) (out VM, err error) {
-	if deviceID == "" || deviceID == "." || deviceID == ".." { // such a name would turn the URL into that of another call
+	if deviceID == "" || deviceID == "." || deviceID == ".." { // in a URL path, such a name would address a different API call
 		return out, Errorf(NotFound, "%s has no %q among its %s", guestName, deviceID, disksOrNICs)
 	}
 	return out, c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("/%s/%s?delete=%t", disksOrNICs, url.PathEscape(deviceID), deleteDiskFile), nil, &out)

@@ -61,7 +61,7 @@ type TargetDevice struct {
 	Name     string   `json:"name"` // vendor and model
 	Size     int64    `json:"size"`
 	Contents []string `json:"contents"`
-	// Mark identifies the device as described here. A client passes it as ExportOptions.Replace to
-	// confirm that the user has agreed to overwrite the device.
+	// Mark is a checksum of this description. A client passes it as ExportOptions.Replace to
+	// confirm that the user has agreed to overwrite exactly this device.
 	Mark string `json:"mark"`
 }

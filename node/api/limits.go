@@ -14,8 +14,9 @@ import (
 	"vmctl/node/throttle"
 )
 
-// Lanes holds one admission queue each for reads, streams and changes, so that a flood of one class
-// of calls does not delay the others. docs/reference/limits.md documents the limits.
+// Lanes holds three queues ("lanes") that limit concurrent API calls: one for reads, one for
+// long-lived streams and one for changes. A flood of one kind of call thus does not delay the
+// others. docs/reference/limits.md documents the limits.
 type Lanes struct {
 	Reads   *throttle.Lane
 	Streams *throttle.Lane // events, logs, serial consoles and VNC
@@ -29,8 +30,8 @@ const (
 	MaxOtherBody = 4 << 10
 )
 
-// streamRoutes matches the calls with long-lived responses, including the web console's WebSockets.
-// They are admitted through Lanes.Streams.
+// streamRoutes matches the calls with long-lived responses, including the web console's WebSockets
+// under /lines/. Lanes.For uses it only to classify a request, so its handlers never run.
 var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /lines/{vm}/{line}", http.NotFoundHandler())
@@ -53,9 +54,9 @@ func (l Lanes) For(r *http.Request) *throttle.Lane {
 	return l.Changes
 }
 
-// socketLanes returns the admission queues for the agent's Unix socket. The queues are long because
-// older CLI releases do not retry a refused call. The limits never delay a single client that makes
-// one call at a time.
+// socketLanes returns the queues that limit concurrent calls on the agent's Unix socket. The queues
+// are long, because older CLI releases fail instead of retrying when a full queue rejects a call. A
+// single client that makes one call at a time is never delayed.
 func socketLanes() Lanes {
 	base := throttle.RequestQueueLimits{
 		Active: throttle.ConcurrencyLimit{PerClient: 64, Total: 256}, Queued: throttle.ConcurrencyLimit{PerClient: 512, Total: 1024}, Timeout: time.Minute,
@@ -63,14 +64,14 @@ func socketLanes() Lanes {
 	}
 	reads, streams, changes := base, base, base
 	reads.Active, reads.MaxWorkerTime, reads.Bandwidth, reads.WriteTimeout = throttle.ConcurrencyLimit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
-	streams.Bandwidth = 16 << 20 // no write timeout, because a pager may stop reading indefinitely
+	streams.Bandwidth = 16 << 20 // streams have no write timeout, because output piped to a pager may stay unread indefinitely
 	changes.MaxBodyBytes = MaxBody
 	return Lanes{Reads: throttle.NewRequestQueue(reads), Streams: throttle.NewRequestQueue(streams), Changes: throttle.NewRequestQueue(changes)}
 }
 
-// LimitSocket applies admission control to the server of the agent's socket and returns the
-// listener to serve. Each process counts as one client. The agent's own calls are exempt, because
-// its web console has already admitted them.
+// LimitSocket limits the connections and concurrent calls on the agent's Unix socket, and returns
+// the listener that the server must use. Each process counts as one client. Calls from the agent's
+// own process are exempt: they come from the web console, which applies its own limits.
 func LimitSocket(server *http.Server, listener net.Listener) net.Listener {
 	return limitSocket(server, listener, socketLanes(), throttle.RateLimitKeyOfProcess(os.Getpid()))
 }

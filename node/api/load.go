@@ -48,8 +48,7 @@ type GuestLoad struct {
 }
 
 // Add appends the load of one node, computed from two samples of its counters. Add skips a guest
-// that is missing from either sample or was restarted between them; that guest appears in the next
-// interval.
+// that is missing from either sample or was restarted between them.
 func (l *Load) Add(earlierSample, laterSample NodeUsage) {
 	seconds := laterSample.Time.Sub(earlierSample.Time.Time).Seconds()
 	if seconds <= 0 || earlierSample.Node != laterSample.Node || earlierSample.Host.BusySeconds > laterSample.Host.BusySeconds {

@@ -49,14 +49,15 @@ func (m Migration) Over() bool { return m.Phase == MigrationDone || m.Phase == M
 
 // MigrationOptions holds the parameters of a migration.
 type MigrationOptions struct {
-	// Protect leaves the guest protected afterwards. A live migration replicates the guest to the
-	// peer by checkpoints, and with Protect that replication stays enabled.
+	// Protect keeps replicating the guest after the migration. A live migration uses the same
+	// checkpoints as protection level resume, and without Protect an unprotected guest loses its
+	// replica afterwards.
 	Protect bool `json:"protect"`
 	DryRun  bool `json:"dry_run"` // only run the checks
 	// TimeoutSeconds limits the time until the guest is paused for the switchover; 0 means no
 	// limit.
 	TimeoutSeconds float64 `json:"timeout_seconds"`
-	Force          bool    `json:"force"` // skip the check of failover capacity
+	Force          bool    `json:"force"` // skip the check that one node alone could run all protected guests
 
 	Mode string `json:"mode"` // MovePrecopy (default), MoveStopped or MovePostcopy
 	// DowntimeSeconds is the target downtime. MaxDowntimeSeconds is the downtime that is accepted
@@ -78,7 +79,7 @@ const (
 const (
 	DefaultDowntime    = 0.1 // seconds
 	DefaultMaxDowntime = 2
-	maxAllowedDowntime = 15 // seconds; a guest that is paused for longer resumes on the source
+	maxAllowedDowntime = 15 // seconds; after a longer pause, the guest resumes on the source node
 	minBandwidth       = 1 << 20
 )
 

@@ -54,7 +54,7 @@ const (
 	StandbyOff      = model.StandbyOff
 )
 
-// Values of Fallback.To.
+// Values of Fallback.To, the kind of older guest state from which a manual failover could start.
 const (
 	FallbackCheckpoint = model.FallbackCheckpoint
 	FallbackDisks      = model.FallbackDisks

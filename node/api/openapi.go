@@ -19,7 +19,9 @@ type object = map[string]any
 // OpenAPI returns the OpenAPI 3.0 description of the API as JSON.
 func OpenAPI() (documentJSON []byte, err error) {
 	paths, types := map[string]object{}, schemaRegistry{named: map[string]object{}}
-	for _, route := range Routes() { // register request types first, so that a type that is also in a response gets no required fields
+	// Register the request types first. A type's first registration decides whether its schema has
+	// required fields, and a type that appears in a request must have none.
+	for _, route := range Routes() {
 		if route.in != nil {
 			types.schemaFor(route.in)
 		}
@@ -46,7 +48,7 @@ type errorResponse struct {
 // schemaRegistry collects the schemas of named struct types.
 type schemaRegistry struct {
 	named         map[string]object
-	responsesOnly bool // the types registered while this is set appear in no request
+	responsesOnly bool // set once all request types are registered; only later schemas list required fields
 }
 
 func (s schemaRegistry) body(description, kind string, t reflect.Type) object {

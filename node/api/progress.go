@@ -77,7 +77,8 @@ func streamGuestCall[T any](ctx context.Context, c *Client, name, verb string, o
 	return streamCall(ctx, c, path, verb+" "+name, options, onProgress)
 }
 
-// streamCall is like streamGuestCall for an arbitrary path. operation describes the call in errors.
+// streamCall posts options to path and passes each line of the response to onProgress. The last
+// line is the result. operation describes the call in errors.
 func streamCall[T any](ctx context.Context, c *Client, path, operation string, options any, onProgress func(T) error) (last T, err error) {
 	var body bytes.Buffer
 	if options != nil {
@@ -91,7 +92,7 @@ func streamCall[T any](ctx context.Context, c *Client, path, operation string, o
 	}
 	defer response.Body.Close()
 	lines := bufio.NewScanner(response.Body)
-	lines.Buffer(nil, math.MaxInt) // a result has no size limit: a prune lists every removed backup
+	lines.Buffer(nil, math.MaxInt) // do not limit the line length: the result of a prune lists every removed backup
 	for lines.Scan() {
 		var failure struct {
 			Error *Error `json:"error"`

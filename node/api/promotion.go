@@ -6,7 +6,7 @@ type Promotion struct {
 	Command string `json:"command"`  // exact command to run on this node
 	PeerOff string `json:"peer_off"` // node whose host must be powered off
 	Cost    string `json:"cost"`     // describes the data or state that the guest would lose in this failover
-	// CutOff warns that this node, rather than the peer, may be the one that has lost its network,
-	// and gives the evidence. It is empty if nothing suggests that.
+	// CutOff warns that this node may have lost its own network, in which case the peer may still
+	// run the guest. The text gives the evidence, and is empty if there is none.
 	CutOff string `json:"cut_off,omitempty"`
 }

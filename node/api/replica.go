@@ -4,8 +4,9 @@ import (
 	"context"
 )
 
-// ReplicaOptions is a request from a guest's owner to the node that holds the replica: either
-// snapshot the replica, or copy an existing snapshot to a backup target.
+// ReplicaOptions holds the parameters for backing up a guest from its replica. The node that runs
+// the guest sends them to its peer, which either snapshots the replica or copies such a snapshot to
+// a backup target.
 type ReplicaOptions struct {
 	// Snapshot is the ID of an existing snapshot to copy to the backup target that the field Place
 	// names. If Snapshot is empty, a new snapshot is taken.
@@ -15,15 +16,15 @@ type ReplicaOptions struct {
 	Name        string `json:"name,omitempty"` // name of the new snapshot
 	Description string `json:"description,omitempty"`
 	NoMemory    bool   `json:"no_memory,omitempty"`
-	After       Time   `json:"after,omitzero"` // earliest acceptable capture time, by the owner's clock
+	After       Time   `json:"after,omitzero"` // the replica's checkpoint must not be older than this, by the requesting node's clock
 }
 
 // ReplicaWork is the progress or result of backing up a guest from its replica; see ReplicaOptions.
 type ReplicaWork struct {
 	BackupWork
-	// Lacks says what was missing if nothing was copied: LacksSnapshot, LacksPlace or LacksRoom.
-	// These causes are not errors, because the guest's owner can handle them. Reason gives the
-	// details.
+	// Lacks says why nothing was copied: LacksSnapshot, LacksPlace or LacksRoom. Reason gives the
+	// details. These cases are not reported as errors, because the requesting node handles each,
+	// for example by copying the snapshot itself.
 	Lacks  string `json:"lacks,omitempty"`
 	Reason string `json:"reason,omitempty"`
 }

@@ -25,7 +25,7 @@ func (b *Backend) resizeDisk(r request, in resizeRequest) (VM, error) {
 // "+5G".
 func (c *Client) ResizeDisk(ctx context.Context, guestName, diskName, sizeOrIncrement string) (out VM, err error) {
 	rest := "/disks/" + url.PathEscape(diskName) + "/resize" + c.query(nil)
-	if diskName == "" || diskName == "." || diskName == ".." { // such a name would turn the URL into that of another call
+	if diskName == "" || diskName == "." || diskName == ".." { // in a URL path, such a name would address a different API call
 		return out, Errorf(NotFound, "%s has no disk %q", guestName, diskName)
 	}
 	return out, c.callVM(ctx, http.MethodPost, "vms", guestName, rest, map[string]string{"size": sizeOrIncrement}, &out)

@@ -108,7 +108,8 @@ func Routes() []Route {
 		{"POST /v1/vms/{vm}/backup", Operate, "back a guest up", "", onOwner(reportsProgress((*Backend).runBackup))},
 		{"POST /v1/vms/{vm}/restore-backup", Administer, "restore a guest from a backup", "", onOwner(reportsProgress((*Backend).restoreBackup))},
 		{"GET /v1/backup/backups", Look, "list backups", "vm", returnsJSON((*Backend).listBackups)},
-		// This route is not forwarded to the guest's owner, because that node may be gone.
+		// Cloning a backup is not forwarded to the node that owns the guest, because that node may
+		// be gone.
 		{"POST /v1/backup/backups/{vm}/clone", Administer, "create a guest from a backup", "", reportsProgress((*Backend).restoreBackup)},
 		{"POST /v1/backup/backups/{vm}/test", Operate, "run a restore test", "", reportsProgress((*Backend).testBackup)},
 		{"DELETE /v1/backup/backups/{vm}/{backup}", Administer, "remove a backup", "place force?", returnsJSON((*Backend).removeBackup)},
@@ -120,8 +121,8 @@ func Routes() []Route {
 		{"POST /v1/backup/places/{place}/check", Administer, "check the integrity of a backup target", "", reportsProgress((*Backend).checkTarget)},
 		{"POST /v1/backup/places/{place}/prune", Administer, "remove old backups", "", reportsProgress((*Backend).pruneTarget)},
 	}), optional(func(b *Backend) bool { return b.Exporter != nil }, []Route{
-		// This route is not forwarded to the guest's owner, because the file is written on this
-		// node.
+		// An export is not forwarded to the node that owns the guest, because the user names a file
+		// on this node.
 		{"POST /v1/vms/{vm}/export", Administer, "export a guest to a file or a block device", "", reportsProgress((*Backend).exportGuest)},
 		{"POST /v1/import", Administer, "import a guest from a file or a running machine", "", reportsProgress((*Backend).importGuest)},
 	}), optional(func(b *Backend) bool { return b.Images != nil }, []Route{
@@ -135,8 +136,8 @@ func Routes() []Route {
 	}))
 }
 
-// optional returns routes, marked so that a Backend serves them only if available returns true for
-// it.
+// optional marks routes as depending on an optional feature. A Backend serves them only if
+// available returns true for that Backend.
 func optional(available func(*Backend) bool, routes []Route) []Route {
 	for i := range routes {
 		routes[i].available = available

@@ -47,7 +47,7 @@ type Backend struct {
 	Alarmer      Alarmer
 	Log          *slog.Logger
 
-	// The following implementations are optional. The routes of one that is nil are not served.
+	// The following implementations are optional. If one is nil, its routes are not served.
 	Snapshotter Snapshotter
 	Backups     BackupKeeper
 	Exporter    Exporter
@@ -108,7 +108,7 @@ func (b *Backend) recoverPanics(next http.Handler) http.Handler {
 			if p == nil {
 				return
 			}
-			if p == http.ErrAbortHandler { // a deliberately aborted response
+			if p == http.ErrAbortHandler { // net/http's way to abort a response, not a bug
 				panic(p)
 			}
 			b.Log.Error("an API call failed because of a bug in the agent", "method", r.Method, "path", r.URL.Path, "panic", p, "stack", string(debug.Stack()))

@@ -72,7 +72,7 @@ type SnapshotWork struct {
 const (
 	SnapshotTaking    = "taking"    // memory is copied locally while the guest runs
 	SnapshotStoring   = "storing"   // the captured state is written to the snapshot store; the guest is unaffected
-	SnapshotRestoring = "restoring" // restored disks are staged next to the current ones
+	SnapshotRestoring = "restoring" // the snapshot's disks are written to new files next to the guest's current disks
 	SnapshotStarting  = "starting"
 	SnapshotVerifying = "verifying"
 	SnapshotDone      = "done"
@@ -156,7 +156,7 @@ func (b *Backend) verifySnapshots(r request, name string, onProgress func(Snapsh
 
 // snapshotPath returns the URL path of a snapshot, relative to its guest.
 func snapshotPath(name, rest string) (string, error) {
-	if name == "" || name == "." || name == ".." { // such a name would turn the URL into that of another call
+	if name == "" || name == "." || name == ".." { // in a URL path, such a name would address a different API call
 		return "", Errorf(NotFound, "no snapshot is named %q", name)
 	}
 	return "snapshots/" + url.PathEscape(name) + rest, nil
@@ -194,7 +194,8 @@ func (c *Client) TakeSnapshot(ctx context.Context, guestName string, options Sna
 	return c.streamSnapshotCall(ctx, guestName, "snapshots", options, onProgress)
 }
 
-// RestoreSnapshot reverts a guest to a snapshot. It reports progress like TakeSnapshot.
+// RestoreSnapshot reverts a guest to a snapshot. It calls onProgress with each progress update, and
+// finally with the result.
 func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName string, options RestoreOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
 	path, err := snapshotPath(snapshotName, "/restore")
 	if err != nil {
@@ -203,7 +204,8 @@ func (c *Client) RestoreSnapshot(ctx context.Context, guestName, snapshotName st
 	return c.streamSnapshotCall(ctx, guestName, path, options, onProgress)
 }
 
-// CloneSnapshot creates a guest from a snapshot. It reports progress like TakeSnapshot.
+// CloneSnapshot creates a guest from a snapshot. It calls onProgress with each progress update, and
+// finally with the result.
 func (c *Client) CloneSnapshot(ctx context.Context, guestName, snapshotName string, options CloneOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
 	path, err := snapshotPath(snapshotName, "/clone")
 	if err != nil {

@@ -72,7 +72,8 @@ func (b *Backend) console(w http.ResponseWriter, r request) {
 		return
 	}
 	defer conn.Close()
-	// http.Server does not close hijacked connections on shutdown.
+	// Close the console when the agent stops, because http.Server does not close hijacked
+	// connections on shutdown.
 	defer context.AfterFunc(r.Context(), func() { conn.Close(); line.Close() })()
 	done := make(chan struct{})
 	go func() {

@@ -36,11 +36,11 @@ type VM struct {
 	// CPUModel is a short form of the spec's CPU model, including the name of its x86-64 feature
 	// level.
 	CPUModel string    `json:"cpu_model,omitempty"`
-	Home     string    `json:"home,omitempty"` // preferred node, chosen by the user
+	Home     string    `json:"home,omitempty"` // node on which the user prefers the guest to run
 	Recovery *Recovery `json:"recovery,omitempty"`
 	Warnings []string  `json:"warnings,omitempty"` // warnings about the operation just performed
 	Arriving *Arriving `json:"arriving,omitempty"` // post-copy progress; nil once all memory has arrived
-	Filling  *Filling  `json:"filling,omitempty"`  // instant restore progress; nil once the disks are complete
+	Filling  *Filling  `json:"filling,omitempty"`  // progress of streaming the disks from a backup (instant restore); nil once they are complete
 	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
 	// failover is possible, so that an operator must decide.
 	Promote *Promotion `json:"promote,omitempty"`
@@ -51,7 +51,8 @@ type VM struct {
 	Kept   []Kept       `json:"kept,omitempty"`   // copies of the disks that former owners set aside after failovers
 	Backup *GuestBackup `json:"backup,omitempty"` // omitted if the guest was never backed up
 
-	// Verified is the last replica verification by the current owner.
+	// Verified is the result of the last comparison of the replica with the disks of the node that
+	// now owns the guest.
 	Verified *Verification `json:"verified,omitempty"`
 }
 
@@ -99,9 +100,9 @@ type Arriving struct {
 	Progress float64 `json:"progress"` // 0 to 1
 }
 
-// Recovery is the progress of automatically starting a guest on this node, or of its failback to
-// its home node. State is one of idle, waiting, starting, running, retrying, failed and left.
-// "left" means that the guest's policy leaves the start to the user.
+// Recovery is the progress of automatically starting a guest on this node, or of moving it back to
+// its preferred node (failback). State is idle, waiting, starting, running, retrying, failed or
+// left. "left" means that the guest's policy is to wait for a manual start.
 type Recovery struct {
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`
@@ -113,7 +114,9 @@ type Protection struct {
 	Now             string  `json:"now,omitempty"` // protection level in effect right now, as reported by the guest's owner
 	IntervalSeconds float64 `json:"interval_seconds"`
 	ResyncRate      int64   `json:"resync_rate,omitempty"` // bytes per second; 0 means unlimited
-	Degraded        string  `json:"degraded,omitempty"`    // level ft while the peer is unavailable: "run" sends output unbuffered, "hold" blocks it
+	// Degraded says what level ft does with the guest's network output while the peer is
+	// unavailable: "run" sends it unbuffered, and "hold" blocks it.
+	Degraded string `json:"degraded,omitempty"`
 	// LatencySeconds is the target for how long level ft delays the guest's network output. It
 	// limits the median delay.
 	LatencySeconds float64 `json:"latency_seconds,omitempty"`
@@ -124,7 +127,8 @@ type Protection struct {
 	// uffd-async, uffd-sync or hashing. DirtyTrackingReason explains why hashing is used.
 	DirtyTracking       string `json:"dirty_tracking,omitempty"`
 	DirtyTrackingReason string `json:"dirty_tracking_reason,omitempty"`
-	// BufferBytes is the memory used by the owner's dirty page buffer.
+	// BufferBytes is the size of the buffer into which the guest's node copies dirty pages for a
+	// checkpoint.
 	BufferBytes int64 `json:"buffer_bytes,omitempty"`
 	// Strain explains why checkpoints are less frequent than configured, or why they throttle the
 	// guest.
@@ -210,9 +214,9 @@ type Resync struct {
 	Reason         string `json:"reason,omitempty"`           // why a full resync is needed
 }
 
-// ActivityLog describes the log of recently written disk regions, as in DRBD, which shortens the
-// resync after the owner crashes. Such a resync compares at most HotBytes, plus recently written
-// data.
+// ActivityLog describes the log of recently written ("hot") disk regions, as in DRBD. After the
+// guest's host crashes, a resync compares only those regions, HotBytes in total, plus any other
+// recent writes.
 type ActivityLog struct {
 	HotBytes   int64  `json:"hot_bytes"`
 	LimitBytes int64  `json:"limit_bytes"`
@@ -260,8 +264,8 @@ type Cluster struct {
 	FenceDelaySeconds float64 `json:"fence_delay_seconds,omitempty"`
 
 	LeaseSeconds float64 `json:"lease_seconds"`
-	// TakeoverSeconds is how long a node must be unreachable before its guests fail over. While the
-	// lease duration is being changed, the value is based on the longer duration.
+	// TakeoverSeconds is how long a node must be unreachable before its guests fail over. During a
+	// change of the lease duration, it is based on the longer of the old and new durations.
 	TakeoverSeconds float64 `json:"takeover_seconds"`
 }
 
@@ -292,8 +296,8 @@ type Member struct {
 	Reachable bool     `json:"reachable"`
 	SeenAgo   *float64 `json:"seen_seconds_ago"`
 	// CPUs and MemoryBytes are the node's capacity for guests; 0 means unknown. NeededCPUs and
-	// NeededBytes are what the node would need if its peer failed. Fits reports whether the
-	// capacity is sufficient; null means unknown.
+	// NeededBytes are what the node would need to also run the protected guests of a failed peer.
+	// Fits reports whether the capacity covers that need; null means unknown.
 	CPUs        int   `json:"cpus"`
 	MemoryBytes int64 `json:"memory_bytes"`
 	NeededCPUs  int   `json:"needed_cpus"`
@@ -327,11 +331,11 @@ type Why struct {
 	VM      string `json:"vm"`
 	Verdict string `json:"verdict"`
 	Reason  string `json:"reason"`
-	// Recovery is the owner's progress in starting the guest, or in moving it back to its home
-	// node.
+	// Recovery is the progress of automatically starting the guest, or of moving it back to its
+	// preferred node.
 	Recovery  *Recovery `json:"recovery,omitempty"`
 	Isolation string    `json:"isolation,omitempty"` // what happens to the guest when its lease expires
-	Fallback  *Fallback `json:"fallback,omitempty"`  // state that a manual promotion of the peer would start from
+	Fallback  *Fallback `json:"fallback,omitempty"`  // older guest state from which a manual failover to the peer would start
 	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
 	// failover is possible, so that an operator must decide.
 	Promote *Promotion `json:"promote,omitempty"`
@@ -347,7 +351,7 @@ type HAStatus struct {
 	Guests  []HAGuest `json:"guests"`
 }
 
-// HAGuest is a guest's state in the lease protocol.
+// HAGuest says which node owns a guest and what the state of its lease is.
 type HAGuest struct {
 	VM          string   `json:"vm"`
 	Owner       string   `json:"owner"`
@@ -361,8 +365,8 @@ type HAGuest struct {
 	LastRenewal *float64 `json:"last_renewal_seconds_ago"` // seconds since this node last acknowledged a renewal of the guest's lease; null if it never has
 }
 
-// Status is the summary that `vmctl status` prints. Protected is the overall verdict, and Summary
-// explains it.
+// Status is the summary that `vmctl status` prints. Protected says whether the protected guests
+// would fail over now, and Summary explains that in one line.
 type Status struct {
 	Protected bool     `json:"protected"`
 	Summary   string   `json:"summary"`

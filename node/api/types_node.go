@@ -50,7 +50,7 @@ type Maintenance struct {
 // that no drain is in progress.
 type Emptying struct {
 	Guests int         `json:"guests"` // total number of guests to drain
-	Done   int         `json:"done"`   // guests that were migrated or will stay
+	Done   int         `json:"done"`   // guests that were migrated, or were found to have to stay on the node
 	Moving []Migration `json:"moving"` // migrations in progress
 }
 
@@ -85,10 +85,12 @@ type Kept struct {
 	Since Time   `json:"since"`
 	// ReplicaComplete is set if the new owner had every acknowledged write at the failover.
 	ReplicaComplete bool `json:"replica_complete"`
-	// Blocks is set if the node retains only the blocks in which the diverged disks differ from its
-	// replica of the guest. An export rebuilds complete images from those blocks and the replica.
+	// Blocks is set if the node does not store the diverged disks in full, but only the blocks in
+	// which they differ from its replica of the guest. An export rebuilds complete images from
+	// those blocks and the replica.
 	Blocks bool `json:"blocks,omitempty"`
-	// Inexact is set if the node has stopped saving the replica's blocks before they are
-	// overwritten. An export then contains the newer content of the blocks overwritten since.
+	// Inexact is set if the diverged disks can no longer be rebuilt exactly. They share blocks with
+	// the replica, and the node has stopped saving a shared block before replication overwrites it.
+	// An export contains the newer content of such blocks.
 	Inexact bool `json:"inexact,omitempty"`
 }

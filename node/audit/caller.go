@@ -32,7 +32,7 @@ func (o origin) String() string {
 		also = append(also, "logged in as "+o.Login)
 	}
 	switch {
-	case o.User == "" && o.peer != "": // older agents do not send the user
+	case o.User == "" && o.peer != "": // a peer with an older release forwards calls without the user's name
 		return "node " + o.peer + " or one of its users"
 	case o.User == "":
 		return "the agent"
@@ -42,7 +42,7 @@ func (o origin) String() string {
 	return o.User
 }
 
-// location returns a phrase, with a leading space, that says where the call came from.
+// location returns a phrase such as " on this host" that says where the call came from.
 func (o origin) location() string {
 	switch {
 	case o.User == "":
@@ -57,8 +57,8 @@ func (o origin) location() string {
 	return " on this host"
 }
 
-// rateLimitKey returns the key by which the caller is rate-limited. The key excludes the port and
-// the sudo user, because a client can choose both freely.
+// rateLimitKey returns the key by which the caller's audit events are rate-limited. The key
+// excludes the source port and the sudo user, because a client could vary both to evade the limit.
 func (o origin) rateLimitKey() string {
 	host, _, _ := net.SplitHostPort(o.Address)
 	return strings.TrimSpace(o.User + " " + host + " " + o.peer)

@@ -59,10 +59,12 @@ type field struct {
 
 // arguments holds the flattened query parameters and body of a request.
 type arguments struct {
-	known      map[string]bool // field names that the call defines; others are not shown, since a mistyped one may hold a secret
+	// known holds the field names that the API call defines. Other fields are not logged, because a
+	// mistyped name would keep a secret from being recognized.
+	known      map[string]bool
 	fields     []field
 	forced     bool
-	incomplete bool // part of the request is missing from fields
+	incomplete bool // some of the request was skipped, such as unknown fields or an oversized body
 }
 
 func parseArguments(known map[string]bool, query url.Values, body []byte) *arguments {
@@ -72,13 +74,14 @@ func parseArguments(known map[string]bool, query url.Values, body []byte) *argum
 			a.fields = append(a.fields, field{name, query.Get(name), redact.IsSecretName(name)})
 		}
 	}
-	// Decode the two flags that override safety checks in the same way as the API handlers do, so
-	// that no spelling or padding can hide them from the audit trail.
+	// Decode force and confirm_peer_off, which override safety checks, with encoding/json as the
+	// API handlers do. A client then cannot hide them from the audit log with an unusual spelling
+	// or an oversized body.
 	var overrides struct {
 		Force          bool
 		ConfirmPeerOff bool `json:"confirm_peer_off"`
 	}
-	_ = json.Unmarshal(body, &overrides) // fails for a spec in YAML, whose force flag is in the query anyway
+	_ = json.Unmarshal(body, &overrides) // fails for a YAML guest spec, but those calls pass force in the URL query
 	a.forced = known["force"] && (overrides.Force || query.Get("force") == "true") || known["confirm_peer_off"] && overrides.ConfirmPeerOff
 	a.addBody(body)
 	return a
@@ -90,7 +93,9 @@ func (a *arguments) addBody(body []byte) {
 	if json.Compact(&compact, body) == nil {
 		body = compact.Bytes()
 	}
-	var value any // JSON is re-encoded below, because the YAML parser rejects some JSON escapes
+	// The body is parsed as YAML below, and the YAML parser rejects some JSON escapes. Re-encoding
+	// the JSON removes them.
+	var value any
 	if len(body) <= maxYAMLBytes && json.Unmarshal(body, &value) == nil && bytes.Contains(body, []byte(`\`)) {
 		body, _ = json.Marshal(value)
 	}
@@ -145,15 +150,15 @@ func (a *arguments) secrets() (values []string) {
 	return values
 }
 
-// describe formats the fields for an event. If before is not nil, describe also shows the previous
-// values and omits unchanged fields.
+// describe formats the request's fields for an audit event. For a change to a guest, before holds
+// the old spec: describe then shows the previous values and omits unchanged fields.
 func (a *arguments) describe(before *arguments) string {
 	var list []string
 	for _, f := range a.fields {
 		empty := f.value == "" || f.value == "0" || f.value == "false" || f.value == "null"
 		switch {
 		case f.path == "force":
-		case before == nil && empty && f.path != "on": // omit empty values, since clients also send unset options; on=false is meaningful
+		case before == nil && empty && f.path != "on": // clients also send unset options, so omit empty values; but on=false turns a setting off
 		case f.secret:
 			list = append(list, f.path+"="+redact.Mask)
 		case before == nil || before.get(f.path) == "":
@@ -175,8 +180,9 @@ func (a *arguments) describe(before *arguments) string {
 // listItem matches the path of a field inside a list, and captures the path of the list.
 var listItem = regexp.MustCompile(`^(.*?)\.\d+(?:\.|$)`)
 
-// removedItems describes the list entries, such as disks or NICs, that are in the old spec before
-// but not in this request. A request that contains a list replaces that list entirely.
+// removedItems describes the list entries, such as disks or NICs, that this request removes from a
+// guest. before holds the guest's old spec. A request that contains a list replaces that list
+// entirely.
 func (a *arguments) removedItems(before *arguments) (list []string) {
 	for _, old := range before.fields {
 		m := listItem.FindStringSubmatch(old.path)

@@ -52,8 +52,8 @@ func (w *outcomeWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// Hijack implements http.Hijacker. A console that is forwarded to the peer starts with Hijack
-// rather than WriteHeader.
+// Hijack implements http.Hijacker. It records the call as accepted, because the proxy that forwards
+// a guest console to the peer never calls WriteHeader.
 func (w *outcomeWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.recordStatus(http.StatusSwitchingProtocols)
 	return http.NewResponseController(w.ResponseWriter).Hijack()

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// rate allows burst events at once, and one more per interval.
+// rate configures a token bucket, which holds up to burst tokens and gains one per interval.
 type rate struct {
 	burst    int
 	interval time.Duration
@@ -42,16 +42,17 @@ func (b bucket) take(r rate, now time.Time) bucket {
 // and one count of omitted events.
 type topic struct {
 	kind, source string
-	guest        string // empty unless the guest exists, because a client can invent any number of names
-	anonymous    bool   // unauthenticated clients have a separate allowance
+	guest        string // set only for an existing guest, or a client could get fresh buckets by inventing names
+	anonymous    bool   // the client is not authenticated; such clients have a separate overall rate limit
 }
 
 const (
 	maxTopics        = 1024
-	maxOmittedTopics = 16 // topics whose omitted events are counted separately
+	maxOmittedTopics = 16 // omitted events are counted per topic for this many topics, and under "others" beyond that
 )
 
-// throttle decides which refusal events are recorded. The zero value is ready to use.
+// throttle rate-limits the audit events that a client can trigger at will, such as refused calls.
+// The zero value is ready to use.
 type throttle struct {
 	topics  map[topic]bucket
 	classes map[bool]bucket // one overall bucket for unauthenticated clients (true) and one for all others (false)
@@ -83,7 +84,8 @@ func pruneBuckets[K comparable](buckets map[K]bucket, now time.Time) {
 	}
 }
 
-// summaries returns one message per guest about the events omitted since the last call.
+// summaries returns, for each guest, a message that says how many audit events the rate limits have
+// omitted since the last call.
 func (t *throttle) summaries() map[string]string {
 	lists := map[string][]string{}
 	for _, key := range slices.SortedFunc(maps.Keys(t.omitted), func(a, b topic) int {

@@ -78,7 +78,7 @@ func (t *Trail) AuditForwardedCalls(peerName string, next http.Handler) http.Han
 }
 
 func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) http.Handler {
-	changes := sync.OnceValue(func() http.Handler { // built lazily: most peer connections only read
+	changes := sync.OnceValue(func() http.Handler { // build this mux only when needed, because most connections from the peer make only GET calls
 		mux := http.NewServeMux()
 		mux.Handle("/", next)
 		for _, route := range api.Routes() {
@@ -121,8 +121,8 @@ func (c call) detail(more ...string) []string {
 	return slices.Concat(c.origin.detail(), []string{"method", c.method, "path", c.path, "changes", c.changes, "forced", strconv.FormatBool(c.forced)}, more)
 }
 
-// maxBodyBytes is one byte more than the API accepts, so that the handler still rejects an
-// oversized body.
+// maxBodyBytes limits how much of a request body is read for the audit log. It is one byte more
+// than the API accepts, so that the API handler still rejects an oversized body.
 const maxBodyBytes = 1<<20 + 1
 
 // serve audits one call and passes it to next. It records the call before executing it, so that the
@@ -130,7 +130,7 @@ const maxBodyBytes = 1<<20 + 1
 // keep failing, serve records the call only once it is accepted; otherwise refused calls could fill
 // the log.
 func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, who origin, next http.Handler) {
-	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // the handler will get the same error
+	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // ignore a read error: the API handler reads the same body and reports it
 	r = r.Clone(api.WithCaller(r.Context(), who.Caller))
 	r.Body = struct {
 		io.Reader
@@ -156,7 +156,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 			return
 		}
 		requested()
-		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // only the response names the guest, as for an import
+		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // the request did not name this guest, as in an import, so record the call for the guest now
 			t.recordRequest(c, []string{spec.Name})
 		}
 	}()
@@ -258,7 +258,8 @@ func networkKey(address string) string {
 	return addr.String()
 }
 
-// guestInPath extracts the guest from the path of a call that may be refused before it is routed.
+// guestInPath extracts the guest's name from a URL path. Request.PathValue cannot be used, because
+// the web console may refuse a call before routing it.
 var guestInPath = regexp.MustCompile(`^/(?:lines|v1/(?:vms|ha|node/unregistered|backup/(?:backups|replicas)))/([^/]+)`)
 
 // RecordDeniedCall records a call that the web console refused. user is empty if the client is not

@@ -53,7 +53,9 @@ func (b *Manager) updateAlarms(now time.Time) error {
 	b.Alarms.RaiseOrClear(alarmTargetFull, "", len(full) > 0, "no free space for backups in "+targetReasonsText(targets, full))
 	low := b.lowSpaceText(targets, rows)
 	unchecked := func(p records.BackupTarget) bool { _, seen := b.lowSpace.Load(p.Name); return !seen }
-	if low != "" || !slices.ContainsFunc(targets, unchecked) { // until every target is checked, keep the alarm as the previous agent left it
+	// After an agent restart, do not clear the alarm until the free space of every target has been
+	// checked.
+	if low != "" || !slices.ContainsFunc(targets, unchecked) {
 		b.Alarms.RaiseOrClear(alarmTargetLow, "", low != "", "backups will soon run out of space in "+low)
 	}
 	plans := map[string][]records.BackupPlan{}
@@ -76,7 +78,9 @@ func (b *Manager) updateAlarms(now time.Time) error {
 			}
 		}
 		failedTest := lastFailedTest(rows, g.ID)
-		bad := failedTest != nil && g.IsOwner() && (isDamaged(failedTest) || hasBooted(g, loginPrompt)) // a missing login prompt counts only if the original guest shows one
+		// A test guest that showed no login prompt raises the alarm only if the original guest does
+		// show one.
+		bad := failedTest != nil && g.IsOwner() && (isDamaged(failedTest) || hasBooted(g, loginPrompt))
 		b.Alarms.RaiseOrClear(alarmRestoreTestFailed, g.Name(), bad, failedTestText(g.Name(), failedTest))
 		b.Alarms.RaiseOrClear(alarmLate, g.Name(), len(text) > 0, "the last backups of "+g.Name()+" were missed: "+strings.Join(text, ", "))
 	}
@@ -84,8 +88,8 @@ func (b *Manager) updateAlarms(now time.Time) error {
 }
 
 // lastFailedTest returns a guest's latest failed restore test, or nil if there is none. A failure
-// to boot is ignored once a newer backup has passed its test in another target. A failure due to
-// damaged data is not.
+// to boot is ignored once a newer backup has passed its test in another target. A test that found
+// damaged data always counts.
 func lastFailedTest(rows []records.BackupStatus, vm string) (last *records.RestoreTest) {
 	for _, r := range rows {
 		t := r.Tried

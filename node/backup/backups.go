@@ -24,11 +24,11 @@ type Manager struct {
 
 	repos    repositoryCache
 	locks    jobLocks
-	agentCtx atomic.Pointer[context.Context] // the agent's lifetime, set by Run
+	agentCtx atomic.Pointer[context.Context] // context that ends when the agent stops; set by Run
 
 	streams streamSet
 
-	restoreTestMu sync.Mutex // held while a test guest exists
+	restoreTestMu sync.Mutex // held while the temporary guest of a restore test exists
 
 	lowSpace   sync.Map // target name -> low-space warning, or ""
 	needsPrune sync.Map // names of targets that may hold data that no backup uses
@@ -41,7 +41,7 @@ type storedBackup struct {
 	target records.BackupTarget
 	store  *snapshot.Store
 
-	provenance provenance // the backup's origin and plan, as stored with the backup
+	provenance provenance // the writing cluster and its backup schedule, as stored with the backup
 	origin     origin
 	foreign    bool // written by another cluster
 }

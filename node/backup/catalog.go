@@ -33,7 +33,7 @@ func (c *Catalog) update(key string, change func(*records.BackupCatalogEntry) er
 		if err := change(&next); err != nil {
 			return err
 		}
-		if next.Changed = time.Now(); !next.Changed.After(row.Value.Changed) { // the peer's clock is ahead
+		if next.Changed = time.Now(); !next.Changed.After(row.Value.Changed) { // the peer wrote the row and its clock is ahead, but this change must still be newer
 			next.Changed = row.Value.Changed.Add(1)
 		}
 		_, err = records.Backups.Put(tx, key, next)
@@ -59,12 +59,13 @@ func (c *Catalog) list(prefix string, each func(records.BackupCatalogEntry)) err
 	})
 }
 
-// mark stores a row that has only a key, which serves as a flag; see records.BackupMarkPrefix.
+// mark sets a flag in the Catalog, by storing an empty row under key.
 func (c *Catalog) mark(key string) error {
 	return c.update(key, func(*records.BackupCatalogEntry) error { return nil })
 }
 
-// marks returns the set of keys that start with prefix.
+// marks returns the Catalog's keys that start with prefix. Each such key is a flag that mark has
+// set.
 func (c *Catalog) marks(prefix string) (map[string]bool, error) {
 	keys := map[string]bool{}
 	return keys, c.DB.View(func(tx *store.Tx) error {
@@ -133,9 +134,9 @@ func (c *Catalog) recordTest(test records.RestoreTest) error {
 	return c.update(records.RestoreTestKey(test.VM, test.Place), func(r *records.BackupCatalogEntry) error { r.Trial = &test; return nil })
 }
 
-// recordCheck stores which of the checked backups are damaged. Damage recorded for other backups is
-// retained, because the user may rotate several disks through the target's path, and those backups
-// may be on another disk.
+// recordCheck stores the result of a target's integrity check: ids are the damaged backups among
+// checked. Backups that were not checked keep their damage records, because the user may swap
+// removable disks at the target's path, and they may be on another disk.
 func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []string) error {
 	if err := c.list(records.DamagedBackupsKey(target), func(r records.BackupCatalogEntry) {
 		for _, id := range r.Damage.IDs {
@@ -146,7 +147,7 @@ func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []strin
 	}); err != nil {
 		return err
 	}
-	const maxDamaged = 1000 // the oldest IDs belong to backups deleted long ago
+	const maxDamaged = 1000 // limits the list; the oldest IDs are dropped, since their backups were probably deleted
 	return c.setDamaged(target, ids[:min(len(ids), maxDamaged)])
 }
 

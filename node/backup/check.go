@@ -73,15 +73,16 @@ func (b *Manager) CheckPlace(ctx context.Context, targetName string, o api.Backu
 	return work, nil
 }
 
-// checkComplete adds the target's missing records and packs to the check result.
+// checkComplete looks for files that are missing from the target's repository, and adds them to the
+// check result.
 func (b *Manager) checkComplete(ctx context.Context, target records.BackupTarget, list []storedBackup, check *api.BackupCheck) error {
 	f, err := b.audit(ctx, target, len(check.Broken) > 0, !check.ReadOnly)
 	if err != nil {
 		return err
 	}
-	// Unreferenced data may mean that a backup record was lost, but a prune by an older vmctl
-	// usually leaves a little of it too (Residue). This cluster cannot know what other clusters
-	// have deleted, so in a target that it shares with them, residue is only a warning.
+	// Data that belongs to no backup may mean that a backup's record was lost. A small amount
+	// (f.Residue) is also a normal leftover of a prune by an older vmctl. If other clusters share
+	// the target, this cluster cannot tell the two apart, so it only warns.
 	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(ownBackups(list)) < len(list) {
 		check.Warnings = append(check.Warnings, describeLosses(f)[0]+". The target is not pruned until this is resolved. "+acceptHint(target.Name))
 		return nil

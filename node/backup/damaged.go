@@ -26,7 +26,8 @@ func listReadable(ctx context.Context, b *Manager, p records.BackupTarget) (list
 func removeDamagedCommand(key string) string { return "`vmctl backup rm damaged " + key + "`" }
 
 // targetOfDamaged returns the name of the backup target in which the record with the given key is
-// unreadable, or "". It searches the listing errors in unreachable.
+// unreadable, or "". unreachable maps each target to the error from listing it. If from is not
+// empty, only that target is considered.
 func targetOfDamaged(unreachable map[string]error, key, from string) string {
 	for target, cause := range unreachable {
 		if (from == "" || from == target) && slices.Contains(snapshot.UnreadableSnapshotKeys(cause), key) {
@@ -37,8 +38,8 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 }
 
 // removeDamagedBackup removes an unreadable backup record from a target. others are the readable
-// backups. The text of the logged event must not change, because the pattern unlistedRemoval
-// matches it.
+// backups. The wording of the logged event must not change, because unlistedRemovals searches the
+// event log for it.
 func removeDamagedBackup(ctx context.Context, b *Manager, target, key string, others []storedBackup) error {
 	for _, g := range b.Commands.Guests.List() {
 		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Key == key {
@@ -55,7 +56,7 @@ func removeDamagedBackup(ctx context.Context, b *Manager, target, key string, ot
 	b.needsPrune.Store(target, true)
 	b.Commands.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from place %s by its user", key, target))
 	rows, err := b.Catalog.guestStatuses("")
-	for _, r := range rows { // the record may have been any guest's newest backup
+	for _, r := range rows { // the record's guest is unknown, so check whether any guest's newest backup is now gone
 		remaining := slices.DeleteFunc(slices.Clone(others), func(t storedBackup) bool { return t.VM != r.VM || t.target.Name != target })
 		if r.Place == target && r.LastID != "" && !slices.ContainsFunc(remaining, func(t storedBackup) bool { return t.ID == r.LastID }) {
 			var removed storedBackup

@@ -133,8 +133,8 @@ func (e *ImportExporter) beginExport(ctx context.Context, g *guest.Guest, o api.
 	return &exportJob{ImportExporter: e, name: g.Name(), store: from, snap: snap, meter: newProgressMeter(progress, work, api.ExportWriting)}, work, cleanup, nil
 }
 
-// portabilityWarnings lists settings that the guest may need to boot and that foreign formats
-// cannot hold.
+// portabilityWarnings returns a warning for each setting that the guest may need to boot, but that
+// an export for another hypervisor cannot hold.
 func portabilityWarnings(s vm.Spec) (warnings []string) {
 	if s.TPM != nil && *s.TPM {
 		warnings = append(warnings, "its TPM is not exported: a disk locked by the TPM, for example with BitLocker, will need its recovery key")
@@ -176,7 +176,7 @@ func selectDisk(g *guest.Guest, name string) (string, error) {
 		WithHint("Select one, for example --disk %s. An OVA holds all disks.", names[0])
 }
 
-// sparseDisk is a snapshot's disk that reports its holes.
+// sparseDisk reads a disk of a snapshot and can tell which ranges are holes.
 type sparseDisk struct {
 	*repository.SnapshotStreamReader
 }
@@ -249,7 +249,7 @@ func (l *exportJob) convertDisk(ctx context.Context, name, format, path string) 
 	if err != nil {
 		return err
 	}
-	dir, err := os.MkdirTemp("", "vmctl-export-") // socket paths must be short
+	dir, err := os.MkdirTemp("", "vmctl-export-") // use the system's temporary directory, because the path of a Unix socket must be short
 	if err != nil {
 		return err
 	}

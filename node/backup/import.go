@@ -60,7 +60,7 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 			update.DoneBytes, update.Progress = read, float64(read)/float64(max(snap.Bytes, 1))
 			progress(update)
 		}); err != nil {
-			e.Snapshots.needsPrune.Store(true) // an aborted copy leaves its packs
+			e.Snapshots.needsPrune.Store(true) // the aborted copy has left unreferenced data in the snapshot store
 			return work, fileError("import", o.Path, err)
 		}
 	}
@@ -72,7 +72,8 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 		work.SnapshotWork, err = e.Snapshots.RecreateDeletedGuest(ctx, snap.ID, api.RestoreOptions{NoMemory: o.NoMemory, Force: o.Force}, snapshotProgress)
 	}
 	if err != nil {
-		// A guest that was created but did not start may still need the snapshot's memory.
+		// Remove the copied snapshot only if no guest was created. A guest that exists but did not
+		// start may still need the snapshot's memory to resume.
 		if _, missing := e.Commands.Guests.Lookup(name); missing != nil && copied.Key != "" {
 			if removeErr := e.Snapshots.RemoveLocalCopy(context.WithoutCancel(ctx), copied.Key); removeErr != nil {
 				e.Commands.Log.Warn("the data of a failed import remains as a snapshot", "vm", name, "error", removeErr)
@@ -89,9 +90,10 @@ func (e *ImportExporter) ImportGuest(ctx context.Context, o api.ImportOptions, p
 	return work, err
 }
 
-// removeImportedSnapshot removes the temporary snapshot from which an import created its guest. An
-// export file may instead hold one of the user's own snapshots, under the same ID. Then only the
-// local copy that this import made is removed. copied is the key of that copy, or "".
+// removeImportedSnapshot removes the snapshot from which an import created its guest. A snapshot
+// that was taken only for the export is removed from both nodes. A user's own snapshot may also
+// exist outside the import, so only the local copy that this import made is removed. copied is the
+// key of that copy, or "".
 func (e *ImportExporter) removeImportedSnapshot(ctx context.Context, snap snapshot.Snapshot, copied string) error {
 	switch {
 	case snap.Passing:

@@ -9,7 +9,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// noteChanges adds a note for each device whose address or model differs from the source guest's.
+// noteChanges adds a note to the import report for each device whose address or model differs from
+// the source guest's.
 func (c *importJob) noteChanges() {
 	spec := c.spec()
 	position := map[string]int{}

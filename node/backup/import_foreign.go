@@ -31,7 +31,7 @@ type importJob struct {
 	progress func(api.ExportWork)
 
 	set       *convert.ImportSource
-	diskSizes map[string]int64 // disk sizes of a Proxmox VE backup or P2V source, for which the field set is unused
+	diskSizes map[string]int64 // disk sizes by name; only for a Proxmox VE backup or a running machine, which have no source files in set
 	guest     convert.SourceGuest
 	spool     string // directory for unpacked disks; empty if none is needed
 	dataBytes int64  // estimated space that the disks will use
@@ -52,7 +52,7 @@ func (e *ImportExporter) importForeign(ctx context.Context, o api.ImportOptions,
 	c.work.Phase = api.ExportReading
 	progress(c.work)
 	if c.diskSizes == nil && c.set.NeedsUnpack(c.diskFiles()) {
-		defer func() { _ = os.RemoveAll(c.spool) }() // the next agent removes any leftovers
+		defer func() { _ = os.RemoveAll(c.spool) }() // on failure, the agent removes the directory at its next start
 		if err := c.unpack(ctx); err != nil {
 			return c.work, c.apiError(ctx, err)
 		}
@@ -160,13 +160,14 @@ func (c *importJob) note(format string, args ...any) {
 	if c.noted == nil {
 		c.noted = map[string]bool{}
 	}
-	if text := fmt.Sprintf(format, args...); !c.noted[text] { // disks are inspected again after unpacking
+	if text := fmt.Sprintf(format, args...); !c.noted[text] { // skip duplicates, which arise because disks are inspected again after unpacking
 		c.noted[text] = true
 		c.work.Foreign.Notes = append(c.work.Foreign.Notes, text)
 	}
 }
 
-// noteHardware adds notes about firmware and disk bus choices that affect the first boot.
+// noteHardware adds notes to the import report about firmware and disk bus choices that affect the
+// first boot.
 func (c *importJob) noteHardware() {
 	if c.guest.Firmware == convert.UEFI {
 		c.note("its UEFI variables are not imported, and Secure Boot is off: if its boot loader is not at a standard path, add a boot entry from its display")
@@ -227,8 +228,8 @@ func (c *importJob) diskFiles() (list []string) {
 	return list
 }
 
-// inspectDisks determines the format and size of each disk. For a disk that is not unpacked yet,
-// only the values from the description are available.
+// inspectDisks determines the format and size of each disk. A disk that is still compressed cannot
+// be examined, so its size is taken from the source guest's descriptor, such as an OVF file.
 func (c *importJob) inspectDisks(ctx context.Context) error {
 	c.work.Foreign.Disks, c.sizes, c.dataBytes = []api.ForeignDisk{}, nil, 0
 	c.work.TotalBytes = 0
@@ -278,7 +279,8 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 	return nil
 }
 
-// noteFiles adds a note for each additional host file that a disk is read from.
+// noteFiles adds a note to the import report for each further file that a disk is read from, such
+// as a backing file.
 func (c *importJob) noteFiles(name string, source disk.SourceImage) {
 	for _, path := range source.Files()[1:] {
 		if path != c.options.Path && filepath.Dir(path) != c.spool {
@@ -287,7 +289,8 @@ func (c *importJob) noteFiles(name string, source disk.SourceImage) {
 	}
 }
 
-// checkSpace fails if the disks would use up this node's free space reserve, unless forced.
+// checkSpace fails if the imported disks would use the free space that is reserved for running
+// guests, unless the import is forced.
 func (c *importJob) checkSpace() error {
 	free, total, err := disk.FileSystemSpace(c.Commands.StateDir)
 	if err != nil || c.options.Force || free-c.dataBytes >= snapshot.ReservedFreeBytes(total) {
@@ -301,7 +304,7 @@ func (c *importJob) checkSpace() error {
 func (c *importJob) spec() vm.Spec {
 	f := c.work.Foreign
 	s := vm.Spec{Name: c.work.VM, CPUs: f.CPUs, Memory: vm.Size(f.Memory), Display: vm.DisplayVNC, Firmware: f.Firmware}
-	if c.guest.IsWindows() { // a new TPM could not unseal the old TPM's secrets
+	if c.guest.IsWindows() { // add no TPM and no Secure Boot: a new TPM could not unseal the old TPM's secrets
 		s.OS, s.SecureBoot, s.TPM = vm.OSWindows, new(false), new(false)
 	}
 	if id, err := uuid.Parse(c.guest.UUID); err == nil && id != uuid.Nil && c.Commands.Guests.Get(id.String()) == nil {
@@ -332,7 +335,7 @@ func (c *importJob) spec() vm.Spec {
 }
 
 // spoolPrefix starts the names of the temporary directories into which imported disks are unpacked.
-// It begins with clonePrefix, so the next agent removes any that are left behind.
+// It begins with clonePrefix, so that RemoveStaleTempDirs also removes these directories.
 const spoolPrefix = "clone-import-"
 
 // unpack extracts archived or compressed disks to the spool directory and inspects them again.

@@ -12,10 +12,10 @@ import (
 	"vmctl/vm"
 )
 
-// restoreInstant creates a guest from a backup and starts it before its disks are local. Reads are
-// served from the target while the remaining blocks stream in the background; see
-// RunInstantRestores. A deleted guest resumes from its saved memory, which is loaded before the
-// guest runs.
+// restoreInstant creates a guest from a backup and starts it before its disks are local.
+// RunInstantRestores serves the guest's reads from the backup target, and streams the remaining
+// blocks in the background. If this recreates a deleted guest and the backup includes RAM, the RAM
+// is loaded first and the guest resumes.
 func (b *Manager) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	view, name := found.view(), found.Spec.Name
 	if o.As != "" {
@@ -77,7 +77,7 @@ func (b *Manager) beginStreaming(ctx context.Context, uuid string, found storedB
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Filling = &from }); err != nil {
 		return err
 	}
-	if _, err := found.store.Get(ctx, found.Key); err != nil { // the backup may have been deleted before the record was written
+	if _, err := found.store.Get(ctx, found.Key); err != nil { // check that nobody deleted the backup before the guest's record protected it
 		return err
 	}
 	b.streams.wake()

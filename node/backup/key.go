@@ -2,15 +2,15 @@ package backup
 
 import "strings"
 
-// normalizeKey recovers a generated key, in the form that `backup target add` prints, from text that
-// a person saved. It tolerates retyping from paper, a leading "key" label, and whitespace or byte
-// order marks added by an editor. It returns "" if text is not such a key.
+// normalizeKey repairs an encryption key that vmctl generated and a person saved or retyped from
+// paper. It tolerates lower case, a leading "key" label, whitespace and byte order marks. It
+// returns the key as `backup target add` printed it, or "" if text is not such a key.
 func normalizeKey(text string) string {
 	text = strings.Map(func(r rune) rune {
 		switch {
 		case r >= 'A' && r <= 'Z', r >= '2' && r <= '7':
 			return r
-		case r == '0': // keys never contain 0 or 8
+		case r == '0': // keys are base32, so 0 and 8 are misreadings of O and B
 			return 'O'
 		case r == '8':
 			return 'B'

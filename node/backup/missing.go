@@ -19,8 +19,9 @@ import (
 	"vmctl/vm"
 )
 
-// catalogLabel returns a backup's label in the repository catalog: its ID, guest name and origin
-// ID, separated by spaces.
+// catalogLabel returns the label of a backup in the repository catalog, the list of backups that
+// each target stores. The label holds the backup's ID, the guest's name and the ID of the cluster
+// that wrote the backup, separated by spaces.
 func catalogLabel(stored repository.Snapshot) string {
 	snap, err := snapshot.FromRepositorySnapshot(stored)
 	if err != nil {
@@ -29,7 +30,8 @@ func catalogLabel(stored repository.Snapshot) string {
 	return snap.ID + " " + snap.Spec.Name + " " + provenanceOf(snap).Origin.ID
 }
 
-// catalogEntry is an entry of the repository catalog with its label parsed.
+// catalogEntry is an entry of the list of backups that a target stores (the repository catalog),
+// with its label parsed.
 type catalogEntry struct {
 	repository.CatalogEntry
 	id, name, originID string
@@ -44,8 +46,8 @@ func (l catalogEntry) String() string {
 	return fmt.Sprintf("backup %s of %s from %s", l.id, l.name, l.Time.Local().Format(time.DateTime))
 }
 
-// missingBackups returns the backups that the repository catalog lists but whose records are
-// missing. It writes nothing and reads no packs.
+// missingBackups returns the backups that a target's own catalog lists, but whose record files are
+// missing from the target. It writes nothing and reads no backup data.
 func (b *Manager) missingBackups(ctx context.Context, target records.BackupTarget) (list []catalogEntry, err error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -66,7 +68,7 @@ func (b *Manager) missingBackups(ctx context.Context, target records.BackupTarge
 	return list, nil
 }
 
-// missingWarnings returns a warning if records are missing from a target. An unreadable target
+// missingWarnings returns a warning if backups have disappeared from a target. An unreadable target
 // yields no warning.
 func (b *Manager) missingWarnings(ctx context.Context, target records.BackupTarget) []string {
 	missing, err := b.missingBackups(ctx, target)
@@ -76,9 +78,10 @@ func (b *Manager) missingWarnings(ctx context.Context, target records.BackupTarg
 	return []string{fmt.Sprintf("backups are missing from target %s (%d), the newest is %s: see `vmctl backup check %[1]s`", target.Name, len(missing), missing[len(missing)-1])}
 }
 
-// audit returns the backups and data that are missing from a target. It omits backups that this
-// cluster deleted with an older release, which did not update the repository catalog. If
-// updateCatalog is set and nothing else is missing, audit updates the repository catalog.
+// audit compares a target's files with its repository catalog, the list of backups that it should
+// contain, and returns what is missing. Older releases deleted backups without updating that
+// catalog, so audit omits the deletions that this cluster's event logs show. If updateCatalog is
+// set and nothing else is missing, audit updates the catalog.
 func (b *Manager) audit(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) (repository.MissingDataReport, error) {
 	r, err := b.repositories().get(ctx, target)
 	if err != nil {
@@ -99,14 +102,15 @@ func (b *Manager) audit(ctx context.Context, target records.BackupTarget, thorou
 		}
 	}
 	if updateCatalog && unexplained.IsClean() {
-		if err = r.AcknowledgeMissingData(ctx, all); errors.Is(err, repository.ErrFull) { // the update can wait for free space
+		if err = r.AcknowledgeMissingData(ctx, all); errors.Is(err, repository.ErrFull) { // a full target is no error: a later call updates the catalog
 			err = nil
 		}
 	}
 	return unexplained, err
 }
 
-// describeLosses returns one sentence for each finding.
+// describeLosses returns a sentence for each missing or incomplete backup in f, and one for any
+// data that belongs to no backup.
 func describeLosses(f repository.MissingDataReport) (list []string) {
 	for _, e := range f.Missing {
 		list = append(list, parseEntry(e).String()+" is missing: its record is snapshots/"+e.ID)
@@ -129,7 +133,7 @@ func acceptHint(target string) string {
 // repository. Pruning such a target is unsafe: the blocks of a missing record look unreferenced,
 // and retention would count backups that cannot be restored.
 func (b *Manager) requireComplete(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) error {
-	f, err := b.audit(ctx, target, thorough, updateCatalog) // before the directory check below, to report an unreachable target as such
+	f, err := b.audit(ctx, target, thorough, updateCatalog) // this comes first, so that an unreachable target is not reported as a missing directory
 	if err != nil {
 		return err
 	}
@@ -179,11 +183,13 @@ func forgetMissing(b *Manager, target, vm, id string, all []storedBackup) error 
 	return forgetBackup(b, removed, slices.DeleteFunc(slices.Clone(all), func(t storedBackup) bool { return t.VM != vm }))
 }
 
-// newestAbsent returns the status rows of guests whose newest recorded backup is not in the target.
-// Such a backup is not necessarily lost: the user may rotate several disks through the target's
-// path, and the backup may be on another disk.
+// newestAbsent returns the backup status of each guest whose newest backup, according to the
+// Catalog, is not in the target. Such a backup is not necessarily lost: the user may swap removable
+// disks at the target's path, and the backup may be on another disk.
 func (b *Manager) newestAbsent(ctx context.Context, target records.BackupTarget) ([]records.BackupStatus, error) {
-	statuses, err := b.Catalog.guestStatuses("") // read before the listing, because a backup is written before its status is
+	// Read the statuses before listing the target. A backup is written before its status, so a
+	// backup that finishes in between is not reported as absent.
+	statuses, err := b.Catalog.guestStatuses("")
 	if err != nil {
 		return nil, err
 	}
@@ -205,9 +211,9 @@ func absentText(name string, r records.BackupStatus) string {
 }
 
 // abandonMissing gives up on a lost backup. It finds the first reachable target from which the
-// backup with the given ID is missing, and removes the backup from that target's repository catalog
-// and from the cluster's Catalog. all are the backups that exist. The result has an empty ID if the
-// backup is not missing anywhere.
+// backup with the given ID is missing. It then removes the backup from both lists that expect it:
+// the target's own catalog and the cluster's Catalog. all are the backups that exist. The result
+// has an empty ID if the backup is not missing anywhere.
 func abandonMissing(ctx context.Context, b *Manager, id, from string, all []storedBackup, unreachable map[string]error) (removed storedBackup, err error) {
 	targets, err := b.Catalog.targets()
 	if err != nil {

@@ -56,9 +56,9 @@ type repositoryCache struct {
 	writer func(context.Context) (string, error)
 }
 
-// repositories returns the repository cache. This node opens each repository under a stable writer
-// ID, that of its local snapshot store, so that the agent can use the repository again at once
-// after a power failure.
+// repositories returns the cache of open backup repositories. This node labels its locks in them
+// with the ID of its local snapshot store. That ID survives a power failure, so a restarted agent
+// recognizes its old locks as stale and need not wait for them to expire.
 func (b *Manager) repositories() *repositoryCache {
 	b.repos.mu.Lock()
 	defer b.repos.mu.Unlock()
@@ -71,7 +71,7 @@ func (o *repositoryCache) options(ctx context.Context, key string) repository.Op
 	writer := o.writer
 	o.mu.Unlock()
 	name, err := writer(ctx)
-	if err != nil { // callers that need the local store report this error
+	if err != nil { // the ID of the local snapshot store is unavailable, so take locks anonymously
 		name = ""
 	}
 	return repository.Options{Key: []byte(key), HighCompression: true, Writer: name, Catalog: true, Label: catalogLabel}
@@ -126,8 +126,8 @@ func (o *repositoryCache) load(ctx context.Context, p records.BackupTarget) (cac
 	return o.add(ctx, p, backend, r)
 }
 
-// openByAnyKey opens a target's repository with whichever of the target's keys fits. The user may
-// rotate several disks through the target's path, each encrypted with its own key.
+// openByAnyKey opens a target's repository with whichever of the target's encryption keys fits. A
+// target can have several keys, because the user may swap removable disks at its path.
 func (o *repositoryCache) openByAnyKey(ctx context.Context, p records.BackupTarget, backend repository.Backend) (r *repository.Repository, err error) {
 	for _, key := range targetKeys(p) {
 		if r, err = repository.Open(ctx, backend, o.options(ctx, key)); !errors.Is(err, repository.ErrWrongKey) {

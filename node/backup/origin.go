@@ -25,7 +25,7 @@ type origin struct {
 // recorded no origin.
 var unknownOrigin = origin{ID: "unknown", Name: "unknown"}
 
-// allOrigins selects every origin.
+// allOrigins is the value of --origin that selects the backups of all clusters.
 const allOrigins = "all"
 
 func (o origin) String() string {
@@ -45,11 +45,11 @@ func (o origin) matches(selector string) bool {
 // backup, so fields may be added but never renamed.
 type provenance struct {
 	Origin origin `json:"origin"`
-	// Formerly lists the IDs under which the origin's nodes wrote backups before they formed a
-	// cluster.
+	// Formerly lists the origin IDs under which this cluster's nodes wrote backups while they were
+	// still standalone.
 	Formerly []string `json:"formerly,omitempty"`
-	// Nodes lists the node names by which the writing cluster recognises its own older backups of
-	// this guest. Those backups record no origin, only a node name.
+	// Nodes lets a reader attribute older backups of this guest, which record only a node name and
+	// no cluster. Backups with one of these node names belong to Origin.
 	Nodes []string `json:"nodes,omitempty"`
 	// Plan is the guest's backup plan in this target. OtherPlaces lists the other targets in which
 	// the guest had a schedule.
@@ -65,12 +65,13 @@ func provenanceOf(snap snapshot.Snapshot) (p provenance) {
 	return p
 }
 
-// site holds the identities by which this cluster recognises its own backups.
+// site holds the cluster ID, node names and Catalog flags by which this cluster tells its own
+// backups from those of other clusters.
 type site struct {
 	origin
 	clustered bool
 	nodes     []string        // names of the cluster's nodes, this node first
-	marks     map[string]bool // the Catalog's keys of the forms records.StandaloneBackupOriginKey and records.RestoredGuestFlagKey
+	marks     map[string]bool // Catalog flags for the nodes' former standalone IDs and for guests that a restore created
 }
 
 func (b *Manager) site(ctx context.Context) (s site, err error) {
@@ -92,9 +93,10 @@ func (b *Manager) site(ctx context.Context) (s site, err error) {
 	return s, err
 }
 
-// nodesFor returns the node names that mark a backup of the guest as this cluster's, for older
-// backups that record no origin. Two clusters may use the same node names, so this node's name is
-// omitted for a guest that was restored from another cluster's backup.
+// Older backups record only the name of the node that wrote them. nodesFor returns the node names
+// that identify such a backup of the guest as this cluster's. If the guest was restored from
+// another cluster's backup, this node's name is omitted, because that cluster may have a node of
+// the same name.
 func (s site) nodesFor(vm string) []string {
 	if s.marks[records.RestoredGuestFlagKey(vm, true)] {
 		return s.nodes[1:]
@@ -171,7 +173,7 @@ func (b *Manager) newProvenance(ctx context.Context, vm, target string) (provena
 		return provenance{}, err
 	}
 	p := provenance{Origin: s.origin, Nodes: s.nodesFor(vm)}
-	if key := records.StandaloneBackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // lets a cluster that this node joins later claim these backups
+	if key := records.StandaloneBackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // record the standalone ID, so that a cluster that this node joins later recognizes these backups as its own
 		if err := b.Catalog.mark(key); err != nil {
 			return p, err
 		}
@@ -192,7 +194,7 @@ func (b *Manager) newProvenance(ctx context.Context, vm, target string) (provena
 	return p, err
 }
 
-// originsOf returns the distinct origins of the backups in list.
+// originsOf returns the clusters that wrote the backups in list, each once.
 func originsOf(list []storedBackup) (origins []origin) {
 	for _, t := range list {
 		if !slices.Contains(origins, t.origin) {
@@ -210,8 +212,8 @@ func originsText(origins []origin) string {
 	return strings.Join(names, ", ")
 }
 
-// filterByOrigin returns the backups of the origin that selector names. It fails unless exactly one
-// origin matches.
+// filterByOrigin returns the backups that one cluster wrote. selector is that cluster's name or a
+// prefix of its ID, and must match exactly one cluster.
 func filterByOrigin(list []storedBackup, selector string) ([]storedBackup, error) {
 	named := slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return !t.origin.matches(selector) })
 	switch origins := originsOf(named); {
@@ -228,8 +230,9 @@ func ownBackups(list []storedBackup) []storedBackup {
 	return slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return t.foreign })
 }
 
-// preferredBackups returns the candidates for a restore when the user names neither a backup nor an
-// origin: this cluster's backups, or else those of the only origin.
+// preferredBackups returns the candidates for a restore when the user names neither a backup nor a
+// cluster. These are this cluster's own backups. If there are none, all backups in list must come
+// from one other cluster.
 func (b *Manager) preferredBackups(list []storedBackup, name string) ([]storedBackup, error) {
 	if mine := ownBackups(list); len(mine) > 0 {
 		return mine, nil
@@ -241,7 +244,9 @@ func (b *Manager) preferredBackups(list []storedBackup, name string) ([]storedBa
 	}
 	rows, err := b.Catalog.guestStatuses(list[0].VM)
 	rows = slices.DeleteFunc(rows, func(r records.BackupStatus) bool { return r.LastID == "" })
-	found := func(r records.BackupStatus) bool { // the newest recorded backup is in list, under another origin if this node left its cluster
+	// If the Catalog knows backups of the guest, list must contain one of them. Such a backup
+	// counts as another cluster's if this node has left the cluster since.
+	found := func(r records.BackupStatus) bool {
 		return slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID })
 	}
 	if len(rows) > 0 && !slices.ContainsFunc(rows, found) {

@@ -17,7 +17,7 @@ import (
 	"vmctl/vm"
 )
 
-// minPlanInterval is the minimum time between two runs of a plan.
+// minPlanInterval is the shortest interval that a backup schedule may have.
 const minPlanInterval = 5 * time.Minute
 
 // PlanBackups sets the backup schedule and retention policy for a target.
@@ -77,7 +77,7 @@ func isDue(plan *records.BackupPlan, r records.BackupStatus, now time.Time) (sin
 		return since, false
 	}
 	calendar, err := schedule.ParseCalendar(plan.Schedule)
-	if err != nil { // the schedule has the syntax of a newer vmctl
+	if err != nil { // a newer vmctl wrote the schedule, in a syntax that this release does not know
 		return since, false
 	}
 	last := r.Begun
@@ -118,12 +118,13 @@ func isLate(plan *records.BackupPlan, r records.BackupStatus, now time.Time) boo
 	return !second.IsZero() && now.After(second.Add(lateMargin))
 }
 
-// startScheduledBackup snapshots a guest whose backup is due, and queues the copy to the target. It
-// reuses a snapshot taken for another target after since, if that snapshot satisfies the plan.
+// startScheduledBackup snapshots a guest whose backup is due, and queues the copy to the target.
+// since is when the backup became due. If a suitable snapshot was taken since then for another
+// target, that snapshot is reused.
 func (b *Manager) startScheduledBackup(ctx context.Context, target string, plan records.BackupPlan, g *guest.Guest, since time.Time) error {
 	unlock, ok := b.locks.tryLockGuest(g.ID)
 	if !ok {
-		return nil // retried on the next tick
+		return nil // another backup of the guest is running; the scheduler tries again later
 	}
 	defer unlock()
 	plan.Quiesce = plan.Quiesce && hasGuestAgent(g)
@@ -184,7 +185,7 @@ func satisfiesPlan(snap snapshot.Record, plan records.BackupPlan) bool {
 func (b *Manager) copyPending(ctx context.Context, target records.BackupTarget, r records.BackupStatus) error {
 	unlock, ok := b.locks.tryLockGuest(r.VM)
 	if !ok {
-		return nil // retried on the next tick
+		return nil // another backup of the guest is running; the scheduler tries again later
 	}
 	defer unlock()
 	found, err := b.findSnapshot(ctx, r.Waiting)

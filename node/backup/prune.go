@@ -49,10 +49,10 @@ func (b *Manager) prune(ctx context.Context, target records.BackupTarget, o api.
 	return result, err
 }
 
-// applyRetention deletes the backups that the retention policy does not keep. It considers this
-// cluster's backups, or those of the origin that o names. If o has no policy, each guest's backup
-// plan applies, and guests without a plan keep all backups. The newest good backup of each guest
-// and origin is always kept.
+// applyRetention deletes the backups that the retention policy does not keep. It considers only the
+// backups of one cluster, by default this one; see o.Origin. If o has no policy, each guest's
+// backup plan applies, and guests without a plan keep all backups. The newest good backup that a
+// cluster wrote of a guest is always kept.
 func (b *Manager) applyRetention(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
 	list, _, err := listReadable(ctx, b, target)
 	if err != nil {
@@ -111,8 +111,9 @@ func (b *Manager) applyRetention(ctx context.Context, target records.BackupTarge
 	return result, nil
 }
 
-// testResults returns the restore test results that apply to a target. A backup that a check found
-// damaged in this target is reported as a failed test; damage in other targets is omitted.
+// testResults returns the restore test results by which the backups in a target are judged good or
+// bad. A backup that an integrity check found damaged in this target is included as a failed test.
+// Tests that found damage in other targets are omitted.
 func testResults(b *Manager, target string) ([]records.BackupStatus, error) {
 	results, err := b.Catalog.guestStatuses("")
 	if err != nil {
@@ -195,7 +196,7 @@ func (b *Manager) pruneAfterBackup(ctx context.Context, target records.BackupTar
 	if err != nil {
 		return err
 	}
-	repoKey := target.Name + "/" + r.ID() // each disk that rotates through the target has its own prune time
+	repoKey := target.Name + "/" + r.ID() // removable disks that are swapped at the target's path each have their own prune time
 	freed, _ := b.lastPrune.Load(repoKey)
 	last, _ := freed.(time.Time)
 	if _, unused := b.needsPrune.Load(target.Name); !unused || time.Since(last) < pruneInterval {

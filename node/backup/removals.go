@@ -9,33 +9,33 @@ import (
 	"vmctl/node/api"
 )
 
-// removals holds the backups that an older vmctl of this cluster deleted from a target without
-// updating the repository catalog. That happened either before an upgrade or on a peer that is not
-// upgraded yet. Only the event logs distinguish such deletions from data loss.
+// removals holds the backups that this cluster deleted from a target with an older vmctl release.
+// Such releases did not update the target's list of backups (the repository catalog), so their
+// deletions look like data loss. Only the event logs tell the two apart.
 type removals struct {
-	// audited is when the repository catalog was last known to be complete. Deletion events from
-	// before then are ignored. They explain nothing new, and they identify a backup only by a
-	// timestamp in whole seconds, which another backup may share.
+	// audited is when the target's list of backups was last known to match its files. Earlier
+	// deletion events are ignored: the list already reflects them, and their one-second timestamps
+	// could match another backup by accident.
 	audited time.Time
-	backups map[string]bool // keyed by guest and time, record key, or backup ID
+	backups map[string]bool // the deleted backups, each under the identifier in its event: guest and time, record key, or backup ID
 	last    time.Time       // time of the latest deletion of a backup whose record was readable
 }
 
-// unlistedRemoval matches the events of deletions that bypassed the repository catalog. The wording
-// is fixed, because released versions write these events.
+// unlistedRemoval matches the event messages that older releases logged when they deleted a backup
+// without updating the target's list of backups. The wording must stay as those releases wrote it.
 var unlistedRemoval = regexp.MustCompile(`^(?:the backup of (\S+ of \S+ \S+) is removed from place (\S+)` +
 	`|the damaged record (\S+) is removed from place (\S+)` +
 	`|backup (\S+), which is missing in place (\S+), is given up)(?: by its user)?$`)
 
-// removedText returns the event text for a deletion that the repository catalog records. The text
-// must not match unlistedRemoval.
+// removedText returns the event message for a deleted backup. The message must not match
+// unlistedRemoval, the pattern by which deletions of older releases are recognized.
 func removedText(t storedBackup, by string) string {
 	return fmt.Sprintf("the backup of %s of %s is removed from place %s%s (backup %s, origin %s)", t.Spec.Name, t.Time.Local().Format(time.DateTime), t.target.Name, by, t.ID, t.origin)
 }
 
-// unlistedRemovals searches the event logs of both nodes for backups that were deleted without an
-// update of the repository catalog. An unreadable log is skipped. That is safe, because the backups
-// then count as lost.
+// unlistedRemovals searches the event logs of both nodes for backups that an older release deleted
+// without updating the target's list of backups. An unreadable log is skipped. That is safe: the
+// backups then count as lost, which only suspends pruning.
 func (b *Manager) unlistedRemovals(ctx context.Context, target string, audited time.Time) removals {
 	found := removals{audited: audited, backups: map[string]bool{}}
 	filters := []api.EventFilter{{}}

@@ -102,7 +102,7 @@ func (b *Manager) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 		return work, nil
 	}
 	target, err := b.Catalog.target(o.Place)
-	if err != nil { // this node may not have received the target's definition yet
+	if err != nil { // the target may be so new that this node has not learned of it from the peer yet
 		return reportMissing(api.LacksPlace, err)
 	}
 	snap, err := b.findLocalSnapshot(ctx, o.Snapshot)

@@ -27,14 +27,15 @@ func (b *Manager) scheduledPlans(vm string) (list []records.BackupPlan, err erro
 	return list, nil
 }
 
-// reschedule gives a guest that a restore has created the backup plan that is stored in the backup.
-// It returns warnings about the guest's future backups. A clone gets no schedule.
+// reschedule restores the backup schedule of a guest that a restore has just created, from the plan
+// stored in the backup. It returns warnings about the guest's future backups. A clone gets no
+// schedule.
 func (b *Manager) reschedule(ctx context.Context, from storedBackup, uuid, name string, clone bool) (warnings []string, err error) {
 	if clone && !from.foreign {
 		return nil, nil
 	}
 	foreign := from.foreign || uuid != from.VM
-	if err := b.Catalog.mark(records.RestoredGuestFlagKey(uuid, foreign)); err != nil || !foreign { // a guest from this cluster still has its plans
+	if err := b.Catalog.mark(records.RestoredGuestFlagKey(uuid, foreign)); err != nil || !foreign { // if the guest comes from this cluster's own backup, the Catalog still has its plans
 		return nil, err
 	}
 	if plans, err := b.scheduledPlans(uuid); err != nil || len(plans) > 0 {

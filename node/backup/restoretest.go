@@ -24,7 +24,8 @@ import (
 const (
 	// testGuestPrefix starts the names of the guests that restore tests create.
 	testGuestPrefix = "backup-test-"
-	// shortIDLength is the number of characters of the backup ID that follow the prefix.
+	// shortIDLength is how many characters of a backup's ID appear in messages and in the name of a
+	// restore test's guest.
 	shortIDLength = 8
 	// restoreTestTimeout is the default time that a test guest has to show that it booted.
 	restoreTestTimeout = 10 * time.Minute
@@ -83,9 +84,9 @@ func (b *Manager) TestBackup(ctx context.Context, guestName string, o api.Backup
 	return work, nil
 }
 
-// damagedPrefix starts the failure reason of a test that found damaged data. Such a failure says
-// nothing about copies of the backup in other targets. The text is stored and compared, so it must
-// not change.
+// damagedPrefix starts the failure reason of a restore test that found damaged data in one target,
+// as opposed to a guest that did not boot. isDamaged looks for it in stored results, so the text
+// must not change.
 const damagedPrefix = "it is damaged in place "
 
 func isDamaged(t *records.RestoreTest) bool { return strings.HasPrefix(t.Failed, damagedPrefix) }
@@ -157,7 +158,7 @@ func (b *Manager) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 		if ctx.Err() != nil {
 			return 0, "", ctx.Err()
 		}
-		if api.AsError(err).Code != api.Failed { // a refused start says nothing about the backup
+		if api.AsError(err).Code != api.Failed { // the agent refused the start, for example for lack of memory, so the backup is not at fault
 			return 0, "", err
 		}
 		return 0, oneLine(err), nil
@@ -202,9 +203,9 @@ func (s bootTimeoutError) Error() string {
 
 func (bootTimeoutError) Is(target error) bool { return target == errNoBootSignal }
 
-// lacksBootSignal reports whether the original guest shows neither a login prompt nor a guest
-// agent. A backup that shows neither may then still work. It returns false if the user named
-// console text to wait for, because that text is assumed to appear.
+// lacksBootSignal reports whether a restore test cannot detect that a guest has booted, because
+// even the original guest has neither a login prompt nor a responding guest agent. It returns false
+// if the user named console text to wait for.
 func lacksBootSignal(b *Manager, vm string, o api.BackupTestOptions) bool {
 	g := b.Commands.Guests.Get(vm)
 	return o.Console == "" && g != nil && !hasBooted(g, loginPrompt)
@@ -225,8 +226,9 @@ func hasGuestAgent(g *guest.Guest) bool {
 	return m != nil && m.Clock != nil && m.Clock.GuestAgentStatus().Responding
 }
 
-// isTestGuest reports whether a spec is one that CreateRestoreTestGuest produces. The name alone
-// is not enough, because a user may give a guest such a name.
+// isTestGuest reports whether a spec belongs to the temporary guest of a restore test; see
+// CreateRestoreTestGuest. The name alone is not enough, because a user may give a guest such a
+// name.
 func isTestGuest(s vm.Spec) bool {
 	id, named := strings.CutPrefix(s.Name, testGuestPrefix)
 	return named && len(id) == shortIDLength && len(s.NICs) == 0 && s.CPUs == 1 && !s.Autostart &&

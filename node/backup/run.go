@@ -88,7 +88,7 @@ func (b *Manager) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOpt
 	if err != nil {
 		return snap, nil, err
 	}
-	list, _ := store.List(ctx) // ignore unreadable records: they have no name that the new one could repeat
+	list, _ := store.List(ctx) // the list only serves to pick an unused name, so unreadable records do not matter
 	name := snapshot.GenerateName(backupSnapshotPrefix, time.Now(), func(name string) bool {
 		return slices.ContainsFunc(list, func(s snapshot.Snapshot) bool { return s.VM == g.ID && s.Name == name })
 	})
@@ -227,7 +227,7 @@ func (b *Manager) removeStaleSnapshots(ctx context.Context, vm string) {
 	}
 	candidates := slices.DeleteFunc(all, func(s snapshot.Snapshot) bool { return s.VM != vm || !s.Backup })
 	newest := len(candidates) - 1
-	for newest > 0 && isInFuture(candidates[newest].Time, time.Now()) { // a future-dated snapshot must not displace the latest one
+	for newest > 0 && isInFuture(candidates[newest].Time, time.Now()) { // a snapshot that a wrong clock dated in the future does not count as the newest
 		newest--
 	}
 	for i, snap := range candidates {

@@ -113,7 +113,7 @@ func waitForShutdown(jobs *sync.WaitGroup) {
 type targetWorker struct {
 	*Manager
 	busy    atomic.Bool
-	retries map[string]retryState // keyed by guest UUID, by copyRetryKey, or by "" for the target itself
+	retries map[string]retryState // key: a guest's UUID for taking its snapshot, copyRetryKey for copying it, "" for reaching the target
 	space   spaceCheck
 }
 

@@ -32,7 +32,7 @@ func (b *Manager) selectWithWarnings(ctx context.Context, name string, o api.Bac
 			return newest, nil, err
 		}
 	}
-	list = b.filterByGuest(list, name) // after the ID filter: the ID may belong to a former guest of this name
+	list = b.filterByGuest(list, name) // filter by guest last, because the backup ID may belong to a deleted guest of the same name
 	if len(list) == 0 {
 		return newest, nil, b.noBackupError(ctx, name, o, unreachable)
 	}
@@ -92,8 +92,8 @@ func (b *Manager) noBackupError(ctx context.Context, name string, o api.BackupRe
 	return api.Errorf(api.NotFound, "there is no backup of %s", name).WithHint("`vmctl backup ls` lists all backups. If the backup is in a target that this node does not know, add the target: `vmctl backup target add`.")
 }
 
-// checkNoNewerMissing fails if the cluster that wrote found also wrote a newer backup whose record
-// is missing from its target.
+// checkNoNewerMissing fails if a newer backup than found, of the same guest and from the same
+// cluster, has disappeared from its target. The user must not silently get an older backup.
 func (b *Manager) checkNoNewerMissing(ctx context.Context, found storedBackup, from string, unreachable map[string]error) error {
 	l, target := b.findMissing(ctx, from, unreachable, func(l catalogEntry) bool {
 		return l.Guest == found.VM && l.Time.After(found.Time) && (l.originID == found.origin.ID || l.originID == found.provenance.Origin.ID)
@@ -105,9 +105,9 @@ func (b *Manager) checkNoNewerMissing(ctx context.Context, found storedBackup, f
 		WithHint("If the target is still being copied, wait for the copy to finish. The newest available backup is from %s: select it with --id %s.", found.Time.Local().Format(time.DateTime), found.ID[:min(8, len(found.ID))])
 }
 
-// findMissing returns a missing backup that satisfies match, and the name of its target. The name
-// is empty if there is no such backup. Errors are ignored, because an unreadable catalog must not
-// prevent a restore.
+// findMissing searches the targets for a backup that has disappeared and satisfies match. It also
+// returns the target's name, or "" if it finds none. Errors are ignored, because an unreadable
+// catalog must not prevent a restore.
 func (b *Manager) findMissing(ctx context.Context, from string, unreachable map[string]error, match func(catalogEntry) bool) (catalogEntry, string) {
 	targets, _ := b.Catalog.targets()
 	for _, p := range targets {

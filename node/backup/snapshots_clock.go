@@ -28,8 +28,9 @@ func (m *clockMonitor) observe(now time.Time, uptime time.Duration) {
 	m.known, m.boot = true, boot
 }
 
-// hasExpired reports whether a snapshot that was taken at start has reached its expiry. If the wall
-// clock was stepped recently, only snapshots taken after the step can expire.
+// hasExpired reports whether a snapshot that was taken at start has reached its expiry. A wall
+// clock that jumped recently may be wrong, so until clockSettleTime has passed, only snapshots
+// taken after the jump can expire.
 func (m *clockMonitor) hasExpired(start, expiry, now time.Time, uptime time.Duration) bool {
 	return !now.Before(expiry) && (uptime-m.steppedAt >= clockSettleTime || !start.Before(m.boot.Add(m.steppedAt)))
 }

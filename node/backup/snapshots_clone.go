@@ -32,7 +32,7 @@ func (s *SnapshotManager) CloneSnapshot(ctx context.Context, vmName, snapshotNam
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, snapshotName).WithHint("Omit --memory to boot the new guest instead.")
 	}
 	work = api.SnapshotWork{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
-	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // removed at the next start if the agent is killed
+	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // if the agent is killed, its next start removes this directory
 	if err != nil {
 		return work, err
 	}
@@ -127,7 +127,7 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (vm.S
 		spec.NICs[i].MAC = ""
 	}
 	for i, d := range snap.Disks {
-		diskSpec := snap.Spec.Disks[i] // keep the device address, or the saved state would not load
+		diskSpec := snap.Spec.Disks[i] // start from the snapshot's disk spec: QEMU loads the saved device state only if the disk keeps its bus address
 		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, vm.Size(d.Size), vm.FormatRaw, "", ""
 		spec.Disks = append(spec.Disks, diskSpec)
 	}

@@ -30,7 +30,7 @@ type PeerSnapshotStore struct {
 	Transport func(node string) http.RoundTripper // connects to the named node's snapshot store
 
 	mu        sync.Mutex
-	storeNode string // the node that transport and store belong to
+	storeNode string // name of the node for which transport and store were opened
 	transport http.RoundTripper
 	store     *snapshot.Store // cached by open
 }

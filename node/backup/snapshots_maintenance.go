@@ -18,7 +18,7 @@ const maintenanceInterval = 10 * time.Second
 // Run maintains the local snapshot store until ctx is cancelled. It deletes expired snapshots,
 // updates the low-space alarm, syncs copies to the peer and frees unreferenced data.
 func (s *SnapshotManager) Run(ctx context.Context) {
-	s.needsPrune.Store(true) // a previous agent may have died while writing a snapshot
+	s.needsPrune.Store(true) // prune once at startup, because a crash during a snapshot leaves unreferenced data
 	task.Every(ctx, maintenanceInterval, func() {
 		if !s.Local.Exists() {
 			return

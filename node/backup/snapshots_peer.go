@@ -55,7 +55,7 @@ func (s *SnapshotManager) syncToPeer(ctx context.Context) error {
 	}
 	for id, c := range copies {
 		gone := !slices.ContainsFunc(local, func(k storedSnapshot) bool { return k.ID == id }) && !slices.ContainsFunc(peerSnapshots, func(o snapshot.Snapshot) bool { return o.ID == id })
-		if (c.Remove || gone) && !partial { // a peer record that cannot be read may be this copy, so keep tracking it
+		if (c.Remove || gone) && !partial { // if the peer has unreadable snapshot records (partial), one may be this copy, so keep tracking it
 			if err := s.setCopyRecord(id, nil); err != nil {
 				return err
 			}
@@ -96,8 +96,8 @@ func (s *SnapshotManager) copyRecords() (map[string]records.PeerSnapshotCopyStat
 	return copies, err
 }
 
-// markCopied records that the peer has a copy. It preserves the Remove flag, in case the snapshot
-// was deleted during the copy.
+// markCopied records that the peer has a copy of a snapshot. It leaves the record's Remove flag as
+// it is, because the user may have deleted the snapshot during the copy.
 func (s *SnapshotManager) markCopied(id string) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		row, err := records.SnapshotCopies.Get(tx, id)
@@ -110,7 +110,8 @@ func (s *SnapshotManager) markCopied(id string) error {
 	})
 }
 
-// setCopyRecord stores the record of a peer copy, or deletes the record if c is nil.
+// setCopyRecord stores the status of the peer's copy of a snapshot, or deletes that status if c is
+// nil.
 func (s *SnapshotManager) setCopyRecord(id string, c *records.PeerSnapshotCopyStatus) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		if c == nil {

@@ -57,7 +57,7 @@ func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err err
 			p.warnings = append(p.warnings, fmt.Sprintf("disk %s is restored to %s; %s is no longer a disk of the guest, and stays as it is", d.Name, final.Path, diskSpec.Path))
 			diskSpec.Path, diskSpec.Size, diskSpec.Format = "", vm.Size(d.Size), final.Format
 		case diskSpec.Path == final.Path:
-			diskSpec.Format = final.Format // the user may have converted the file since
+			diskSpec.Format = final.Format // the user may have converted the file to another format since the snapshot
 			if other := disk.BackingOrDataFile(final.Path, final.Format); other != "" {
 				p.warnings = append(p.warnings, fmt.Sprintf("%s holds the whole disk, and does not depend on %q any more", final.Path, other))
 			}
@@ -155,8 +155,8 @@ func (p *placement) finish(ctx context.Context, tool disk.QEMUImg) error {
 	return nil
 }
 
-// userFileWarnings warns that a guest recreated from a snapshot does not use its former path=
-// files.
+// userFileWarnings returns a warning for each disk that was a user-supplied file (path=). A guest
+// that is recreated from a snapshot gets new files instead.
 func userFileWarnings(spec vm.Spec) (warnings []string) {
 	for _, d := range spec.Disks {
 		if d.Path != "" {

@@ -51,7 +51,7 @@ func (s *SnapshotManager) storeReplicaView(ctx context.Context, g *guest.Guest, 
 			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.State().Record().Snapshots,
 			Spec: spec, QEMU: s.QEMU, RunState: replicaView.RunState, Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
 		},
-		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // replicaView reports by itself if it becomes invalid
+		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // no extra check is needed: replicaView itself fails if it becomes invalid
 		StaticDisk: func(disk int) snapshot.SparseReader { return replicaView.Disks[disk] },
 		Changed: func(_ context.Context, disk int, id string) (repository.Extents, error) {
 			return changedExtents(&replicaView, disk, id)

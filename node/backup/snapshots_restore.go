@@ -44,7 +44,7 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 		return work, api.Errorf(api.Conflict, "restore %s: snapshot %s was taken with vhost-net, which protection ft rules out", g.Name(), snap.Name).
 			WithHint("Nothing was changed. Set --protection resume first, or restore only the disks with --no-memory.")
 	}
-	if resumes && !g.ShouldRun() { // a refused start would leave the restore half done
+	if resumes && !g.ShouldRun() { // check the memory now, because a start that is refused later would leave the restore half done
 		if err := s.Commands.CheckMemoryToStart("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
@@ -96,8 +96,8 @@ func (s *SnapshotManager) RestoreSnapshot(ctx context.Context, vmName, snapshotN
 	return work, nil
 }
 
-// checkRestoreSpace fails if writing need bytes to dir would use up the free space reserve, unless
-// force is set.
+// checkRestoreSpace fails if the restore, which writes up to need bytes to dir, would use the free
+// space that is reserved for running guests. force skips the check.
 func (s *SnapshotManager) checkRestoreSpace(g *guest.Guest, dir string, need int64, force bool) error {
 	free, total, err := disk.FileSystemSpace(dir)
 	if err != nil || force || free-need >= snapshot.ReservedFreeBytes(total) {
@@ -116,7 +116,7 @@ func restoredSpec(current, spec vm.Spec) vm.Spec {
 		spec.Vhost = nil
 	}
 	spec.CDROMs = vm.WithoutCDMedia(spec.CDROMs)
-	copy(spec.CDROMs, current.CDROMs) // snapshots do not include CD images
+	copy(spec.CDROMs, current.CDROMs) // keep the CDs that are inserted now, because snapshots do not include CD images
 	return spec
 }
 

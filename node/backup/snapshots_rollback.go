@@ -29,9 +29,9 @@ func (s *SnapshotManager) RollBackCrashedGuest(ctx context.Context, uuid string,
 	}
 }
 
-// rollbackSnapshot returns the ID of the guest's newest snapshot with memory, skipping those whose
-// state a restore has discarded. ancestors lists the snapshots from which the guest's current state
-// descends.
+// rollbackSnapshot returns the ID of the guest's newest snapshot with memory. It skips snapshots of
+// states that the user has left behind by reverting to an earlier snapshot. ancestors lists the
+// snapshots from which the guest's current state descends.
 func (s *SnapshotManager) rollbackSnapshot(ctx context.Context, uuid string, ancestors []string, before time.Time) (string, error) {
 	list, err := s.listForGuest(ctx, uuid)
 	if err != nil {
@@ -49,10 +49,10 @@ func (s *SnapshotManager) rollbackSnapshot(ctx context.Context, uuid string, anc
 // preRestoreNamePattern matches the names of the snapshots that a restore takes automatically.
 var preRestoreNamePattern = regexp.MustCompile(`^before-restore-\d{8}-\d{6}(-\d+)?$`)
 
-// abandonedSnapshots returns the IDs of the snapshots whose state a restore has discarded. These
-// are the snapshots that a restore takes automatically beforehand, and their ancestors that are not
-// also ancestors of the guest. A snapshot is not abandoned merely because it is missing from
-// ancestors, which may be stale after a failover.
+// abandonedSnapshots returns the IDs of the snapshots that the user has left behind by reverting
+// the guest to an earlier snapshot. Each revert first takes an automatic snapshot. That snapshot is
+// abandoned, and so are its ancestors, except those in ancestors, the guest's current lineage.
+// ancestors alone cannot decide, because it may be stale after a failover.
 func abandonedSnapshots(list []storedSnapshot, ancestors []string) map[string]bool {
 	ids := map[string]bool{}
 	for _, snap := range list {

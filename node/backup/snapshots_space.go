@@ -19,8 +19,8 @@ var snapshotSpace = func(dir string) (left, total int64, err error) {
 	return max(0, free-snapshot.ReservedFreeBytes(total)), total, err
 }
 
-// updateSpaceAlarm raises or clears the low-space alarm. The reserve for guests does not count as
-// available, because snapshots fail before they use it.
+// updateSpaceAlarm raises or clears the alarm that snapshots are running out of space. The free
+// space that is reserved for guest disks does not count, because snapshots may not use it.
 func (s *SnapshotManager) updateSpaceAlarm(ctx context.Context) error {
 	left, total, err := snapshotSpace(s.Commands.StateDir)
 	if err != nil {

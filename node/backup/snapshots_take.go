@@ -92,8 +92,9 @@ func (s *SnapshotManager) take(ctx context.Context, g *guest.Guest, options api.
 	return snap, warnings, nil
 }
 
-// captureAndStore captures the guest at one point in time and writes the capture to the store. If
-// it fails with memory.ErrNotCopied, the next call captures all of the memory instead of a delta.
+// captureAndStore captures the guest at one point in time and writes the capture to the store. It
+// fails with memory.ErrNotCopied if the store needs a page that the incremental memory capture left
+// out. The next call then captures all of the memory.
 func (s *SnapshotManager) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotWork, progress func(api.SnapshotWork)) (stored snapshot.Snapshot, err error) {
 	c := s.Commands
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -67,7 +67,7 @@ func (w *targetWorker) checkFreeSpace(ctx context.Context, target records.Backup
 	w.space.next = now.Add(targetSpaceInterval)
 	defer w.lowSpace.LoadOrStore(target.Name, "") // mark the target as checked even on failure
 	r, err := w.targetCapacity(ctx, target)
-	if err != nil || !r.known { // the next write reports any error
+	if err != nil || !r.known { // nothing to check; if the target is broken, the next backup reports that
 		return
 	}
 	list, _, err := listReadable(ctx, w.Manager, target)

@@ -23,8 +23,9 @@ import (
 )
 
 const (
-	// streamPollInterval is how often guests are checked for unfinished instant restores. Polling
-	// finds those left by a previous agent and those of guests that this node has taken over.
+	// streamPollInterval is how often guests are checked for disks that must still be streamed from
+	// a backup (instant restore). Polling finds the restores that an agent restart interrupted, and
+	// those of guests that have moved to this node.
 	streamPollInterval = time.Second
 	// streamRetryDelay is the wait before block streaming is retried after a failure.
 	streamRetryDelay = 10 * time.Second

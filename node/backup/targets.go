@@ -41,13 +41,13 @@ func (b *Manager) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 		return api.BackupPlace{}, api.Errorf(api.Usage, "%s: the CA is %d bytes long, and the limit is %d", op, len(p.CA), api.MostCA).WithHint("Pass --ca-file a file that contains only this server's CA.")
 	}
 	for _, old := range all {
-		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // adding a target again, as for new credentials, keeps its CA
+		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // the user is adding the target again, for example to change credentials, so keep its CA
 			p.CA = old.CA
 		}
 		if old.Name == p.Name && old.URL == p.URL && p.Key == "" { // adding a target again keeps its encryption key
 			p.Key = old.Key
 		}
-		if old.Name == p.Name && old.URL == p.URL { // keep the keys of the other disks that rotate through this path
+		if old.Name == p.Name && old.URL == p.URL { // keep the old encryption keys, for other removable disks that are swapped in at this path
 			p.OtherKeys = strings.Join(slices.DeleteFunc(targetKeys(old), func(key string) bool { return key == p.Key }), "\x00")
 		}
 		if old.Name == p.Name && old.URL != p.URL {
@@ -87,7 +87,7 @@ func duplicateTarget(p records.BackupTarget, all []records.BackupTarget) (string
 	}
 	for _, other := range all {
 		otherBackend, err := newBackend(other)
-		if err != nil || other.Name == p.Name { // on error, the other target has a URL scheme of a newer vmctl
+		if err != nil || other.Name == p.Name { // an error means that a newer vmctl added the other target, with an unknown URL scheme
 			continue
 		}
 		same := strings.TrimRight(backend.String(), "/") == strings.TrimRight(otherBackend.String(), "/")

@@ -7,9 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// CheckSupportsSpec returns an error if the vmctl release of the node that i describes does not know
-// every field that spec uses. That node would ignore the fields and give the guest different
-// virtual hardware.
+// CheckSupportsSpec returns an error if spec uses a field that the node's vmctl release does not
+// know. That node would ignore the field and give the guest different virtual hardware.
 func (i NodeInfo) CheckSupportsSpec(spec vm.Spec) error {
 	for _, field := range spec.FieldsUnknownToLastRelease() {
 		if !slices.Contains(i.Words, field) {

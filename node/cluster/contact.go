@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// PeerLastSeenTracker tracks when messages from the peer last arrived and when they last stopped.
-// Waiting for a connection to break would reveal a dead peer only much later.
+// PeerLastSeenTracker records when the peer's last message arrived, and when the peer last went
+// silent. Silence reveals a dead peer much sooner than a broken TCP connection does.
 type PeerLastSeenTracker struct {
 	mu                sync.Mutex
 	last, lastSilence time.Time
@@ -33,13 +33,14 @@ func (c *PeerLastSeenTracker) LastSeen() time.Time {
 	return c.last
 }
 
-// isSilent reports whether the peer is currently silent. The caller must hold c.mu.
+// isSilent reports whether the peer's last message is older than silenceThreshold. The caller must
+// hold c.mu.
 func (c *PeerLastSeenTracker) isSilent(now time.Time) bool {
 	return !c.last.IsZero() && now.Sub(c.last) > silenceThreshold
 }
 
-// LastContactLossTime returns the start of the peer's most recent silence, which may still last. It
-// returns the zero Time if the peer has never gone silent.
+// LastContactLossTime returns when messages from the peer last stopped arriving, whether or not
+// they have resumed since. It returns the zero Time if they have never stopped.
 func (c *PeerLastSeenTracker) LastContactLossTime(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -23,14 +23,15 @@ func (k PeerSyncMessage) versions() map[string]records.GuestRecordVersion {
 	return versions
 }
 
-// needsRecord reports whether a node that holds peerVersions would store a record of version v.
+// needsRecord reports whether the peer needs version v of a guest's record, given the versions that
+// it has. The peer does not need the removal record of a guest that it never knew.
 func needsRecord(peerVersions map[string]records.GuestRecordVersion, id string, v records.GuestRecordVersion) bool {
 	theirs, known := peerVersions[id]
 	return known && v.NewerThan(theirs) || !known && !v.Removed
 }
 
-// delta returns a copy of k, which holds all guest records, with only the records that the peer
-// needs. peerVersions lists the record versions that the peer already has.
+// delta returns a copy of the message k without the guest records that the peer already has. k must
+// hold all guest records, and peerVersions lists the peer's versions of them.
 func (k PeerSyncMessage) delta(peerVersions map[string]records.GuestRecordVersion) (PeerSyncMessage, error) {
 	all, size := k.Guests, 0
 	k.Versions, k.Guests = k.versions(), map[string]records.Guest{}
@@ -58,8 +59,8 @@ func (k PeerSyncMessage) delta(peerVersions map[string]records.GuestRecordVersio
 	return k, nil
 }
 
-// hasUnsent reports whether a node that holds peerVersions needs a record that message k did not
-// include.
+// hasUnsent reports whether the peer still needs a guest record that message k left out.
+// peerVersions lists the record versions that the peer has.
 func (k PeerSyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVersion) bool {
 	for id, version := range k.Versions {
 		if _, included := k.Guests[id]; !included && needsRecord(peerVersions, id, version) {

@@ -23,9 +23,8 @@ const PurposeRecords = "records"
 // syncInterval is how often the nodes synchronize when nothing has changed.
 const syncInterval = 15 * time.Second
 
-// minSyncGap is the minimum pause between two syncs with the peer, so that one sync carries several
-// changes. Starting or stopping a guest causes several changes, and each sync costs both hosts
-// milliseconds.
+// minSyncGap is the minimum pause between two syncs with the peer. It batches changes that come in
+// bursts, as when a guest starts or stops, because each sync costs both hosts milliseconds.
 const minSyncGap = 50 * time.Millisecond
 
 // PeerSyncMessage carries one node's guest records, settings and status to the other node. Applying
@@ -55,15 +54,15 @@ type NodeInfo struct {
 	Maintenance bool                  `msgpack:"maintenance"`
 	Addr        string                `msgpack:"addr,omitempty"`      // address at which the peer can reach the node
 	Room        int64                 `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
-	Short       int64                 `msgpack:"short,omitempty"`     // bytes by which reservations for incoming guests exceed free space
+	Short       int64                 `msgpack:"short,omitempty"`     // bytes by which the disk space reserved for incoming guests exceeds the free space
 	Grows       bool                  `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
 	Ledgers     bool                  `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
 	Moves       bool                  `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
 	Snapshots   bool                  `msgpack:"snapshots,omitempty"` // the node stores copies of the peer's snapshots
 	Holds       bool                  `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
 	Buckets     bool                  `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
-	Lists       bool                  `msgpack:"lists,omitempty"`     // the node answers the peer's request for a guest list without querying the peer in turn
-	Words       []string              `msgpack:"words,omitempty"`     // spec fields that the node supports and the last release does not; see vm.FieldsSinceLastRelease
+	Lists       bool                  `msgpack:"lists,omitempty"`     // when the peer asks for the node's guest list, the node answers without calling the peer back
+	Words       []string              `msgpack:"words,omitempty"`     // names of the recently added guest spec fields that the node supports; see vm.FieldsSinceLastRelease
 	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
 	Alarm       string                `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
 	Running     []string              `msgpack:"running"`             // UUIDs of the guests running on the node
@@ -73,8 +72,8 @@ type NodeInfo struct {
 	// Lacks says, for each guest of which the node has a replica, what the node is missing to run
 	// the guest, such as a bridge. The key is the guest's UUID.
 	Lacks map[string]string `msgpack:"lacks,omitempty"`
-	// Leading lists the node's bridges that connect to more than guests. Such a bridge has a port
-	// that is not a tap device, or the host has an address on it.
+	// Leading lists the node's bridges that have an uplink, that is, that connect more than just
+	// guests. Such a bridge has a port that is not a tap device, or the host has an address on it.
 	Leading []string `msgpack:"leading,omitempty"`
 	// Fallbacks holds, for each of the node's out-of-sync replicas, the older guest state from
 	// which a manual failover could start. The key is the guest's UUID.
@@ -102,16 +101,16 @@ type PeerRecordSyncer struct {
 	tombstoneSince map[string]time.Time                  // by guest ID: when this node first saw that both nodes know of the guest's removal
 	peerInfo       NodeInfo                              // the peer's latest advertised info
 	peerVersions   map[string]records.GuestRecordVersion // the peer's record versions at the last sync; replaced, never modified
-	peerInfoSeq    uint64                                // sequence number of peerInfo
+	peerInfoSeq    uint64                                // counts the updates of peerInfo
 }
 
-// NewPeerRecordSyncer returns an exchange that is idle until Run starts the periodic syncs.
+// NewPeerRecordSyncer returns a syncer that is idle until Run starts the periodic syncs.
 func NewPeerRecordSyncer(db *store.DB, members *Members, log *slog.Logger) *PeerRecordSyncer {
 	return &PeerRecordSyncer{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
 }
 
-// PeerInfo returns the peer's latest advertised info and its sequence number, which is 0 if none
-// has arrived yet.
+// PeerInfo returns what the peer last advertised about itself, and how many such updates have
+// arrived. The count is 0 if nothing has arrived yet.
 func (x *PeerRecordSyncer) PeerInfo() (info NodeInfo, sequence uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -156,7 +155,9 @@ func (x *PeerRecordSyncer) Run(ctx context.Context) {
 
 // SyncWith synchronizes once with the named node and returns when each node has the other's records.
 func (x *PeerRecordSyncer) SyncWith(ctx context.Context, nodeName string) error {
-	x.SuspendPeerRecordMerges()() // wait for a join in progress, which must drop this node's old settings before any are sent
+	// Take and release the merge lock, to wait for a cluster join in progress. The join must delete
+	// this node's old settings before a sync can send them to the new peer.
+	x.SuspendPeerRecordMerges()()
 	for range maxRounds {
 		if done, err := x.round(ctx, nodeName); done || err != nil {
 			return err
@@ -168,8 +169,8 @@ func (x *PeerRecordSyncer) SyncWith(ctx context.Context, nodeName string) error 
 // maxRounds limits the number of messages in one sync.
 const maxRounds = 256
 
-// round sends one message and reads the answer. done is false if either node is still missing
-// records.
+// round performs one step of a sync: it sends one message to the peer and merges the answer. done
+// is false if either node is still missing records.
 func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, err error) {
 	all, err := x.collect()
 	if err != nil {
@@ -202,7 +203,8 @@ func (x *PeerRecordSyncer) round(ctx context.Context, node string) (done bool, e
 func (x *PeerRecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 	var theirs, ours PeerSyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
-		// Merge before answering, so that both nodes see changes that were made concurrently.
+		// Merge the peer's records before collecting the answer, so that the answer reflects the
+		// changes of both nodes.
 		if err := x.MergeFromPeer(theirs); err != nil {
 			return nil, err
 		}

@@ -39,7 +39,7 @@ func (d FenceDevice) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent
 	if err != nil {
 		return nil, err
 	}
-	if _, err := d.readSecrets(); err != nil { // fail early, before the fence operation
+	if _, err := d.readSecrets(); err != nil { // report an unreadable secret file before anything is sent to the device
 		return nil, fmt.Errorf("%w: %w", ErrFenceAgent, err)
 	}
 	a := &fenceAgent{device: d, path: path, log: log.With("agent", d.Agent), timeout: d.timeout() / 2}

@@ -28,7 +28,9 @@ type FenceDevice struct {
 	Options     map[string]string `yaml:"options"`      // as documented in the agent's manual page
 	SecretFiles map[string]string `yaml:"secret_files"` // maps an option to the file that holds its value
 	Timeout     time.Duration     `yaml:"timeout"`      // for the whole attempt, not counting Delay
-	Delay       time.Duration     `yaml:"delay"`        // wait before fencing; set it on one node only, longer than the other takes to fence, so that they never kill each other
+	// Delay is the wait before fencing, like Pacemaker's pcmk_delay_base. It keeps the nodes from
+	// powering each other off. Set it on one node only, to more than the other node takes to fence.
+	Delay time.Duration `yaml:"delay"`
 }
 
 // Default and limits for the durations of a FenceDevice.

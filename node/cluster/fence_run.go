@@ -18,8 +18,8 @@ const (
 	killGracePeriod = 500 * time.Millisecond
 )
 
-// fenceEnv is the entire environment of a fence agent. Nothing is inherited: with PCMK_service set,
-// for example, agents would wait indefinitely.
+// fenceEnv is the entire environment of a fence agent. Nothing is inherited, because variables
+// change how agents behave: with Pacemaker's PCMK_service set, they disable their timeouts.
 var fenceEnv = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
 
 // fenceResult is the outcome of one run of a fence agent.
@@ -71,7 +71,7 @@ func runFenceAgent(ctx context.Context, path string, input []byte) (*fenceResult
 			return
 		case <-ctx.Done():
 		}
-		_ = syscall.Kill(group, syscall.SIGTERM) // lets the agent log out of its device
+		_ = syscall.Kill(group, syscall.SIGTERM) // SIGTERM first, so that the fence agent can log out of its device
 		select {
 		case <-exited:
 		case <-time.After(killGracePeriod):
@@ -81,7 +81,8 @@ func runFenceAgent(ctx context.Context, path string, input []byte) (*fenceResult
 	waitError := waitExit(cmd.Process.Pid)
 	close(exited)
 	<-watched
-	// The agent has not been reaped yet, so its process group ID cannot have been reused.
+	// Kill any processes that the fence agent left behind. That is safe before cmd.Wait: until the
+	// agent is reaped, its process group ID cannot be reused.
 	_ = syscall.Kill(group, syscall.SIGKILL)
 	_ = cmd.Wait() // only the exit code matters
 	if waitError != nil {

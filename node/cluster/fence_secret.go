@@ -72,7 +72,8 @@ type redactor struct {
 func newRedactor(secrets []string) redactor {
 	var r redactor
 	for _, s := range secrets {
-		// Agents print options verbatim, in URLs, in headers, and quoted by Python or a shell.
+		// Collect every encoding in which a fence agent may print the secret: verbatim, in a URL,
+		// in an HTTP header, or quoted by Python or a shell.
 		r.forms = append(r.forms, s, url.QueryEscape(s), url.PathEscape(s), base64.StdEncoding.EncodeToString([]byte(s)),
 			strings.ReplaceAll(s, `\`, `\\`), strings.ReplaceAll(strings.ReplaceAll(s, `\`, `\\`), `'`, `\'`), strings.ReplaceAll(s, `'`, `'"'"'`))
 	}

@@ -46,9 +46,9 @@ type joinExtra struct {
 	Members   []Member  `msgpack:"members"`
 	Witnesses []Witness `msgpack:"witnesses"`
 	Joins     uint64    `msgpack:"joins,omitempty"` // the cluster's count of joins, including this one; 0 from an earlier release
-	// Mode is the cluster's tiebreaker mode, or empty from an earlier release. The joining node's
-	// lease state machine learns the mode from the peer's heartbeats, not from this field. The
-	// field only tells the join command which mode to wait for.
+	// Mode is the cluster's tiebreaker (witness, fence, bias or none), or empty from an earlier
+	// release. It does not configure the joining node, which learns the tiebreaker from the peer's
+	// heartbeats. The join command only waits until the node has learned this value.
 	Mode ha.TiebreakerMode `msgpack:"mode,omitempty"`
 }
 

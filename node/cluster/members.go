@@ -151,8 +151,8 @@ func (m *Members) UpdateMemberAddr(memberName, advertisedAddr string, from net.A
 	member := &record.Members[i]
 	known := member.Told != ""
 	member.Told = advertisedAddr
-	// If the member advertises a wildcard host and this is its first advertisement, the stored
-	// address stays: it is the one at which this node has reached the member.
+	// A wildcard host, such as 0.0.0.0, cannot be dialed. If the member's first advertisement has
+	// one, keep the stored address, at which this node has already reached the member.
 	if addr := advertisedAddr; from == nil || !hasWildcardHost(advertisedAddr) {
 		member.Addr = addr
 	} else if known {
@@ -216,8 +216,8 @@ func (r MembershipRecord) Witness(id ha.NodeID) (witness Witness, ok bool) {
 	return Witness{}, false
 }
 
-// ReplaceWitnessIDsWithNames replaces the witness IDs in a text from the lease state machine with the
-// witnesses' names. The IDs are derived from keys and mean nothing to users.
+// ReplaceWitnessIDsWithNames replaces each witness ID in a message for the user with that witness's
+// name. The IDs are derived from keys and mean nothing to users.
 func (m *Members) ReplaceWitnessIDsWithNames(text string) string {
 	record, _ := m.MembershipAndTLSIdentity()
 	for _, w := range record.Witnesses {
@@ -251,7 +251,7 @@ func (m *Members) AddWitnesses(witnesses []Witness) error {
 	return m.save(record)
 }
 
-// DialVoter connects to the peer or a witness for the lease protocol.
+// DialVoter opens a connection for lease messages to the peer or to a witness.
 func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, error) {
 	record, id := m.MembershipAndTLSIdentity()
 	if id == nil {

@@ -14,8 +14,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// PurposeNetwork identifies the connections that carry private networks. Each connection carries
-// one network in one direction.
+// PurposeNetwork identifies the connections that tunnel private (guest-only) networks between the
+// nodes. Each connection carries one network in one direction.
 const PurposeNetwork = "network"
 
 const (
@@ -31,7 +31,7 @@ type PrivateNetworkTunnels struct {
 	Dial  func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
 	Log   *slog.Logger
 
-	trunks sync.Map // maps a network's name to its trunk, the *os.File through which frames pass to and from the peer
+	trunks sync.Map // maps a network's name to the tap device (*os.File) through which frames pass to and from the peer
 }
 
 // Run keeps every network that a guest uses connected to the peer, until ctx is done.
@@ -65,7 +65,7 @@ func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) {
 	for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
 		conn, err := n.Dial(ctx, n.Peer(), PurposeNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
 		if err != nil {
-			continue // an unreachable peer has its own alarm
+			continue // retry silently, because another alarm already reports an unreachable peer
 		}
 		if err := n.send(ctx, name, conn); err != nil {
 			n.Log.Warn("cannot connect a network to the other node", "network", name, "error", err)
@@ -75,8 +75,8 @@ func (n *PrivateNetworkTunnels) join(ctx context.Context, name string) {
 }
 
 // send forwards the Ethernet frames of one private network to the peer, for as long as the peer
-// answers. Each call opens a new trunk, this node's port on that network, so that no stale frames
-// are queued in it.
+// answers. It reads them from a tap device on that network. Each call opens a new tap, so that no
+// stale frames are queued.
 func (n *PrivateNetworkTunnels) send(ctx context.Context, name string, conn *wire.Conn) error {
 	defer conn.Close()
 	trunk, err := network.OpenPrivateNetworkTap(name)

@@ -103,7 +103,7 @@ func (p *PeerMonitor) Load(peerName string) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.updatePlannedAlarms() // whether the peer is reachable is not known yet
+	p.updatePlannedAlarms() // leave the peer-lost alarm alone, because it is not yet known whether the peer is reachable
 	return nil
 }
 
@@ -125,7 +125,7 @@ func (p *PeerMonitor) SetAdminState(state NodeAdminState) {
 	if state.Version <= p.state.Version && state.Node == p.state.Node {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.updateAlarms() // a previous agent may have left the peer-lost alarm raised
+		p.updateAlarms() // the state is not new, but the peer-lost alarm from before an agent restart may need clearing
 		return
 	}
 	err := p.db.Update(func(tx *store.Tx) error {

@@ -14,8 +14,8 @@ type MembershipRecord struct {
 	Identity  transport.Credentials `msgpack:"identity"`
 	Members   []Member              `msgpack:"members"`
 	Witnesses []Witness             `msgpack:"witnesses"` // every witness that may still be contacted, newest last
-	// Joins counts the nodes admitted by either member. It distinguishes a replacement node from
-	// the lost node of the same name.
+	// Joins counts how often a node has joined this cluster. The count tells a replacement node
+	// from the failed node that had the same name.
 	Joins uint64 `msgpack:"joins,omitempty"`
 }
 
@@ -46,8 +46,8 @@ type LocalNodeRecord struct {
 	Maintenance bool   `msgpack:"maintenance"`
 	Down        bool   `msgpack:"down"`    // shut down deliberately; cleared at the next start
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
-	// HostBoot is the kernel's boot ID of the last host boot for which the agent has started the
-	// autostart guests.
+	// HostBoot is the kernel's boot ID at the time when the agent last started the autostart
+	// guests. A different ID means that the host has rebooted.
 	HostBoot string `msgpack:"host_boot,omitempty"`
 }
 

@@ -39,9 +39,9 @@ func ReadNodeName(dbPath string) (name string) {
 	return name
 }
 
-// RecordAgentStart durably increments this node's count of agent starts, by which the lease
-// protocol tells the messages of successive agent processes apart. It also clears
-// LocalNodeRecord.Down.
+// RecordAgentStart durably increments this node's count of agent starts. Lease messages carry that
+// count, so that a receiver can recognize those of an earlier agent process. RecordAgentStart also
+// clears the flag that the node was shut down.
 func RecordAgentStart(db *store.DB, nodeName string) (*LocalNode, error) {
 	s := &LocalNode{db: db}
 	err := db.Update(func(tx *store.Tx) error {
@@ -97,7 +97,7 @@ func renameNode(tx *store.Tx, old, name string) error {
 	if err != nil {
 		return err
 	}
-	shared.Value.Nodes = [2]ha.NodeID{ha.NodeID(name)} // a node without a cluster has this lease configuration only if it once left one
+	shared.Value.Nodes = [2]ha.NodeID{ha.NodeID(name)} // rename the node in the single-node lease configuration that it got when it left a cluster
 	_, err = records.ClusterConfig.Put(tx, store.SingletonKey, shared.Value)
 	return err
 }

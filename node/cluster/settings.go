@@ -5,10 +5,10 @@ import (
 	"vmctl/store"
 )
 
-// DeleteClusterSettingsLocally deletes the cluster-wide settings locally, without notifying the
-// peer, and returns the keys that had a value. A joining node calls it under
-// SuspendPeerRecordMerges, so that the user accounts of its former cluster do not enter the new
-// one.
+// DeleteClusterSettingsLocally deletes this node's copy of the cluster-wide settings without
+// notifying the peer, and returns the keys that had a value. A node calls it when it joins a
+// cluster, so that the user accounts of its former cluster do not enter the new one. The caller
+// must first call SuspendPeerRecordMerges.
 func (x *PeerRecordSyncer) DeleteClusterSettingsLocally() (deletedKeys []string, err error) {
 	err = x.db.Update(func(tx *store.Tx) error {
 		var keys []string

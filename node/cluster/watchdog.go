@@ -22,8 +22,9 @@ const (
 	// feederPollInterval is how often the state of the process that feeds the watchdog device is
 	// polled.
 	feederPollInterval = time.Second
-	// MinWatchdogLease is the shortest lease duration with which a watchdog that has a 1 s timeout
-	// resets a hung host before the failover. With shorter leases no watchdog is armed.
+	// MinWatchdogLease is the shortest lease duration with which vmctl arms the hardware watchdog.
+	// With a shorter lease, even a watchdog timeout of 1 s would reset a hung host only after the
+	// peer had taken over its guests.
 	MinWatchdogLease = 1500 * time.Millisecond
 	// feederStartTimeout is how long the process that feeds the watchdog device may take to answer
 	// after its start.
@@ -39,14 +40,14 @@ type Watchdog struct {
 
 	mu       sync.Mutex
 	guards   map[string]string // maps the ID of a guard's launch to the guard's configuration file
-	minLease time.Duration     // shortest safe lease duration that the feeder has reported; 0 if none yet
+	minLease time.Duration     // shortest lease for which the watchdog resets the host in time, as the feeder reports it; 0 if unknown
 	kick     chan struct{}     // capacity 1
 }
 
 // WatchdogConfig selects the watchdog device and configures the feeder, the process that feeds it.
 type WatchdogConfig struct {
 	Device  string // empty disables the watchdog
-	Socket  string // the feeder's control socket
+	Socket  string // control socket of the process that feeds the device
 	LogPath string
 	Program string // path of the vmctl binary
 	Alarm   func(on bool, text string)
@@ -77,9 +78,9 @@ func (a *Watchdog) WatchGuard(guardLaunch guard.LaunchConfig) (unwatch func()) {
 	}
 }
 
-// DevicePath returns the watchdog device that may reset this host, or "" if there is none. That is
-// the configured device. If none is configured, it is the device that the watchdog process of a
-// previous agent still uses.
+// DevicePath returns the watchdog device that may reset this host, or "" if there is none. Normally
+// that is the configured device. If none is configured, a feeder process from before the agent's
+// restart may still keep a device armed.
 func (a *Watchdog) DevicePath(ctx context.Context) string {
 	if a.config.Device != "" {
 		return a.config.Device
@@ -105,7 +106,10 @@ func (a *Watchdog) inherited(ctx context.Context) watchdog.DaemonState {
 // hung host before the peer starts its guests. It returns 0 without a watchdog. The value may rise
 // when the device is armed for the first time.
 func (a *Watchdog) MinSafeLeaseDuration() time.Duration {
-	if a.config.Device == "" { // a previous agent's watchdog process would not learn of a shorter lease, and would reset a healthy host
+	// No watchdog is configured, but a feeder process from before the agent's restart may still
+	// run. It would not learn of a shorter lease and would reset a healthy host, so its limit still
+	// applies.
+	if a.config.Device == "" {
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
 	}
 	declared := watchdog.ShortestSafeLease(watchdog.InspectDevice(a.config.Device).MinTimeout, ha.DefaultLeaseTiming().Stop)

@@ -10,7 +10,7 @@ import (
 // checkCPULevel reports the x86-64 level that this host can give a new guest, and whether vhost-net
 // is available.
 func checkCPULevel() Finding {
-	host, _ := vm.ProbeHost(vm.AccelTCG) // another check reports the error
+	host, _ := vm.ProbeHost(vm.AccelTCG) // checkQEMU reports any error
 	qemu, _ := host.Capabilities.ProbeIfChanged()
 	return cpuLevelFinding(qemu)
 }

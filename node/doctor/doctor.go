@@ -157,7 +157,8 @@ func checkTun() Finding {
 	return Finding{Good, "tap devices", "/dev/net/tun opens", ""}
 }
 
-// checkMACFilter converts the result of loading the MAC filter to a finding.
+// checkMACFilter reports whether this host can load the eBPF filter that keeps guests from spoofing
+// MAC addresses. err is the result of the attempt.
 func checkMACFilter(err error) Finding {
 	if err != nil {
 		return Finding{Weak, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
@@ -206,7 +207,8 @@ func checkSpanningTree(dir string) Finding {
 	return Finding{Good, subject, "no bridge delays new guests", ""}
 }
 
-// checkDirtyTracking converts the result of the dirty-page tracker's self-test to a finding.
+// checkDirtyTracking reports how checkpoints will find a guest's dirty pages on this host. mode and
+// err are the result of probing the kernel's userfaultfd support.
 func checkDirtyTracking(mode uffd.WriteFaultMode, err error) Finding {
 	const subject = "dirty pages"
 	if scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope"); err == nil && strings.TrimSpace(string(scope)) == "3" {

@@ -22,7 +22,7 @@ type Alarms struct {
 
 	mu        sync.Mutex
 	raised    map[[2]string]model.Alarm // keyed by kind and guest
-	inherited map[[2]string]bool        // raised by a previous agent and not yet confirmed by this one
+	inherited map[[2]string]bool        // alarms from before the agent's restart that this process has not raised again yet
 }
 
 var alarmTable = store.NewTable[alarmRecord]("alarms")
@@ -59,8 +59,8 @@ func (a *Alarms) Load() error {
 	})
 }
 
-// inheritedAlarmTimeout is how long an alarm of a previous agent stays active unless this agent
-// raises it again. It exceeds the time needed to detect an unreachable peer or witness.
+// inheritedAlarmTimeout is how long an alarm from before the agent's restart stays active unless it
+// is raised again. It exceeds the time needed to detect an unreachable peer or witness.
 const inheritedAlarmTimeout = 30 * time.Second
 
 // inheritedPollInterval is how often the lease state is polled to see whether an alarm that a
@@ -96,9 +96,9 @@ func (a *Alarms) hasInherited() bool {
 	return len(a.inherited) > 0
 }
 
-// clearResolved clears the alarms of a previous agent that the lease state shows to be resolved.
-// The lease state machine does not do that, because it clears only the alarms that it has raised
-// itself.
+// clearResolved clears the alarms from before the agent's restart whose cause is gone according to
+// status. The lease state machine cannot clear them, because it knows only the alarms that it has
+// raised since the restart.
 func (a *Alarms) clearResolved(status ha.LeaseCoreStatus, name func(ha.GuestID) string) {
 	var resolved [][2]string
 	add := func(kind ha.AlarmKind, guest string, isResolved bool) {
@@ -130,7 +130,7 @@ func (a *Alarms) clearResolved(status ha.LeaseCoreStatus, name func(ha.GuestID) 
 func (a *Alarms) RaiseOrClear(kind, guest string, raise bool, text string, advice ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if raise { // skip this costly cleanup when clearing, which pollers do for every guest each second
+	if raise { // redact only when raising: it is costly, and callers clear alarms for every guest each second
 		text = redact.Text(replaceUUIDs(guest, text))
 	}
 	key := [2]string{kind, guest}
@@ -141,7 +141,7 @@ func (a *Alarms) RaiseOrClear(kind, guest string, raise bool, text string, advic
 	case raised:
 		active.Text = text
 		a.raised[key] = active
-		delete(a.inherited, key) // no new event, because the event that first raised the alarm reaches the targets
+		delete(a.inherited, key) // the alarm still applies; it needs no new event, because one was recorded when it was first raised
 	case raise:
 		alarm := model.Alarm{Kind: kind, VM: guest, Text: text, Since: model.Time{Time: time.Now()}}
 		a.raised[key] = alarm
@@ -183,8 +183,8 @@ func (a *Alarms) ClearGuestAlarms(guest string) {
 var leaseAlarmKinds = []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmModePending, ha.AlarmUnprotected, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired,
 	ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromiseStuck, ha.AlarmFenceFailed, ha.AlarmNotTakenOver}
 
-// ClearLeaseAlarms clears the alarms of a lease state machine that was discarded. Its successor
-// raises the alarms that still apply, but cannot clear alarms that it never raised.
+// ClearLeaseAlarms clears all alarms of the lease state machine. Call it when that state machine is
+// replaced. The new one raises the alarms that still apply, but cannot clear those of the old one.
 func (a *Alarms) ClearLeaseAlarms() {
 	a.mu.Lock()
 	defer a.mu.Unlock()

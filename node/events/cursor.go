@@ -11,14 +11,14 @@ import (
 	"vmctl/store"
 )
 
-// cursorFlushInterval is how often the cursors, which record how far each notification target has
-// received the event log, are stored if no other write stores them. If the agent is killed, the
-// next agent repeats the deliveries made since the last write.
+// cursorFlushInterval is how often the notification cursors are stored while no events are written.
+// A cursor records how far a target, such as a webhook, has received the event log. If the agent is
+// killed, the notifications sent since the last write are sent again after its restart.
 const cursorFlushInterval = 30 * time.Second
 
 var cursorTable = store.NewTable[cursorRecord]("heard")
 
-// cursorRecord is the stored form of the notification targets' cursors.
+// cursorRecord stores how far each notification target has received the event log.
 type cursorRecord struct {
 	Targets []NotificationCursor `msgpack:"targets"`
 }
@@ -26,7 +26,7 @@ type cursorRecord struct {
 // notification converts a stored event to the Event that the notifier delivers.
 func (r eventRecord) notification(node string) Event {
 	kind := r.Kind
-	if r.State == AlarmOff { // a cleared alarm is delivered under the alarm's own kind
+	if r.State == AlarmOff { // notify with the kind of the alarm itself, such as "peer-lost" instead of "peer-lost-over"
 		kind = strings.TrimSuffix(kind, clearedSuffix)
 	}
 	return Event{
@@ -70,8 +70,8 @@ func (j *Journal) ResumeNotifications(notifier *Notifier, alarms *Alarms) error 
 	return nil
 }
 
-// lastPosition returns the highest Event.Position in the stored log. Events that earlier releases
-// stored have no position.
+// lastPosition returns the serial number (Event.Position) of the newest stored event. It skips
+// events from earlier releases, which have no such number.
 func (j *Journal) lastPosition() (position uint64, err error) {
 	err = j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
@@ -127,8 +127,8 @@ func (j *Journal) changedCursors() []NotificationCursor {
 	return cursors
 }
 
-// maxCursorLag is how many events a notification target may skip, for example because of their
-// severity, before its delivery position is stored again.
+// maxCursorLag limits how far a notification target's stored position in the event log may fall
+// behind while the target is sent nothing, as when all events are below its minimum severity.
 const maxCursorLag = 1000
 
 // notifications returns the active alarms as notifier events, oldest first.

@@ -40,8 +40,8 @@ type eventRecord struct {
 	Message  string            `msgpack:"message"`
 	Detail   map[string]string `msgpack:"detail"`
 
-	// The following fields let a later agent send notifications for the event; they correspond to
-	// the fields of Event. Position is 0 in records that earlier releases stored.
+	// The following fields let the agent send a notification for the event after a restart; see
+	// Event. Position is 0 in records that earlier releases stored.
 	Position uint64     `msgpack:"position,omitempty"`
 	ID       string     `msgpack:"id,omitempty"`
 	State    AlarmState `msgpack:"state,omitempty"`
@@ -53,7 +53,7 @@ type entry struct {
 	Event eventRecord
 	alarm alarmRecord
 
-	expendable bool // the event counts toward maxExpendableEvents instead of maxEvents
+	expendable bool // the event is low-priority, and counts toward maxExpendableEvents instead of maxEvents
 }
 
 // Journal is the event log. Recording never waits for the disk: Run stores the recorded events in
@@ -68,16 +68,16 @@ type Journal struct {
 	cursors func() []NotificationCursor // returns each notification target's delivery position; nil if there are no targets
 
 	flushing      sync.Mutex           // held while a batch is stored, to keep batches in order
-	storedCursors []NotificationCursor // cursors as last stored
+	storedCursors []NotificationCursor // the notification targets' delivery positions as last stored
 
 	scanning chan struct{} // semaphore that lets one reader at a time traverse the whole log; see scan
 
 	Mu        sync.Mutex
 	Pending   []entry
-	position  uint64                   // position of the newest event
+	position  uint64                   // serial number (Event.Position) of the newest event
 	throttled map[string]throttleState // keyed by kind and guest
 	wake      chan struct{}            // capacity 1
-	stored    chan struct{}            // closed and replaced after each write
+	stored    chan struct{}            // closed and replaced after each write, to wake readers that follow the log
 }
 
 func NewJournal(db *store.DB, nodeName string, log *slog.Logger, notify func(Event)) *Journal {
@@ -190,7 +190,9 @@ func (j *Journal) FlushWithNotificationCursors() { j.storePending(true) }
 func (j *Journal) storePending(cursorsAlone bool) {
 	j.flushing.Lock()
 	defer j.flushing.Unlock()
-	cursors := j.changedCursors() // read first, so that no stored delivery position is ahead of the stored events
+	// Read the notification targets' delivery positions before the pending events, so that no
+	// stored position refers to an event that is not stored yet.
+	cursors := j.changedCursors()
 	j.Mu.Lock()
 	batch := j.Pending
 	j.Pending = nil
@@ -244,9 +246,9 @@ func (j *Journal) storePending(cursorsAlone bool) {
 // maxRetriedEvents bounds the events that wait in memory while the database cannot be written.
 const maxRetriedEvents = 1000
 
-// entriesToRetry returns the entries of a failed batch that the next write tries again, in order:
-// the newest maxRetriedEvents that are not low-priority, and the last change of each alarm. Without
-// that change, the next agent would inherit an alarm that is over, or miss one that is active.
+// entriesToRetry selects the events to write again after a database write has failed. It keeps the
+// newest maxRetriedEvents, not counting low-priority events, which it drops. It also keeps the last
+// change of each alarm, or the stored alarm state would be wrong after a restart.
 func entriesToRetry(batch []entry) (retry []entry) {
 	changed := map[string]bool{}
 	for _, e := range slices.Backward(batch) {

@@ -18,7 +18,7 @@ var errRefused = errors.New("refused")
 // delivery counts as successful, because a retry would send those recipients a duplicate.
 var errPartialDelivery = errors.New("not taken for all")
 
-// sender makes single delivery attempts to one target.
+// sender sends notifications to one target, such as a webhook or a mail server. It does not retry.
 type sender interface {
 	send(ctx context.Context, d NotificationPayload) error
 	name() string // for logs; contains no secrets
@@ -32,10 +32,10 @@ type Notifier struct {
 
 	mu           sync.Mutex
 	idCounter    int
-	lastPosition uint64 // newest journal position seen
+	lastPosition uint64 // Event.Position of the newest event so far
 	repeats      repeatFilter
 	targets      []*target
-	wake         chan struct{} // capacity 1; signals that repeats of another event are now being suppressed
+	wake         chan struct{} // capacity 1; makes Run recompute when the next suppression of repeated events ends
 }
 
 type target struct {
@@ -161,15 +161,15 @@ func (n *Notifier) Run(ctx context.Context) {
 	}
 }
 
-// summarize queues one notification for a period in which repeats of an event were suppressed: the
-// last repeat, with the number of the others. The caller must hold n.mu.
+// summarize queues one notification for the suppressed repeats of an event. The notification is the
+// last repeat, with a count of the others. The caller must hold n.mu.
 func (n *Notifier) summarize(t suppression) {
 	// The repeat count excludes t.last, because that event is itself sent.
 	n.enqueue(t.last, t.repeated-1)
 }
 
-// wait blocks until the suppression of some event's repeats may have ended; see repeatWindow. It
-// returns false if ctx is done.
+// wait blocks until a period in which repeats of an event are suppressed has ended, or until a new
+// event arrives. It returns false if ctx is done.
 func (n *Notifier) wait(ctx context.Context) bool {
 	n.mu.Lock()
 	next := n.repeats.nextExpiry()

@@ -19,7 +19,7 @@ type NotifyTarget struct {
 	SecretFile string `yaml:"secret_file"` // holds the webhook's signing key; empty means unsigned
 	CAFile     string `yaml:"ca_file"`     // PEM certificates trusted instead of the system's CAs
 
-	Mail   string `yaml:"mail"`   // recipient addresses; with Mail, SecretFile and CAFile apply to the SMTP server
+	Mail   string `yaml:"mail"`   // recipient addresses; if set, SecretFile holds the SMTP password and CAFile the SMTP server's CA
 	From   string `yaml:"from"`   // defaults to the first recipient
 	Server string `yaml:"server"` // defaults to localhost
 	User   string `yaml:"user"`

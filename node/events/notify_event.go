@@ -68,7 +68,7 @@ type NotificationPayload struct {
 	Dropped  int        `json:"dropped,omitempty"`  // deliveries lost before this one
 
 	position    uint64 // the event's position in the journal
-	preexisting bool   // announces an alarm that was raised before the first event that this target receives
+	preexisting bool   // the alarm was already active when the target was added or lost events, and is sent to catch the target up
 }
 
 const (

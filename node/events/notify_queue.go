@@ -13,8 +13,8 @@ type queue struct {
 	dropped int  // lost deliveries that the target has not been told about yet
 	lost    int  // all deliveries that were rejected or dropped
 
-	firstLost          uint64 // journal position of the oldest loss that the target has not been told about; 0 if none
-	firstLostSinceTake uint64 // journal position of the oldest loss since the last call of take; 0 if none
+	firstLost          uint64 // position in the event log of the oldest lost event that the target has not been told about; 0 if none
+	firstLostSinceTake uint64 // position in the event log of the oldest event lost since the last call of take; 0 if none
 }
 
 func (q *queue) add(d NotificationPayload) {
@@ -24,7 +24,8 @@ func (q *queue) add(d NotificationPayload) {
 }
 
 // dropOne drops the oldest event that neither raises nor clears an alarm. If there is none, it
-// drops alarm events that the target can do without. It reports whether anything was dropped.
+// drops alarm events whose loss leaves the target with the same final alarm state. It reports
+// whether anything was dropped.
 func (q *queue) dropOne() bool {
 	first := 0
 	if q.busy {
@@ -44,8 +45,8 @@ func (q *queue) dropOne() bool {
 		if !ok {
 			continue
 		}
-		// An event that repeats an alarm's state can go. So can a pair that raises and then clears
-		// an alarm, because the target ends up with the same state without it.
+		// Drop an event that only repeats an alarm's state, or a pair of events that raise and then
+		// clear an alarm. Either way, the target ends up with the same alarm state.
 		if q.items[i].State == q.items[later].State {
 			q.drop(later)
 			return true
@@ -64,7 +65,8 @@ func (q *queue) drop(i int) {
 	q.items = append(q.items[:i], q.items[i+1:]...)
 }
 
-// recordLoss adds count lost deliveries, the first of which is at position.
+// recordLoss counts notifications that the target will never receive. position is where the first
+// of them is in the event log.
 func (q *queue) recordLoss(count int, position uint64) {
 	q.dropped += count
 	q.lost += count
@@ -79,9 +81,9 @@ func minPosition(a, b uint64) uint64 {
 	return min(a, b)
 }
 
-// completedPosition returns the journal position up to which the target is done: no earlier
-// delivery is pending, and the target was told about every earlier loss. last is the newest
-// position in the journal.
+// completedPosition returns the position in the event log up to which this target needs nothing
+// more. Each event up to there was either delivered, or lost and reported to the target as lost.
+// last is the position of the newest event.
 func (q *queue) completedPosition(last uint64) uint64 {
 	if q.firstLost > 0 {
 		last = min(last, q.firstLost-1)

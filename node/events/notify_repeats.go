@@ -56,8 +56,8 @@ func (r *repeatFilter) flush() (list []suppression) {
 	return list
 }
 
-// expire handles the events whose repeatWindow has passed. If repeats of an event were suppressed,
-// expire returns its entry and starts a new repeatWindow. Otherwise it forgets the event.
+// expire ends the suppression periods (repeatWindow) that are over. If an event was repeated during
+// its period, expire returns its entry and starts a new period. Otherwise it forgets the event.
 func (r *repeatFilter) expire(now time.Time) (list []suppression) {
 	for key, t := range r.seen {
 		switch {

@@ -14,13 +14,14 @@ type NotificationCursor struct {
 	Key  string `msgpack:"key"`
 	Kind string `msgpack:"kind"`
 	Name string `msgpack:"name"`
-	// Position is the journal position up to which all events have been handled.
+	// Position is the Event.Position up to which all events have been delivered, skipped or
+	// reported as lost.
 	Position uint64 `msgpack:"position"`
 	// New is set if the target has not yet received the alarms that were active at Position.
 	New bool `msgpack:"new,omitempty"`
 	// Ended counts the deliveries that the target has accepted or rejected since this agent
-	// started. While the count is unchanged, the cursor need not be stored: a restart would repeat
-	// no delivery.
+	// started. It is not stored. The journal compares it with its earlier value to skip storing the
+	// cursor when nothing was delivered.
 	Ended int `msgpack:"-"`
 }
 
@@ -121,10 +122,10 @@ func (n *Notifier) ReplayUndelivered(cursors []NotificationCursor, newestPositio
 	return removed
 }
 
-// assignCursors sets each target's start position from the stored cursors. A target without a
-// cursor of its own takes that of a removed target that it replaces. assignCursors returns the
-// targets that must still be sent the active alarms, and the cursors that are left over. The caller
-// must hold n.mu.
+// assignCursors decides where in the event log each target continues after a restart, from the
+// stored cursors. A target without a cursor inherits that of a removed target of the same kind, as
+// when a webhook's URL has changed. assignCursors returns the targets that must still be sent the
+// active alarms, and the cursors that are left over. The caller must hold n.mu.
 func (n *Notifier) assignCursors(cursors []NotificationCursor) (needsAlarms map[*target]bool, unclaimed []NotificationCursor) {
 	byKey, needsAlarms := map[string]NotificationCursor{}, map[*target]bool{}
 	for _, h := range cursors {
@@ -159,10 +160,10 @@ func (n *Notifier) assignCursors(cursors []NotificationCursor) (needsAlarms map[
 	return needsAlarms, unclaimed
 }
 
-// initTarget prepares t to receive replay, its undelivered events. It counts as lost the
-// undelivered events that have been trimmed from the journal. If there are any, or if needsAlarms
-// is set, it also queues the active alarms that no event in replay raises. The caller must hold
-// n.mu.
+// initTarget prepares t after an agent restart. replay holds the logged events that t has not
+// received. Undelivered events that have already left the log are counted as lost. If there are
+// any, or if needsAlarms is set, initTarget queues the active alarms, except those that replay
+// raises anyway. The caller must hold n.mu.
 func (n *Notifier) initTarget(t *target, needsAlarms bool, activeAlarms, replay []Event) {
 	if expected := n.lastPosition - t.startPosition; expected > uint64(len(replay)) {
 		t.queue.recordLoss(int(expected)-len(replay), t.startPosition+1)

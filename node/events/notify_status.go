@@ -69,8 +69,9 @@ func (n *Notifier) Test(ctx context.Context, e Event) []TestNotificationResult {
 	return results
 }
 
-// tester is implemented by a sender whose send method hides some failures to prevent a retry. Its
-// test method reports those failures too.
+// tester is an optional interface of a sender, for test notifications. The sender that runs a
+// program reports success from send even if the program fails, to prevent a retry. Its test method
+// reports that failure.
 type tester interface {
 	test(ctx context.Context, d NotificationPayload) error
 }

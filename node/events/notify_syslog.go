@@ -29,7 +29,7 @@ func (s *syslog) name() string { return "syslog" }
 // send opens a new connection for each delivery, because the log daemon may have restarted.
 func (s *syslog) send(ctx context.Context, d NotificationPayload) error {
 	err := s.write(ctx, "unixgram", s.journal, journalEntry(d))
-	// Without journald, the socket is either missing or has no listener.
+	// Fall back to /dev/log if journald's socket is missing or has no listener.
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
 		err = s.write(ctx, "unixgram", s.devlog, rfc5424(d, os.Getpid()))
 		if errors.Is(err, syscall.EPROTOTYPE) { // some daemons listen on a stream socket

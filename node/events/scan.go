@@ -12,9 +12,9 @@ import (
 // input.
 const maxMessage = 8 << 10
 
-// scan is like EventsAfter, but limits the CPU use of readers that traverse the whole log. That is
-// expensive even if their filter matches few events. Such readers take turns, and sleep after each
-// full page for as long as the read took, so that together they use at most half a CPU.
+// scan returns the next page of events, like EventsAfter, but limits the CPU use of clients that
+// read the whole log. Readers take turns, and each sleeps after a full page for as long as the read
+// took. Together they therefore use at most half a CPU.
 func (j *Journal) scan(ctx context.Context, last uint64) ([]model.Event, error) {
 	j.scanning <- struct{}{}
 	defer func() { <-j.scanning }()

@@ -18,8 +18,8 @@ type StatusAndUsageSource interface {
 	Usage(ctx context.Context) (api.NodeUsage, error)
 }
 
-// A scrape first reads the resource usage and then the status. Each step has its own timeout, so
-// that hung guests, which use up the first, leave time for the second.
+// A Prometheus scrape first reads the resource usage and then the status. Each step has its own
+// timeout, so that the status is still read if a hung QEMU makes the first step time out.
 const (
 	usageTimeout  = 3 * time.Second
 	statusTimeout = 5 * time.Second
@@ -37,7 +37,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	out := emitter{to, map[string]*prometheus.Desc{}}
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout)
 	defer cancel()
-	usage, usageErr := c.source.Usage(ctx) // before Status, which then need not query the QEMUs that have just answered
+	usage, usageErr := c.source.Usage(ctx) // read the usage first, so that Status need not query the QEMU processes that have just answered
 	ctx, cancel = context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	status, err := c.source.Status(ctx)

@@ -140,8 +140,8 @@ func (k *LoadHistoryRecorder) save(now time.Time, load api.Load) error {
 	return err
 }
 
-// appendSample stores a one-minute record. If the record starts a new ten-minute slot, the average
-// of the previous slot is stored too.
+// appendSample stores a one-minute record. If the record is the first of a ten-minute period, the
+// average of the previous period is stored too.
 func appendSample(tx *store.Tx, r record) error {
 	var finished []record
 	for e, err := range minuteLog.Backward(tx) {

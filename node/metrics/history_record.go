@@ -95,8 +95,8 @@ func (r record) point() api.LoadPoint {
 }
 
 // mean merges records, given oldest first, into their time-weighted average. A host or guest that
-// was present for only part of the time is averaged over that part. Checkpoint age uses the maximum
-// instead.
+// was present for only part of the time is averaged over that part. For a guest's checkpoint age,
+// the result is the maximum rather than the average.
 func mean(records []record) (merged record) {
 	type sum struct{ value, seconds float64 }
 	sums := map[[2]string][]sum{}

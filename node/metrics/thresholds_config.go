@@ -40,7 +40,7 @@ const (
 	defaultHostCPU        = 90
 	defaultGuestMemory    = 95
 	defaultDiskFull       = 3 * 24 * time.Hour
-	defaultGuestCPU       = 100 // percent; never exceeded, because a busy guest is normal
+	defaultGuestCPU       = 100 // percent; disables the alarm, because a busy guest is normal
 	defaultMemoryPressure = 10
 	defaultDiskLatency    = time.Second / 2
 	defaultNetworkErrors  = 10
@@ -51,8 +51,8 @@ const (
 	defaultAgeIntervals   = 5 // a checkpoint older than this many checkpoint intervals raises the alarm
 )
 
-// minAgeThreshold is the smallest allowed time threshold, so that a single skipped checkpoint
-// raises no alarm.
+// minAgeThreshold is the smallest allowed value of a duration threshold such as checkpoint-age, so
+// that a single skipped checkpoint raises no alarm.
 const minAgeThreshold = time.Second
 
 // Check validates the thresholds, independently of the rest of the configuration.

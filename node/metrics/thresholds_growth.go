@@ -45,8 +45,8 @@ func (g diskHistory) at(then time.Time) (float64, bool) {
 	return g[i].used, true
 }
 
-// growthWindows are the periods over which a file system's growth rate is measured. The rate of
-// each period is extrapolated at most forecastHorizon such periods into the future.
+// growthWindows are the periods over which a file system's growth rate is measured. A forecast
+// reaches at most forecastHorizon times as far ahead as the period that it is based on.
 var growthWindows = []time.Duration{time.Hour, 6 * time.Hour, 24 * time.Hour, week}
 
 const forecastHorizon = 2
@@ -58,9 +58,9 @@ type forecast struct {
 	steady       bool // steady growth was found; otherwise the other fields are zero
 }
 
-// forecast returns the shortest time until the file system is full, among the growth rates of all
-// growthWindows. A period counts only if usage grew in each of its quarters, so that a new guest or
-// a one-off copy is not taken for a trend.
+// forecast predicts when the file system will be full. It extrapolates the growth over each period
+// in growthWindows and returns the earliest result. A period counts only if usage grew in each of
+// its four quarters, so that a new guest or a one-off copy is not taken for a trend.
 func (g diskHistory) forecast(now time.Time) (f forecast) {
 	for _, span := range growthWindows {
 		var used [5]float64

@@ -43,7 +43,7 @@ type ThresholdMonitor struct {
 	alarms       map[[2]string]*alarmState
 	disk         diskHistory
 	diskForecast forecast
-	peakUsed     float64 // peak usage during the current disk alarm
+	peakUsed     float64 // highest used fraction of the file system since the disk-filling alarm was raised
 }
 
 // alarmState records whether an alarm is active, and for how many consecutive minutes the measured
@@ -99,7 +99,7 @@ func (w *ThresholdMonitor) UpdateLoadAlarms(now time.Time, load api.Load) {
 		observed[[2]string{AlarmDiskFilling, ""}] = true
 		w.stepDisk(now, h.Disk)
 	}
-	worst, slow := 0.0, "" // one alarm for all guests, since they share the host's disk
+	worst, slow := 0.0, "" // find the guest with the worst disk latency: all guests share the host's disk, so they share one alarm
 	for _, g := range load.Guests {
 		if g.Node != w.Node {
 			continue

@@ -51,15 +51,15 @@ type Authenticator struct {
 
 	accounts records.Settings[account]
 	record   func(kind, text string)
-	hashing  chan struct{} // allows one hash at a time, to leave the CPUs to the guests
+	hashing  chan struct{} // semaphore that allows one password hash at a time, so that logins cannot take the CPUs from the guests
 
 	mu       sync.Mutex
 	sessions map[string]session // by hash of the secret
 	attempts loginAttempts
 }
 
-// NewAuthenticator returns an Authenticator that stores its accounts in db. It calls the first
-// callback to notify the peer of a changed account, and the second to log an event.
+// NewAuthenticator returns an Authenticator that stores its accounts in db. It calls notifyPeer
+// after an account has changed, and recordEvent to write to the event log.
 func NewAuthenticator(db *store.DB, notifyPeer func(), recordEvent func(kind, text string)) *Authenticator {
 	return &Authenticator{
 		accounts: records.Settings[account]{DB: db, Kind: "account", Share: notifyPeer},

@@ -15,7 +15,8 @@ import (
 	"vmctl/node/task"
 )
 
-// contentSecurityPolicy allows inline styles, which the terminal needs, but no inline scripts.
+// contentSecurityPolicy allows no inline scripts. It allows inline styles, which the terminal
+// emulator for serial consoles needs.
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 

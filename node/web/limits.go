@@ -12,7 +12,8 @@ import (
 // The limits in this file are documented in docs/reference/limits.md.
 const (
 	queueTimeout = 5 * time.Second
-	// refusalDelay slows down clients that ignore Retry-After.
+	// refusalDelay is the wait before a request over the limits gets its error response. It slows
+	// down clients that ignore Retry-After.
 	refusalDelay = 500 * time.Millisecond
 )
 
@@ -40,8 +41,8 @@ func anonymousLanes() (requests, logins *throttle.Lane) {
 		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20, WriteTimeout: 10 * time.Second, Anonymous: true,
 	}
 	requests = throttle.NewRequestQueue(limits)
-	// A login occupies its CPU slot (worker) for longer than other requests, until its password is
-	// hashed.
+	// Logins get their own queue with a longer time limit, because hashing a password takes much
+	// more CPU time than other requests.
 	limits.Active.PerClient, limits.IdleFactor, limits.MaxWorkerTime, limits.Timeout = 2, 1, 5*time.Second, 20*time.Second
 	return requests, throttle.NewRequestQueue(limits)
 }
@@ -70,10 +71,10 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	server.HTTP2 = &http.HTTP2Config{
 		MaxConcurrentStreams: 100, MaxReadFrameSize: 16 << 10, MaxReceiveBufferPerStream: 64 << 10, MaxReceiveBufferPerConnection: 256 << 10,
 	}
-	// The per-address limit is higher than the number of requests that the two non-administrator
-	// roles can have in progress, whose connections cannot be evicted. An administrator behind the
-	// same proxy can therefore still connect. The limit is also generous because an HTTP client
-	// opens up to two connections per waiting request, and opens more if those are evicted.
+	// The connection limit per address is high for two reasons. First, viewers and operators behind
+	// a shared proxy must not be able to use it up with requests in progress and lock an
+	// administrator out. Second, an HTTP client opens up to two connections per waiting request,
+	// and opens more if the limiter closes them.
 	table := &throttle.ConnLimiter{Limit: throttle.ConcurrencyLimit{PerClient: 1024, Total: 2048}, HandshakesPerSecond: 100, InboundBytesPerSecond: 512 << 10}
 	return table.LimitServer(server, listener)
 }

@@ -13,8 +13,8 @@ import (
 //go:embed pages
 var pages embed.FS
 
-// contentTypes is used instead of the host's MIME table, because browsers refuse to run a module
-// with the wrong type.
+// contentTypes replaces the host's MIME table, which may be wrong or incomplete. Browsers refuse to
+// run a JavaScript module that is served with the wrong type.
 var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".svg": "image/svg+xml",
 	".js": "text/javascript; charset=utf-8", ".mjs": "text/javascript; charset=utf-8",

@@ -106,7 +106,7 @@ func redactSpecs(value any) {
 
 // serveGuestConsole connects a WebSocket to a guest's screen or serial console.
 func (s *Server) serveGuestConsole(w http.ResponseWriter, r *http.Request, _ Principal) {
-	socket, err := websocket.Accept(w, r, nil) // same origin only
+	socket, err := websocket.Accept(w, r, nil) // the default options reject a WebSocket from another origin
 	if err != nil {
 		return // Accept has sent the error response
 	}
@@ -131,7 +131,7 @@ func (s *Server) serveGuestConsole(w http.ResponseWriter, r *http.Request, _ Pri
 	defer context.AfterFunc(ctx, func() { guest.Close() })()
 	browser := websocket.NetConn(ctx, socket, websocket.MessageBinary)
 	defer task.Start(ctx, func(context.Context) { _, _ = io.Copy(guest, browser); cancel() })()
-	defer task.Start(ctx, func(ctx context.Context) { // without pings, a sleeping phone would hold the console forever
+	defer task.Start(ctx, func(ctx context.Context) { // ping the browser, or a client that went to sleep would occupy the guest's console forever
 		task.Every(ctx, 20*time.Second, func() {
 			pingCtx, done := context.WithTimeout(ctx, time.Minute)
 			defer done()

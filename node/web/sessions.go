@@ -20,7 +20,7 @@ const (
 	LockoutPeriod   = 5 * time.Minute
 
 	maxLoginAttempts   = 10 // per address within a LockoutPeriod
-	maxSessionsPerUser = 64 // per user
+	maxSessionsPerUser = 64
 	maxTrackedSources  = 10_000
 )
 
@@ -110,7 +110,9 @@ func (k *Authenticator) LogIn(ctx context.Context, clientAddr netip.Addr, userNa
 	s := k.sessions[hashSecret(passwordOrLinkSecret)]
 	linked := s.link && time.Now().Before(s.expires)
 	tried := 0
-	if linked { // login links cannot be guessed, so they bypass the lockout and the host's root user always gets in
+	// A login link cannot be guessed, so it is exempt from the lockout after failed logins. The
+	// host's root user, who can create links, can therefore always log in.
+	if linked {
 		delete(k.sessions, hashSecret(passwordOrLinkSecret))
 	} else {
 		tried = k.attempts.count(clientAddr, 1)
