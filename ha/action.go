@@ -9,9 +9,9 @@ type Action interface{ action() }
 // Persist stores a guest's record durably.
 type Persist struct{ Record GuestRecord }
 
-// PersistCluster stores the cluster configuration durably. The caller should connect to the
-// configured witness, but keep the connection to a former witness for as long as Send actions
-// address it.
+// PersistCluster tells the caller to store the cluster configuration durably and to connect to the
+// witness that it names. If the witness was replaced, the caller stays connected to the old witness
+// for as long as Send actions are addressed to it.
 type PersistCluster struct{ Cluster ClusterConfig }
 
 // Erase deletes a guest's stored record, if there is one.
@@ -28,8 +28,9 @@ type Send struct {
 // caller passes the deadline to the guard, QEMU's supervisor process. If the guest should be
 // running but is not, the caller may start it with this deadline.
 //
-// A non-zero Arm puts a guest that ran without a lease under a lease. The caller must answer with
-// Armed once the guard enforces the deadline. Only such a Renew may lower the deadline.
+// Arm is non-zero when a guest that has run without a lease gets its first finite deadline, for
+// example because a witness was added. Only then may Deadline be earlier than the previous one. The
+// caller must send the Armed event once the guard enforces the deadline.
 type Renew struct {
 	Guest    GuestID
 	Epoch    uint64
@@ -72,9 +73,9 @@ type ReplicaAttached struct {
 	Epoch uint64
 }
 
-// Settled reports that revision Rev of the guest's record will survive a failover: the peer or the
-// witness has stored the revision, or no failover is possible. After a SetRun with Run false,
-// Settled therefore means that no failover will restart the guest.
+// Settled reports that a change to a guest's record, numbered Rev, will survive a failover: the
+// peer or the witness has stored the change, or no failover is possible. For example, once a user's
+// stop request is settled, no failover will restart the guest.
 type Settled struct {
 	Guest GuestID
 	Epoch uint64

@@ -84,10 +84,10 @@ func (c *LeaseCore) updateAlarms() {
 	}
 }
 
-// updateNotTakenOverAlarm raises an alarm for a guest that should be running but, as far as this
-// node can tell, runs nowhere. If this node has only just lost the guest to the peer, it assumes
-// that the guest runs there. After a network partition, this node may learn of the new owner before
-// it can reach the peer.
+// updateNotTakenOverAlarm raises an alarm if the peer is unreachable and one of its protected
+// guests has not failed over to this node in time. The timer restarts when this node loses the
+// guest to the peer: after a partition, the witness may report the new owner before the peer is
+// reachable again.
 func (c *LeaseCore) updateNotTakenOverAlarm(g *guest) {
 	r := &g.rec
 	unreachableFor := c.now - max(c.contact(r.Owner).lastSeen, c.configuredAt, g.hold.since)

@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// advanceArbiter switches a guest that this node owns to the arbiter (tiebreaker) that the
-// configuration requires, one safe step per call. Between the old and the new arbiter, the guest
-// has none and cannot fail over. See "Changing the third vote" in ha/DESIGN.md.
+// advanceArbiter moves one of this node's guests to the configured tiebreaker (arbiter), for
+// example after the witness was replaced. Each call takes one step: first the old tiebreaker is
+// removed, then the new one is added. In between, the guest cannot fail over. See "Changing the
+// third vote" in ha/DESIGN.md.
 func (c *LeaseCore) advanceArbiter(g *guest) {
 	want, h, r := c.desiredArbiter(g), &g.hold, &g.rec
 	switch {
@@ -21,7 +22,7 @@ func (c *LeaseCore) advanceArbiter(g *guest) {
 			c.bumpRevision(g)
 		}
 	case r.Arbiter != "":
-		r.Arbiter = "" // prevents any failover once the peer or the witness has stored this change
+		r.Arbiter = "" // without a tiebreaker in its record the guest cannot fail over, once the peer or the witness has stored that
 		c.bumpRevision(g)
 		if c.mutant.has(mutantForeverAtOnce) {
 			r.Bound = ""
@@ -41,9 +42,9 @@ func (c *LeaseCore) desiredArbiter(g *guest) NodeID {
 	return c.cluster.arbiter(c.self)
 }
 
-// bindArbiter starts to make a guest depend on the arbiter (tiebreaker) want. The other voters may
-// learn that the guest can fail over only after three steps: the arbiter has stored the current
-// record, the arbiter has granted a lease, and the guard enforces that lease.
+// bindArbiter begins to put a guest that has no tiebreaker (arbiter) under the tiebreaker want. The
+// guest's record may allow failover only after the tiebreaker has stored the record and granted a
+// lease, and the guard enforces that lease. onArmed completes the change.
 func (c *LeaseCore) bindArbiter(g *guest, want NodeID) {
 	h := &g.hold
 	if h.arm != 0 && h.armFor == want {

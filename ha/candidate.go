@@ -101,8 +101,9 @@ func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 	return "", nil
 }
 
-// recordBlocker returns what in the guest's record or replica prevents a failover, or "" if nothing
-// does. An operator's Promote request skips these checks.
+// recordBlocker returns why the guest's stored record or the local replica rules out a failover,
+// for example because the replica is outdated. It returns "" if neither does. A manual promotion
+// skips these checks.
 func (c *LeaseCore) recordBlocker(g *guest, arbiter NodeID) (LeaseVerdict, func() string) {
 	r := &g.rec
 	switch {
@@ -139,8 +140,9 @@ func (c *LeaseCore) onCandidateState(e CandidateState) {
 	g.cand.ready, g.cand.epoch, g.cand.sequence = e.Ready, e.Epoch, e.Sequence
 }
 
-// onAskReply handles the witness's answer to an Ask. If the witness would allow the failover, this
-// node stores a promise to renew no more leases of the owner, and sends a Claim for the next epoch.
+// onAskReply handles the witness's answer to the question whether it would allow a failover (Ask).
+// If it would, this node durably stops renewing the owner's lease and then asks the witness for
+// ownership (Claim).
 func (c *LeaseCore) onAskReply(m AskReply) {
 	g := c.find(m.Guest)
 	if g == nil || m.From != c.cluster.witness() {
@@ -183,8 +185,9 @@ func (c *LeaseCore) onAskReply(m AskReply) {
 	c.startClaim(g, m.FromBoot)
 }
 
-// startClaim asks the witness to make this node the guest's owner, in a Claim with a new ID. The
-// promise to renew no more leases of the current owner is stored before the Claim is sent.
+// startClaim sends the witness a new request (Claim) to make this node the guest's owner. Before
+// the request is sent, the step stores GuestRecord.Promised, which stops this node from renewing
+// the current owner's lease.
 func (c *LeaseCore) startClaim(g *guest, witnessBoot uint64) {
 	c.lastClaimID++
 	g.cand.claimID, g.cand.witnessBoot = c.lastClaimID, witnessBoot
@@ -202,9 +205,9 @@ func (c *LeaseCore) sendClaim(g *guest) {
 	}})
 }
 
-// claimWitness returns the witness to which a Claim for the guest is sent. That is normally the
-// arbiter in the guest's record. If an operator promotes a guest that runs without a lease, it is
-// the cluster's configured witness.
+// claimWitness returns the witness that this node must ask for ownership of the guest: the witness
+// named in the guest's record, or else the cluster's configured witness. The record names none if
+// an operator promotes a guest that ran without a lease.
 func (c *LeaseCore) claimWitness(g *guest) NodeID {
 	if a := g.rec.Arbiter; a != "" && a != FenceVote && !c.cluster.has(a) {
 		return a
@@ -212,9 +215,9 @@ func (c *LeaseCore) claimWitness(g *guest) NodeID {
 	return c.cluster.witness()
 }
 
-// retryClaim resends the Claim that the witness has not answered. If the Claim was sent before this
-// agent restarted, retryClaim sends a Claim with a new ID instead. The witness's answer to the new
-// Claim also settles the earlier ones.
+// retryClaim resends an unanswered request for ownership (Claim) to the witness. If this agent has
+// restarted since the request, retryClaim sends a request with a new ID, whose answer then counts
+// for the earlier requests too.
 func (c *LeaseCore) retryClaim(g *guest) {
 	w := c.contact(c.claimWitness(g))
 	switch {
@@ -256,8 +259,8 @@ func (c *LeaseCore) onClaimGranted(g *guest, m ClaimReply) {
 	})
 }
 
-// finishPromote answers the pending Promote request, if there is one. An empty text is replaced
-// with the current failover blocker.
+// finishPromote answers the operator's pending Promote request for the guest, if there is one. If
+// text is empty, the reply states what currently prevents a failover.
 func (c *LeaseCore) finishPromote(g *guest, code ReplyCode, text string) {
 	if !g.cand.force {
 		return

@@ -2,7 +2,8 @@ package ha
 
 import "sort"
 
-// sentMessage records when a heartbeat or claim was sent. Leases count from that time.
+// sentMessage records when this node sent a message. If the reply grants a lease, the lease starts
+// at that send time.
 type sentMessage struct {
 	seq uint64
 	at  Time
@@ -13,7 +14,7 @@ type sentMessage struct {
 type contact struct {
 	id             NodeID
 	lastSeen       Time
-	reachableSince Time // when the voter last became reachable
+	reachableSince Time // when the peer or witness last became reachable
 	boot           uint64
 }
 
@@ -72,9 +73,9 @@ func (c *LeaseCore) nextSeq() uint64 {
 	return c.seq
 }
 
-// leaseDeadline returns the end of the lease that is granted by acknowledging message number seq,
-// or 0 if that message is too old. The lease counts from the message's send time, so it always
-// starts before the acknowledging voter starts to wait for its expiry.
+// leaseDeadline returns when a lease ends that was granted in reply to this node's message number
+// seq, or 0 if that message is too old. The lease starts at the message's send time, so it never
+// ends later than the granting peer or witness assumes.
 func (c *LeaseCore) leaseDeadline(seq uint64, length Time) Time {
 	if c.mutant.has(mutantLeaseFromReceipt) {
 		return c.now + length
@@ -100,8 +101,8 @@ func (c *LeaseCore) markSeen(id NodeID, boot uint64) {
 	c.contacts[i].boot = max(c.contacts[i].boot, boot)
 }
 
-// contact returns when a voter was last seen, and its incarnation. For a voter never seen it
-// returns this core's start time and incarnation 0.
+// contact returns when the peer or witness id was last seen, and its start count (boot). If id was
+// never seen, the result has this agent's start time and a boot of 0.
 func (c *LeaseCore) contact(id NodeID) contact {
 	for _, k := range c.contacts {
 		if k.id == id {
@@ -111,7 +112,7 @@ func (c *LeaseCore) contact(id NodeID) contact {
 	return contact{id: id, lastSeen: c.start}
 }
 
-// isReachable reports whether a voter was seen within the failure timeout.
+// isReachable reports whether the peer or witness id sent a message within the failure timeout.
 func (c *LeaseCore) isReachable(id NodeID) bool {
 	k := c.contact(id)
 	return k.boot != 0 && c.now-k.lastSeen <= c.timers.failureTimeout

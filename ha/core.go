@@ -25,7 +25,7 @@ type LeaseCore struct {
 
 	seq           uint64
 	lastClaimID   uint64 // ID of the most recent Claim
-	lastArm       uint64 // last Renew.Arm used
+	lastArm       uint64 // last ID used to match a Renew action with its Armed answer
 	heartbeatAt   Time
 	witnessBeatAt Time // when the witnesses were last sent a heartbeat
 	sendNow       bool
@@ -69,8 +69,8 @@ func NewLeaseCore(setup LeaseCoreSetup) (*LeaseCore, error) {
 	c.timers = c.timersFor(c.cluster)
 	for i := range c.guests {
 		c.guests[i].nodeRoles = &nodeRoles{}
-		// The agent restarted in the middle of a takeover. The record does not say how that
-		// takeover began, so leases that this node granted to the former owner may still be valid.
+		// If the agent restarted in the middle of a takeover, a lease that it granted to the former
+		// owner may still be valid. Do not run the guest until such a lease has expired.
 		if g := &c.guests[i]; g.rec.Owner == c.self && g.rec.Taking {
 			g.hold.quietUntil = c.start + c.windowOf(&g.rec)
 		}
@@ -91,7 +91,7 @@ func (c *LeaseCore) Step(now Time, event Event) []Action {
 		c.storeFailed = false
 		c.setAlarm(AlarmStorage, "", false, "")
 	}
-	replay := c.retry // events of steps that failed to persist; they go first, because replication events must stay in order
+	replay := c.retry // events whose result could not be stored; handle them before the new event to keep replication events in order
 	c.retry = nil
 	for _, e := range replay {
 		c.handle(e)
@@ -162,8 +162,8 @@ func (c *LeaseCore) reconcile() {
 	c.updateAlarms()
 }
 
-// advanceClock sets the core's time without letting it run backwards. It raises an alarm if the
-// clock went back or a tick came late.
+// advanceClock sets the state machine's time to now, unless now is earlier. It raises an alarm if
+// the clock went back or a tick came late.
 func (c *LeaseCore) advanceClock(now Time, ev Event) {
 	if now < c.now {
 		c.setAlarmLazy(AlarmClock, "", true, func() string { return fmt.Sprintf("the clock went back by %s", formatAge(c.now, now)) })
@@ -233,7 +233,8 @@ func (c *LeaseCore) onHeartbeat(m Heartbeat) {
 	c.emit(Send{To: m.From, Message: ack})
 }
 
-// sendHeartbeat sends one heartbeat to the peer and, unless they can be skipped, to the witnesses.
+// sendHeartbeat sends a heartbeat to the peer. It sends the same heartbeat to the witnesses, unless
+// canSkipWitness finds that unnecessary.
 func (c *LeaseCore) sendHeartbeat() {
 	to := c.voters()
 	if c.canSkipWitness() {

@@ -114,8 +114,9 @@ func (d *digest) candidacy(k *candidacy) {
 	}
 }
 
-// StateDigest returns a canonical encoding of all state that affects the core's future behaviour:
-// cores with equal digests behave the same. Notes already emitted and the undo state are left out.
+// StateDigest encodes the state so that two LeaseCores with equal digests behave the same from now
+// on. The model checker uses it to recognize states that it has visited. State that only serves log
+// messages or rollback is left out.
 func (c *LeaseCore) StateDigest(now Time) string {
 	d := &digest{now: now, cap: max(c.timers.failureTimeout+Time(c.cluster.FenceDelay), Time(c.timing.Grace)) + 1}
 	d.voter(&c.voter)

@@ -10,9 +10,9 @@ type Tick struct{}
 // Received delivers a message. The caller must have verified the sender's identity.
 type Received struct{ Message Message }
 
-// PersistFailed reports that a durable action (Persist, PersistCluster, Erase) in the previous list
-// failed and that the rest of that list was dropped. It must be the very next event. The core rolls
-// back to its state before that list and sends no message until the store works again.
+// PersistFailed reports that the caller could not execute a Persist, PersistCluster or Erase
+// action, and dropped the remaining actions of that Step. It must be the very next event. The state
+// machine undoes that Step and sends no message until the store works again.
 type PersistFailed struct{ Err string }
 
 // PeerLink reports that the connection to the peer came up or went down.
@@ -24,7 +24,7 @@ type WitnessLink struct{ Up bool }
 // AddGuest makes this node the owner of a new guest. The caller sets Guest, Run and Level in
 // Record, and the core fills in the rest.
 //
-// The event can also add a guest again whose record this node has lost. The caller then sets an
+// AddGuest can also re-create a guest's record that this node has lost. The caller then sets an
 // Epoch above all earlier ones, and must be sure that no other node runs the guest or can take it
 // over.
 type AddGuest struct {
@@ -32,8 +32,9 @@ type AddGuest struct {
 	Record GuestRecord
 }
 
-// RemoveGuest removes a guest that this node owns and that the caller has stopped. Until the core
-// emits Settled, an unreachable standby may still take the guest over and so revive it.
+// RemoveGuest removes a guest that this node owns and that the caller has stopped. The removal is
+// final only when the Settled action reports that the peer or the witness knows of it. Until then,
+// a failover could bring the guest back.
 type RemoveGuest struct {
 	ID    uint64
 	Guest GuestID
@@ -73,10 +74,10 @@ type ReplicaState struct {
 	InSync bool
 }
 
-// CandidateState reports the state of the local replica on the standby. Ready means that the guest
-// could be resumed from it now. Epoch and Sequence identify its last complete checkpoint; a replica
-// from another epoch than the guest's is not promoted. The caller must send the event again after
-// every agent start.
+// CandidateState reports the state of the standby node's own replica. Ready means that the guest
+// could be resumed from the replica now. Epoch and Sequence identify the last complete checkpoint;
+// a failover requires that Epoch is the guest's current epoch. The caller must send the event again
+// after every agent start.
 type CandidateState struct {
 	Guest    GuestID
 	Ready    bool
@@ -84,9 +85,9 @@ type CandidateState struct {
 	Sequence uint64
 }
 
-// Armed answers a Renew whose Arm is not 0, which puts a guest that ran without a lease under a
-// lease. Armed reports that the guard now enforces a finite deadline, or that the guest has no QEMU
-// on this node.
+// Armed reports that the guard now enforces a lease deadline on a guest that used to run without
+// one, or that the guest has no QEMU on this node. It answers the Renew action with the same
+// non-zero Arm.
 type Armed struct {
 	Guest GuestID
 	Arm   uint64
@@ -165,8 +166,8 @@ func requestID(ev Event) uint64 {
 	return 0
 }
 
-// needsReplay reports whether the core must replay the event after a failed persist, because the
-// caller will not send it again.
+// needsReplay reports whether the event must be handled again if storing its result fails. That
+// applies to the events that the caller sends only once.
 func needsReplay(ev Event) bool {
 	switch ev.(type) {
 	case ReplicaState, CandidateState, Armed, TakenOver, Fenced, PeerLink, WitnessLink:

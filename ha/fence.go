@@ -15,10 +15,10 @@ type fenceState struct {
 	offAt    Time   // when the peer was last confirmed off
 }
 
-// witnesslessBlocker returns what prevents a failover in ModeFence or ModeBias, or "" if nothing
-// does. In these modes the two nodes must have exchanged heartbeats since this agent started. While
-// this node was down, the peer may have continued without it, or an operator may have moved the
-// guest.
+// witnesslessBlocker returns what prevents a failover in a cluster without a witness (ModeFence or
+// ModeBias), or "" if nothing does. Such a failover requires that the nodes have exchanged
+// heartbeats since this agent started. Otherwise the local replica may be stale: the peer may have
+// run the guest alone while this node was down.
 func (c *LeaseCore) witnesslessBlocker(g *guest) (LeaseVerdict, func() string) {
 	if (!c.peerSawBoot || c.contact(g.rec.Owner).boot == 0) && !c.mutant.has(mutantUnseenOwner) {
 		return OwnerNotSeen, func() string {
@@ -39,9 +39,9 @@ func (c *LeaseCore) witnesslessBlocker(g *guest) (LeaseVerdict, func() string) {
 	return "", nil
 }
 
-// takeOverByBias takes a guest over in ModeBias, where this node is the preferred node and needs no
-// other vote. That is safe because only this node grants the owner's leases, and the last lease has
-// expired.
+// takeOverByBias takes a guest over in ModeBias, where this node was chosen in advance to win a
+// partition and needs no witness. That is safe because the owner gets its leases from this node
+// alone, and the last one has expired.
 func (c *LeaseCore) takeOverByBias(g *guest) {
 	former := g.rec.Owner
 	c.becomeOwner(g, g.rec.Epoch+1, "")
@@ -51,8 +51,9 @@ func (c *LeaseCore) takeOverByBias(g *guest) {
 	})
 }
 
-// fenceOwner fences the guest's owner. Until the operation ends, this node acknowledges nothing for
-// the guest, so that the record on which it based the decision cannot change.
+// fenceOwner powers off the guest's owner in order to take the guest over. Until fencing ends, this
+// node refuses the owner's lease renewals and record updates for the guest, so that the conditions
+// for the failover cannot change.
 func (c *LeaseCore) fenceOwner(g *guest) {
 	c.startFence()
 	g.cand.awaitFence = true
@@ -73,9 +74,11 @@ func (c *LeaseCore) startFence() {
 	c.emit(Fence{ID: c.fence.id, Node: c.peer()})
 }
 
-// fencePreemptively powers off an unreachable peer in either of two cases:
-//   - The peer could fence this node first and take one of its guests over.
-//   - A guest's writes are blocked for as long as the peer could promote its outdated replica.
+// fencePreemptively powers off an unreachable peer for the sake of this node's own guests, in
+// either of two cases:
+//   - The peer could otherwise fence this node and take a running guest over.
+//   - A guest's writes are blocked, because the peer does not know that its replica is outdated and
+//     could still promote it.
 func (c *LeaseCore) fencePreemptively() {
 	peer := c.peer()
 	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.fence.retryAt || c.isReachable(peer) || c.now-max(c.contact(peer).lastSeen, c.configuredAt) <= c.timers.failureTimeout+c.fenceDelay() {
@@ -151,9 +154,9 @@ func (c *LeaseCore) onFenced(e Fenced) {
 	}
 }
 
-// finishFenceFailover decides, after a fence operation, whether to take over one guest of the peer.
-// It checks the guest's record and the local replica again, because they may have changed during
-// the operation. The checks that the owner is gone need not be repeated.
+// finishFenceFailover takes over one of the peer's guests if fencing the peer succeeded. It first
+// checks again that the guest's record and the local replica allow a failover, because both may
+// have changed while fencing was in progress.
 func (c *LeaseCore) finishFenceFailover(g *guest, e Fenced) {
 	g.cand.awaitFence = false
 	if !e.OK {

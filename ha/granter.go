@@ -52,8 +52,8 @@ func (v *voter) renewalRefusal(g *guest, from NodeID, r GuestRecord) LeaseVerdic
 	return ""
 }
 
-// adopt replaces the guest's record with the owner's version r. It keeps the fields that are never
-// sent (Promised, Bound, Taking, Handed, Alone), unless the epoch changes.
+// adopt replaces the local copy of the guest's record with the owner's version r. Unless the epoch
+// changes, it keeps the node-local fields, which messages do not carry.
 func (g *guest) adopt(r GuestRecord) {
 	local := g.rec
 	g.rec = r.shared()
@@ -92,8 +92,8 @@ func (v *voter) storeSwitchover(from NodeID, r GuestRecord) {
 	g.adopt(r)
 }
 
-// dropTombstones deletes removed guests that their owner no longer lists. The owner stops listing a
-// guest only after every voter has acknowledged the removal.
+// dropTombstones deletes the records of removed guests once their owner's heartbeat omits them. The
+// owner omits a removed guest only after the peer and the witness have acknowledged the removal.
 func (v *voter) dropTombstones(hb Heartbeat) {
 	for i := len(v.guests) - 1; i >= 0; i-- {
 		rec := v.guests[i].rec
@@ -117,8 +117,9 @@ func containsGuest(renewals []GuestRecord, id GuestID) bool {
 	return false
 }
 
-// claimRefusal returns why the witness refuses to make the node from the guest's owner at the given
-// epoch, or "" if the witness agrees. The same rules apply to an Ask and to a Claim.
+// claimRefusal returns why the witness refuses to transfer the guest to the requesting node at the
+// given epoch, or "" if it agrees. The same rules apply to the dry run (Ask) and to the real
+// request (Claim).
 func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (LeaseVerdict, string) {
 	r := g.rec
 	switch {
@@ -129,7 +130,7 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (L
 	case r.Epoch+1 != epoch:
 		return WrongEpoch, fmt.Sprintf("epoch %d does not follow epoch %d of %s", epoch, r.Epoch, r.Owner)
 	}
-	// Check the lease first: if the owner is alive, nothing else needs attention.
+	// Check the lease first, so that the refusal names a live owner rather than a lesser obstacle.
 	if verdict, reason := v.leaseBlocker(g); verdict != "" && !(force && v.mutant.has(mutantForceBreaksLeases)) {
 		return verdict, reason()
 	}
@@ -150,8 +151,8 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (L
 	return "", ""
 }
 
-// leaseBlocker returns a reason to refuse a failover while a lease that this voter granted may
-// still be valid. It returns "" once all such leases have expired.
+// leaseBlocker returns a reason to refuse a failover while a lease that this node or witness
+// granted to the guest's owner may still be valid. It returns "" once all such leases have expired.
 func (v *voter) leaseBlocker(g *guest) (LeaseVerdict, func() string) {
 	switch {
 	case v.now-g.lastGranted > v.windowOf(&g.rec):

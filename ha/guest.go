@@ -6,9 +6,9 @@ type guest struct {
 	rec       GuestRecord
 	persisted bool // rec is believed to be on disk; valid only between calls of Step
 
-	// lastGranted is when this voter last acknowledged a lease for the guest. Acknowledgements are
-	// not stored, so after a restart lastGranted is the voter's start time. Waiting for the last
-	// lease to expire thus also covers the leases granted before the restart.
+	// lastGranted is when this node or witness last renewed the owner's lease. The time is not
+	// stored on disk. After a restart it is set to the start time, so that a failover also waits
+	// for any lease granted before the restart.
 	lastGranted Time
 
 	lastVerdict LeaseVerdict
@@ -23,8 +23,8 @@ type nodeRoles struct {
 	cand candidacy
 }
 
-// copyGuests returns a deep copy of src that reuses dst's memory. It also reuses the nodeRoles
-// between dst's length and its capacity, so nothing else may point to those.
+// copyGuests returns a deep copy of src that reuses dst's memory. It overwrites every nodeRoles
+// struct that dst points to, up to dst's capacity, so none of them may be in use elsewhere.
 func copyGuests(dst, src []guest) []guest {
 	spare := dst[:cap(dst)]
 	dst = dst[:0]
@@ -41,8 +41,8 @@ func copyGuests(dst, src []guest) []guest {
 	return dst
 }
 
-// ownerState is the owner's state for a guest: its leases and the revisions that other voters have
-// stored.
+// ownerState is what a node tracks for a guest that it owns: the leases that it holds, and which
+// revision of the guest's record the peer and the witness have stored.
 type ownerState struct {
 	peerDeadline    Time   // end of the lease granted by the peer
 	witnessDeadline Time   // end of the lease granted by the witness
@@ -51,21 +51,21 @@ type ownerState struct {
 	fenceRev        uint64 // the record's revision when the current fence operation began
 	removalBoot     uint64 // with removalSeq, identifies the last heartbeat that the peer sent before it knew of the guest's removal
 	removalSeq      uint64
-	peerOffRev      uint64 // the peer was powered off after this revision, so it will learn of the revision before any failover
+	peerOffRev      uint64 // the record's revision when the peer was fenced; after booting, the peer cannot take over without learning it
 	witnessRev      uint64 // highest revision the witness has stored
 	deadline        Time   // last deadline passed to the guard
-	renewedAt       Time   // when that deadline was passed
+	renewedAt       Time   // when the guard was last given a deadline
 	quietUntil      Time   // the guest must not run before this time, because the former owner's leases may still be valid
 	since           Time   // when this node gained or lost ownership during this run of the agent
-	leaseRev        uint64 // revision that set the current lease length
+	leaseRev        uint64 // the revision of the guest's record that set the current lease length
 	leaseLength     Time   // length of the last acknowledged lease
-	arm             uint64 // Renew.Arm while the guard is being switched from no lease to a lease; otherwise 0
-	armFor          NodeID // the arbiter (tiebreaker) that the guest is bound to once Armed arrives
+	arm             uint64 // ID of the pending request that the guard begin to enforce a lease (Renew.Arm), or 0
+	armFor          NodeID // the tiebreaker that the guest gets once the guard confirms that it enforces a lease
 	armSent         bool
-	confirmed       bool // the peer is known not to have promoted the guest while this node was down; matters only without a lease
+	confirmed       bool // the peer did not take the guest over while this node was down; required to run without a lease
 	takeOverSent    bool // TakeOver was emitted since the agent started
-	awaitDetach     bool // the replication engine waits for ReplicaDetached
-	awaitAttach     bool // the replication engine waits for ReplicaAttached
+	awaitDetach     bool // replication waits for permission to continue without the replica
+	awaitAttach     bool // replication waits until the peer has recorded that its replica is in sync
 	settledRev      uint64
 	switchoverSeq   uint64 // Seq of the first heartbeat that announced a switchover
 }
@@ -76,19 +76,19 @@ type candidacy struct {
 	epoch    uint64
 	sequence uint64
 
-	firstAskSeq     uint64 // Seq of the first Ask, or 0
+	firstAskSeq     uint64 // message number of the first query to the witness about this failover, or 0
 	askedAt         Time
-	claimID         uint64 // ID of the unanswered Claim, or 0
+	claimID         uint64 // ID of the unanswered request to the witness for ownership, or 0
 	witnessBoot     uint64
 	claimSentAt     Time // when the claim was last sent
-	awaitFence      bool // fencing is in progress; no lease or revision is acknowledged
+	awaitFence      bool // the owner is being fenced, so its lease renewals are refused
 	force           bool
 	acceptOutdated  bool   // the operator's Promote request accepts losing writes
 	promoteID       uint64 // ID of the Promote request to answer
 	promoteDeadline Time
 }
 
-// reset returns a candidacy that retains only the state of the replica.
+// reset returns c without any failover in progress. Only the replica's state is kept.
 func (c candidacy) reset() candidacy {
 	return candidacy{ready: c.ready, epoch: c.epoch, sequence: c.sequence}
 }

@@ -14,7 +14,8 @@ func (c *LeaseCore) stepOwner(g *guest) {
 	c.publishLease(g)
 }
 
-// onAck records the leases that an Ack grants and the revisions that it confirms as stored.
+// onAck handles the peer's or the witness's reply to a heartbeat. It records the leases that the
+// reply grants, and which revision of each guest's record the sender has stored.
 func (c *LeaseCore) onAck(m Ack) {
 	for i := range c.guests {
 		if g := &c.guests[i]; g.rec.Handed && m.From == c.peer() && g.nodeRoles != nil && g.hold.switchoverSeq != 0 && m.Seq >= g.hold.switchoverSeq {
@@ -35,7 +36,7 @@ func (c *LeaseCore) onAck(m Ack) {
 			g.hold.removalBoot, g.hold.removalSeq = m.FromBoot, m.Beat
 		}
 		var deadline Time
-		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // for an older revision, the voter may assume a different lease length
+		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // accept the lease only if its granter has stored the current lease length
 			g.hold.leaseLength = c.timers.grantLength(m.Lengths, Time(c.timing.Lease))
 			deadline = c.leaseDeadline(m.Seq, g.hold.leaseLength)
 		}
@@ -64,9 +65,8 @@ func (c *LeaseCore) recordGrant(g *guest, from NodeID, rev uint64, deadline Time
 	h.confirmed = true
 }
 
-// leaseArbiter returns the arbiter (tiebreaker) from which the guest accepts leases. That is the
-// arbiter in the record's Bound field or, if that field is empty, the arbiter that the
-// configuration requires.
+// leaseArbiter returns the tiebreaker (arbiter) whose leases count for the guest: the one that the
+// guest currently depends on or, if there is none yet, the configured one.
 func (c *LeaseCore) leaseArbiter(g *guest) NodeID {
 	if g.rec.Bound != "" {
 		return g.rec.Bound
@@ -89,14 +89,16 @@ func (c *LeaseCore) isRevisionStored(g *guest) bool {
 		(g.rec.Bound == FenceVote && h.peerOffRev == g.rec.Rev)
 }
 
-// isStoredEverywhere reports whether every voter of the guest has stored the current revision.
+// isStoredEverywhere reports whether the peer and, if the guest has one, its tiebreaker have both
+// stored the current revision of the guest's record.
 func (c *LeaseCore) isStoredEverywhere(g *guest) bool {
 	h := &g.hold
 	return h.peerRev == g.rec.Rev && (g.rec.Bound == "" || (h.witnessID == g.rec.Bound && h.witnessRev == g.rec.Rev))
 }
 
-// reportSettled emits ReplicaDetached, ReplicaAttached and Settled once the other voters have
-// stored the revision that each depends on.
+// reportSettled tells the caller which changes to the guest's record are now safely stored on the
+// peer or the witness. It emits ReplicaDetached or ReplicaAttached for a change of the replica's
+// state, and Settled for any change.
 func (c *LeaseCore) reportSettled(g *guest) {
 	stored := c.isRevisionStored(g)
 	g.rec.Alone = g.rec.Bound == FenceVote && g.rec.Outdated && (stored || g.rec.Alone)
@@ -114,8 +116,8 @@ func (c *LeaseCore) reportSettled(g *guest) {
 	}
 }
 
-// deadline returns until when the acknowledgements received allow the guest to run, or 0 if it may
-// not run.
+// deadline returns the time until which the guest may run on this node, given the leases received
+// so far. It returns Forever if no lease is needed, and 0 if the guest may not run.
 func (c *LeaseCore) deadline(g *guest) Time {
 	h := &g.hold
 	if g.rec.Owner != c.self || g.rec.Gone {
@@ -127,7 +129,7 @@ func (c *LeaseCore) deadline(g *guest) Time {
 		}
 		return 0
 	}
-	if c.leaseArbiter(g) == c.peer() { // ModeBias: the peer would take over without waiting for a former witness's lease to expire
+	if c.leaseArbiter(g) == c.peer() { // the peer is the tiebreaker (ModeBias) and would take over regardless of any lease from a witness
 		return h.peerDeadline
 	}
 	return max(h.peerDeadline, h.witnessDeadline)
@@ -151,8 +153,8 @@ func (c *LeaseCore) needsNoLease(g *guest) bool {
 	return (g.rec.Bound == "" || g.rec.Bound == FenceVote) && g.hold.arm == 0
 }
 
-// publishLease emits Renew when the guest's deadline has advanced, or TakeOver for the first lease
-// of a new owner.
+// publishLease passes the guest's lease deadline to the caller whenever the deadline advances. It
+// emits TakeOver for the first lease after this node became the owner, and Renew otherwise.
 func (c *LeaseCore) publishLease(g *guest) {
 	h, r := &g.hold, g.rec
 	d := c.deadline(g)
@@ -175,7 +177,7 @@ func (c *LeaseCore) publishLease(g *guest) {
 	}
 	if d == Forever {
 		if c.fence.id != 0 && (c.writesStalled(g) || c.isClaimable(g)) {
-			return // keep showing the operator the note about the fence operation
+			return // do not replace the note that tells the operator that the peer is being fenced
 		}
 		c.explain(g, Unleased, func() string {
 			if r.Bound == FenceVote {

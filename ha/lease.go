@@ -2,12 +2,11 @@ package ha
 
 import "time"
 
-// The lease length is a cluster setting (ClusterConfig.Lease) that can change while guests run. A
-// voter that has granted a lease assumes the length that is in its own stored copy of the guest's
-// record. The owner therefore follows two rules:
-//   - It uses a longer lease only when a voter has acknowledged the record with the longer length.
-//   - It shortens the length in the record only when none of its current leases outlasts a lease of
-//     the new length.
+// The lease length is a cluster setting (ClusterConfig.Lease) that can change while guests run.
+// Before a failover, the peer and the witness wait for the length in their own copy of the guest's
+// record, so the owner's leases must never outlast that length. The owner follows two rules:
+//   - It uses a longer lease only from a granter that has stored the longer length.
+//   - It records a shorter length only when all of its current leases end within that length.
 //
 // See "Length of a lease" in ha/DESIGN.md.
 
@@ -32,9 +31,9 @@ func (v *voter) timersFor(c ClusterConfig) timers {
 	return timers{lease: lease, heartbeat: min(Time(v.timing.Heartbeat), lease/5), failureTimeout: v.maxWindow(v.windowFor(c.Lease))}
 }
 
-// grantLength returns how long an acknowledgement lets an owned guest run. A voter from a release
-// without configurable lease lengths waits only for the default length, so its grants are capped at
-// that length.
+// grantLength returns the length of a lease that the peer or the witness has just granted. A
+// granter that runs an older release (supportsLengths is false) allows a failover after the default
+// length, so its leases are capped at that length.
 func (t timers) grantLength(supportsLengths bool, defaultLease Time) Time {
 	if !supportsLengths {
 		return min(t.lease, defaultLease)
@@ -58,8 +57,8 @@ func (v *voter) longerLease(a, b time.Duration) time.Duration {
 	return a
 }
 
-// windowOf returns how long after an acknowledgement the record's owner may still be running the
-// guest.
+// windowOf returns how long the owner may keep running the guest after a lease renewal: the lease
+// length in the record r, plus safety margins.
 func (v *voter) windowOf(r *GuestRecord) Time { return v.windowFor(r.Lease) }
 
 func (v *voter) windowFor(length time.Duration) Time {
@@ -71,8 +70,8 @@ func (v *voter) windowFor(length time.Duration) Time {
 	return Time(t.LeaseExpiryWait())
 }
 
-// maxWindow returns the longest time for which any guest may still run after an acknowledgement, or
-// w if w is longer.
+// maxWindow returns the longest time for which any guest may keep running after a lease renewal,
+// but at least w.
 func (v *voter) maxWindow(w Time) Time {
 	for i := range v.guests {
 		w = max(w, v.windowOf(&v.guests[i].rec))
@@ -80,8 +79,8 @@ func (v *voter) maxWindow(w Time) Time {
 	return w
 }
 
-// adjustLeaseLength sets the lease length in an owned guest's record to the cluster's, as soon as
-// that is safe.
+// adjustLeaseLength copies the cluster's configured lease length into the record of a guest that
+// this node owns. A shorter length is copied only when no lease can outlast it any more.
 func (g *guest) adjustLeaseLength(c *LeaseCore) {
 	r, h, want := &g.rec, &g.hold, c.timers.lease
 	if r.Lease == c.cluster.Lease {
@@ -93,7 +92,7 @@ func (g *guest) adjustLeaseLength(c *LeaseCore) {
 			last = max(last, h.deadline)
 		}
 		if r.Taking || last > c.now+want || c.now <= max(h.quietUntil, c.start+c.windowOf(r)) {
-			return // a longer lease may still be valid, possibly from an earlier incarnation
+			return // a longer lease may still be valid, possibly one from before the agent restarted
 		}
 	}
 	r.Lease = c.cluster.Lease

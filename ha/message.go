@@ -10,7 +10,7 @@ type Heartbeat struct {
 	From      NodeID
 	Boot      uint64 // the sender's incarnation, which increases with every start of its agent
 	Seq       uint64 // message number; increases until the sender restarts
-	To        uint64 // the peer's Boot, or 0 if the sender has not seen the peer yet
+	To        uint64 // the start count (Boot) of the peer's agent, or 0 if the sender has not seen the peer yet
 	Cluster   ClusterConfig
 	Renewals  []GuestRecord // every guest the sender owns, running or not
 	Handovers []GuestRecord // switchovers that the new owner has not acknowledged yet
@@ -22,19 +22,19 @@ type Ack struct {
 	FromBoot uint64 // the sender's incarnation, which increases with every start of its process
 	Boot     uint64 // copied from the heartbeat
 	Seq      uint64 // copied from the heartbeat
-	Beat     uint64 // if the heartbeat lists a removed guest: Seq of the last message that this voter sent before it knew of the removal
+	Beat     uint64 // set when a node acknowledges a guest's removal: its last message number, so that its older heartbeats cannot revive the guest
 	Grants   []Grant
 	// Lengths reports that the sender supports configurable lease lengths (GuestRecord.Lease). If
 	// it is false, the sender's grants last at most LeaseTiming.Lease.
 	Lengths bool          `msgpack:",omitempty"`
-	Records []GuestRecord // guests that the heartbeat omitted, although the sender's records say that the receiver owns them
+	Records []GuestRecord // guests that the heartbeat's sender owns, according to the replier, but did not list
 }
 
 // Grant is the answer to one lease renewal.
 type Grant struct {
 	Guest   GuestID
 	Epoch   uint64 // copied from the renewal
-	Rev     uint64 // copied from the renewal; durable at the granter if OK
+	Rev     uint64 // copied from the renewal; if OK, the granter has stored this revision of the guest's record
 	OK      bool
 	Record  GuestRecord // on refusal: the granter's stored record
 	Verdict LeaseVerdict
@@ -48,7 +48,7 @@ type Ask struct {
 	Seq   uint64
 	Guest GuestID
 	Epoch uint64 // the epoch to be claimed
-	Force bool   // an operator confirmed that the owner is off, so the witness skips the checks of the record but still waits for leases
+	Force bool   // manual promotion: the witness only requires that the owner's lease has expired, even if the replica is outdated
 }
 
 // AskReply answers an Ask. Would reports whether the witness would grant the claim.
@@ -72,7 +72,7 @@ type Claim struct {
 	Boot  uint64
 	Seq   uint64 // a granted lease counts from this message's send time
 	ID    uint64 // increases until the sender restarts; a refused ID is never granted later
-	To    uint64 // the witness's incarnation (its process run); a restarted witness refuses the claim
+	To    uint64 // the witness's start count (Boot); a witness that has restarted since refuses the claim
 	Guest GuestID
 	Prior uint64
 	Epoch uint64 // the epoch to be claimed: Prior + 1

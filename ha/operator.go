@@ -65,8 +65,8 @@ func (c *LeaseCore) forcePromote(g *guest, e Promote) {
 	c.reply(e.ID, OK, fmt.Sprintf("promoted at epoch %d; what %s wrote after it was last seen, %s ago, is missing here", g.rec.Epoch, former, lastSeen))
 }
 
-// forceUnleased lets a guest that this node owns continue although no voter renews its lease, on
-// the operator's confirmation that the peer is off.
+// forceUnleased lets a guest that this node owns run without a lease, although neither the peer nor
+// the witness can be reached. The operator has confirmed that the peer is off.
 func (c *LeaseCore) forceUnleased(g *guest, e Promote) {
 	g.hold.confirmed = true
 	if g.rec.Bound == FenceVote {
@@ -98,7 +98,7 @@ func (c *LeaseCore) addGuest(e AddGuest) {
 		Guest: e.Record.Guest, Epoch: max(1, e.Record.Epoch), Rev: 1, Owner: c.self, Standby: c.peer(),
 		Run: e.Record.Run, Level: level, Outdated: true, Lease: c.cluster.Lease,
 	}
-	g.rec.Arbiter = c.desiredArbiter(g) // a new guest has never run without a lease, so there is no need to wait for Armed
+	g.rec.Arbiter = c.desiredArbiter(g) // a new guest starts with a lease, so it can have its tiebreaker at once
 	g.rec.Bound = g.rec.Arbiter
 	g.hold.since = c.now
 	if g.rec.Epoch == 1 { // no other voter knows the guest yet
@@ -150,8 +150,8 @@ func (c *LeaseCore) setLevel(e SetLevel) {
 	c.reply(e.ID, OK, "")
 }
 
-// removeGuest turns the record into a tombstone, which purgeTombstones deletes once every voter has
-// stored it.
+// removeGuest marks the guest's record as removed. purgeTombstones deletes the record once the peer
+// and the witness have stored that mark.
 func (c *LeaseCore) removeGuest(e RemoveGuest) {
 	g := c.ownedGuest(e.ID, e.Guest)
 	if g == nil {

@@ -36,7 +36,8 @@ func (c *LeaseCore) yieldOwnership(g *guest) {
 	})
 }
 
-// learnRecord adopts another voter's stored record if its epoch is higher.
+// learnRecord adopts a guest's record received from the peer or the witness if its epoch is higher
+// than the local one, which means that the guest has a new owner.
 func (c *LeaseCore) learnRecord(r GuestRecord) {
 	g := c.find(r.Guest)
 	if g == nil || r.Gone || r.Epoch < g.rec.Epoch || (r.Epoch == g.rec.Epoch && !c.mutant.has(mutantLearnSameEpoch)) {
@@ -56,10 +57,10 @@ func (c *LeaseCore) learnRecord(r GuestRecord) {
 	g.cand = g.cand.reset()
 }
 
-// inheritOwnership makes this node the guest's owner because another voter's record says so. That
-// happens when the answer to a Claim was lost, or when news of a switchover arrives through the
-// witness. The guest does not run until the leases that this node granted to the former owner have
-// expired. A node that sent a Claim for this epoch has already waited for that.
+// inheritOwnership makes this node the guest's owner because a record from the peer or the witness
+// says that it is. That happens if the witness's grant of a failover was lost, or if the witness is
+// the first to report a switchover. The guest runs only after the leases that this node granted to
+// the former owner have expired; in a failover they already have.
 func (c *LeaseCore) inheritOwnership(g *guest, r GuestRecord) {
 	quietUntil := g.lastGranted + c.windowOf(&g.rec)
 	if g.rec.Promised == r.Epoch || c.mutant.has(mutantNoQuietWait) {
@@ -91,8 +92,9 @@ func (c *LeaseCore) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
 	c.sendNow = true
 }
 
-// acceptSwitchover handles a switchover announced by the former owner itself. That node has stopped
-// the guest, so there is no lease to wait for.
+// acceptSwitchover makes this node the owner of a guest that the peer hands over, as in a
+// migration. The peer has already stopped the guest, so this node need not wait for a lease to
+// expire.
 func (c *LeaseCore) acceptSwitchover(from NodeID, r GuestRecord) {
 	g := c.find(r.Guest)
 	if g == nil || r.Owner != c.self {

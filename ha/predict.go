@@ -18,9 +18,9 @@ type VoterLossPrediction struct {
 	Reason  string
 }
 
-// PredictVoterLoss returns what would happen to each guest if the peer became unreachable now or,
-// with peerLost false, the witness. It covers the guests that should run on this node and, if the
-// peer is lost, the peer's guests. It does not modify the core.
+// PredictVoterLoss returns what would happen to each guest if the peer (peerLost is true) or the
+// witness (peerLost is false) became unreachable now. It covers this node's guests and, if the peer
+// is lost, the peer's guests, but no stopped guests. It does not modify c.
 func PredictVoterLoss(c *LeaseCore, peerLost bool) (predictions []VoterLossPrediction) {
 	c = c.Clone()
 	for i := range c.guests {

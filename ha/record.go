@@ -38,8 +38,8 @@ type GuestRecord struct {
 	Level    ProtectionLevel
 	Outdated bool // the standby's replica lacks writes; set until the owner clears it
 	Gone     bool // the guest was removed; the record remains as a tombstone until every voter has stored it
-	// Lease is the longest time for which an acknowledgement of this record lets the owner run the
-	// guest. Zero means LeaseTiming.Lease. See lease.go.
+	// Lease is how long the owner may run the guest after each renewal. Zero means the default,
+	// LeaseTiming.Lease. See lease.go.
 	Lease time.Duration `msgpack:",omitempty"`
 
 	// The remaining fields are local to the voter that stores the record, and are never sent.
@@ -47,20 +47,19 @@ type GuestRecord struct {
 	// Promised is the epoch at which this standby has asked the witness to make it the owner, or 0.
 	// Until the witness answers, the standby acknowledges no lease for a lower epoch.
 	Promised uint64
-	// Bound is the arbiter (tiebreaker) on whose leases the owner currently runs the guest. After
-	// Arbiter changes, Bound keeps the old value until another voter has stored the change.
+	// Bound is the tiebreaker from which the owner currently needs leases. It normally equals
+	// Arbiter. When the owner removes Arbiter, Bound keeps the old value until the peer or the
+	// witness has stored the removal, because a failover is possible until then.
 	Bound NodeID
 	// Taking is set until this owner has finished resuming the guest from its replica.
 	Taking bool
-	// Handed is set on the former owner after a switchover, and makes it announce the switchover
-	// until the new owner acknowledges the announcement. Heartbeats from the new owner are not
-	// enough. The new owner may have learned of the switchover from the witness, and then waits
-	// needlessly for the former owner's leases to expire.
+	// Handed is set on the former owner after a switchover. It announces the switchover in every
+	// heartbeat until the new owner acknowledges one. Only this announcement tells the new owner
+	// that the guest has stopped; news from the witness makes it wait for the old leases to expire.
 	Handed bool
-	// Alone is set in ModeFence when the standby can no longer take the guest over. Either the
-	// standby has stored that its replica is outdated, or it was powered off after the replica
-	// became outdated. After a restart, the owner may then run the guest without contact with the
-	// peer.
+	// Alone is set on the owner, in ModeFence, once the standby cannot take the guest over: its
+	// replica is outdated, and it has either recorded that or been fenced since. After a restart,
+	// the owner may then run the guest without waiting for the peer.
 	Alone bool
 }
 
@@ -106,8 +105,9 @@ type ClusterConfig struct {
 	Lease time.Duration `msgpack:",omitempty"`
 }
 
-// newerThan reports whether c supersedes o. If Gen and By are equal, the longer lease wins, because
-// a node of an older release drops the Lease field when it passes a configuration on.
+// newerThan reports whether configuration c supersedes o. Of two copies of the same change, the one
+// with the longer Lease wins, because a node of an older release forwards configurations without
+// the Lease field.
 func (c ClusterConfig) newerThan(o ClusterConfig) bool {
 	if c.Gen != o.Gen {
 		return c.Gen > o.Gen

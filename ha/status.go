@@ -1,7 +1,7 @@
 package ha
 
-// LeaseCoreStatus is a snapshot of a core's state, for display. All instants are local
-// CLOCK_BOOTTIME.
+// LeaseCoreStatus is a snapshot of a node's lease state machine, for display. All instants are
+// local CLOCK_BOOTTIME.
 type LeaseCoreStatus struct {
 	Self            NodeID
 	Boot            uint64

@@ -37,9 +37,10 @@ func DefaultLeaseTiming() LeaseTiming {
 	}
 }
 
-// LeaseExpiryWait returns how long a voter must wait after its last acknowledgement before it may
-// vote for a failover. The wait covers the lease L, the stop time D, the clock drift r and the tick
-// interval q: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
+// LeaseExpiryWait returns how long the standby node or the witness must wait after it last renewed
+// a lease before it may allow a failover. The wait is (L+D)(1+r)/(1-r)+q, rounded up to a
+// millisecond, for lease length L, the guard's time to stop a guest D, clock drift r and tick
+// interval q.
 func (t LeaseTiming) LeaseExpiryWait() time.Duration {
 	maxRun := int64(t.Lease + t.Stop)
 	up, down := 1_000_000+t.DriftPPM, 1_000_000-t.DriftPPM

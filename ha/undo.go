@@ -10,8 +10,8 @@ func (c *LeaseCore) saveUndo() {
 	c.copyTo(c.undo)
 }
 
-// rollBack restores the state from before the step whose result could not be persisted. No message
-// from that step has been sent, because the durable actions come first in a list.
+// rollBack undoes the previous Step, whose result could not be stored. That is safe because the
+// caller stores before it sends, so no other host has received a message from that Step.
 func (c *LeaseCore) rollBack(failed PersistFailed) []Action {
 	if c.undo == nil {
 		return nil

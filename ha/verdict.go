@@ -8,14 +8,14 @@ type LeaseVerdict string
 // any voter's about a request for a lease or for ownership.
 const (
 	// Verdicts of a standby.
-	NoTiebreaker    LeaseVerdict = "no-third-vote"     // the cluster is in ModeNone
+	NoTiebreaker    LeaseVerdict = "no-third-vote"     // the cluster has no tiebreaker for this guest, so failover is manual
 	Stopped         LeaseVerdict = "stopped"           // the user wants the guest stopped
 	Unprotected     LeaseVerdict = "unprotected"       // the protection level is none
 	OwnerUnleased   LeaseVerdict = "owner-unleased"    // the owner does not depend on the configured tiebreaker yet
 	ReplicaOutdated LeaseVerdict = "replica-outdated"  // the replica lacks acknowledged writes
 	ReplicaNotReady LeaseVerdict = "replica-not-ready" // the replica is incomplete, or from another epoch
 	NotStandby      LeaseVerdict = "not-standby"
-	JustStarted     LeaseVerdict = "just-started" // leases granted before the restart may be valid
+	JustStarted     LeaseVerdict = "just-started" // this node has just restarted, and a lease that it granted earlier may still be valid
 	LeaseAlive      LeaseVerdict = "lease-alive"  // the owner's lease may still be valid
 	NoWitness       LeaseVerdict = "no-witness"   // the witness is unreachable
 	Asking          LeaseVerdict = "asking"

@@ -27,7 +27,8 @@ type voter struct {
 	mutant mutant
 }
 
-// sender records a voter's newest message, so that older messages that arrive late are dropped.
+// sender records the number of the newest heartbeat from one node, so that older heartbeats that
+// arrive late are dropped.
 type sender struct {
 	id        NodeID
 	boot, seq uint64
@@ -83,7 +84,7 @@ func (v *voter) add(id GuestID) *guest {
 
 func (v *voter) remove(id GuestID) {
 	if i, ok := v.index(id); ok {
-		v.guests = slices.Delete(v.guests, i, i+1) // clears the vacated slot, as copyGuests requires
+		v.guests = slices.Delete(v.guests, i, i+1) // also zeroes the last slot, so that copyGuests cannot reuse a nodeRoles that is still in use
 		v.toErase = append(v.toErase, id)
 	}
 }
@@ -131,9 +132,9 @@ func (v *voter) flush(before *voter, durable []Action) []Action {
 	return list
 }
 
-// markUnpersisted flags every record that the failed step tried to store, because the store may now
-// hold either the old or the new version. The next action list begins by storing the flagged
-// records again.
+// markUnpersisted is called after a write to the store has failed, when the store may hold either
+// the old or the new version of a record. It flags every record that the failed Step changed, so
+// that the next Step stores those records again.
 func (v *voter) markUnpersisted(failed *voter) {
 	for i := range v.guests {
 		g := &v.guests[i]
@@ -160,7 +161,8 @@ func (v *voter) copyTo(dst *voter) {
 	dst.out = nil
 }
 
-// explain emits a Note if the verdict about a guest has changed.
+// explain tells the operator, in a Note action, the latest lease or failover decision (verdict)
+// about a guest. It does nothing if the decision is unchanged.
 func (v *voter) explain(g *guest, verdict LeaseVerdict, reason func() string) {
 	if g.lastVerdict != verdict {
 		g.lastVerdict = verdict

@@ -25,8 +25,8 @@ type Witness struct {
 	undo   *Witness
 }
 
-// lastClaim records a sender's newest claim for a guest, so that a refusal is final and a delayed
-// copy of an older claim is dropped.
+// lastClaim records a node's newest request for ownership of a guest (Claim). With it, the witness
+// ignores delayed older requests and never grants a request that it has refused.
 type lastClaim struct {
 	from     NodeID
 	guest    GuestID
@@ -72,15 +72,15 @@ func (w *Witness) Step(now Time, event Event) []Action {
 		}
 	}
 	actions := w.flush(&w.undo.voter, nil)
-	if !w.didPersist { // almost every step stores nothing, so it cannot fail and needs no undo copy
+	if !w.didPersist { // nothing was stored, so no write can fail and the copy kept for rollback is not needed
 		undoPool.Put(w.undo)
 		w.undo = nil
 	}
 	return actions
 }
 
-// undoPool holds unused undo copies, so that a process with a thousand mostly idle witnesses needs
-// only a few. The contents of a pooled copy are meaningless.
+// undoPool recycles the copies of a Witness that Step makes in case it must roll back. A process
+// that serves a thousand mostly idle clusters thus needs only a few copies.
 var undoPool = sync.Pool{New: func() any { return &Witness{} }}
 
 func (w *Witness) rollBack(failed PersistFailed) []Action {

@@ -38,8 +38,8 @@ const (
 )
 
 const (
-	// progressRatio defines progress: a round's expected downtime must be below this fraction of
-	// the lowest expected downtime so far.
+	// A pre-copy round counts as progress if its expected downtime is below progressRatio times the
+	// lowest expected downtime so far.
 	progressRatio = 0.8
 	// maxStalledRounds is the number of rounds without progress after which throttling or the
 	// allowed downtime is increased.
@@ -53,10 +53,10 @@ const (
 // stalls, it first throttles the guest and then allows more downtime, each in steps up to its
 // limit, and finally gives up. It therefore terminates for every guest and link.
 //
-// Every round has a fixed overhead: the round trip and the work on both hosts. Only the remaining
-// time indicates the link's throughput, and only that part shrinks with throttling. If the overhead
-// dominates, further rounds are useless, because each pauses the guest almost as long as the
-// switchover would. The expected downtime is then accepted at once, up to the limit.
+// Every round also has a fixed overhead, from the network round trip and the work on both hosts,
+// which throttling cannot reduce. If that overhead dominates the expected downtime, more rounds
+// would not help. The controller then switches over as soon as progress stalls, provided that the
+// downtime is within MaxDowntime.
 type PreCopyController struct {
 	goal      PreCopyLimits
 	allowed   time.Duration
@@ -109,7 +109,7 @@ func (c *PreCopyController) updateLinkRate(now transfer, knownRate int64) {
 func (c *PreCopyController) EvaluateRound(round PreCopyRound) RoundVerdict {
 	now := transfer{round.Bytes, round.Sent - round.Waited}
 	c.updateLinkRate(now, round.Rate)
-	if round.Span == 0 { // the initial copy reveals no dirty rate
+	if round.Span == 0 { // the first round copies all memory, so it gives no dirty rate
 		return Again
 	}
 	c.dirtyRate = rate(round.Bytes, round.Span)

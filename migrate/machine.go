@@ -67,7 +67,7 @@ type machine struct {
 	resumeAfter bool      // the destination unpauses the guest
 
 	// The following fields are used only by a pre-copy migration.
-	replication  ReplicationStream // last non-nil SourceGuestState.Replication, which becomes nil at the switchover
+	replication  ReplicationStream // the guest's replication stream, kept here because the source drops it at the switchover
 	bytesBefore  uint64            // bytes of memory replicated before the migration began
 	standbyError string            // why the destination's standby QEMU last failed to start, or ""
 }
@@ -132,10 +132,9 @@ func (m *machine) migrate(ctx context.Context) error {
 	return m.abort(err)
 }
 
-// confirmCapacity checks that the destination still has the capacity that was reserved for the
-// guest. Either node may have made other reservations since the pre-migration check, and by now
-// both nodes know of all reservations. A guest that does not fit releases its reservation before
-// the next guest is checked.
+// confirmCapacity checks again, after the reservation, that the destination has room for the guest,
+// because a concurrent migration may have passed the first check too. A guest that does not fit
+// releases its reservation under the lock, so that the next migration can use the room.
 func (m *machine) confirmCapacity(ctx context.Context) error {
 	m.CapacityLock.Lock()
 	defer m.CapacityLock.Unlock()
@@ -186,7 +185,7 @@ func (m *machine) hasLeft() bool {
 
 // abort rolls the migration back and returns an error that describes the guest's state.
 func (m *machine) abort(cause error) error {
-	if err := m.Reserver.Release(); err != nil { // also waits for a concurrent removal
+	if err := m.Reserver.Release(); err != nil { // if the guest is being removed, Release returns only after the removal
 		m.Log.Warn("cannot restore the guest's protection level yet after the failed migration", "error", err)
 	}
 	if m.Source.State().Removed {

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// servingTimeout is how long the source may keep its copy of the guest's memory after the
-// destination has stopped fetching. If the copy remains longer, the destination did not get all of
-// it.
+// servingTimeout is how long the source may still be serving the guest's memory after the
+// destination reports that it has stopped fetching. After that, the migration fails, because some
+// memory was never fetched.
 const servingTimeout = 3 * time.Second
 
 // copyDisks waits until the destination's copy of the running guest's disks is in sync.

@@ -13,9 +13,8 @@ const (
 	roundInterval = 100 * time.Millisecond
 	// roundPollInterval is how often the guest's state is checked between rounds.
 	roundPollInterval = 20 * time.Millisecond
-	// compatCheckTimeout is how long a migration waits, once the replica is in sync, for a
-	// compatibility check that cannot run. The check tests whether the destination's QEMU can load
-	// the guest's state.
+	// compatCheckTimeout is how long a migration tolerates that it cannot test whether the
+	// destination's QEMU can load the guest's state. It counts from when the replica is in sync.
 	compatCheckTimeout = time.Minute
 	// standbyTimeout is how long a migration waits, once the replica is in sync, for the
 	// destination to start its standby QEMU. Without a standby, the downtime includes starting
@@ -60,7 +59,7 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 		var next <-chan struct{} // closed when the next round completes
 		if now.Replication != nil {
 			m.replication = now.Replication
-			if why, overrun := now.Replication.Overrun(began); overrun { // abandoned rounds never reach the convergence rule, so give up here
+			if why, overrun := now.Replication.Overrun(began); overrun { // the guest dirties memory too fast for a round to complete, so PreCopyController would never get to give up
 				return fmt.Errorf("pre-copy does not converge (%s); raise --max-slowdown, or use --mode stop", why)
 			}
 			var round PreCopyRound
@@ -106,17 +105,17 @@ func (m *machine) checkCanResume(compat QEMUCompatCheckResult, synced time.Time)
 	return nil
 }
 
-// isStandbyWaitOver reports whether to stop waiting for the destination's standby QEMU. The wait is
-// over if the standby is ready or the guest cannot have one. It is also over standbyTimeout after
-// synced, unless the standby has failed to start.
+// isStandbyWaitOver reports whether the migration may stop waiting for the destination's standby
+// QEMU. It may if the standby is ready, if the guest cannot have one, or if the replica has been in
+// sync for standbyTimeout. The timeout does not apply while the standby fails to start.
 func (m *machine) isStandbyWaitOver(synced time.Time) bool {
 	pending, _ := m.Destination.Standby()
 	return !pending || time.Since(synced) > standbyTimeout && m.standbyFailure() == ""
 }
 
-// standbyFailure returns why the destination's standby QEMU fails to start, or "". A QEMU started
-// after the ownership transfer would fail in the same way, and the guest could then not return to
-// the source.
+// standbyFailure returns why the destination's standby QEMU fails to start, or "". The migration
+// must not commit while it fails, because the guest would then fail to start on the destination
+// too, when rolling back is no longer possible.
 func (m *machine) standbyFailure() string {
 	switch pending, failure := m.Destination.Standby(); {
 	case !pending:
@@ -127,8 +126,8 @@ func (m *machine) standbyFailure() string {
 	return m.standbyError
 }
 
-// applyRound passes a completed round to the convergence rule and acts on the verdict. It reports
-// whether the switchover can begin.
+// applyRound has the PreCopyController evaluate a completed pre-copy round, and applies any
+// throttling that it decides on. It reports whether the switchover can begin.
 func (m *machine) applyRound(rule *PreCopyController, round PreCopyRound) (done bool, err error) {
 	slowdown, allowed := rule.SlowdownFraction(), rule.AllowedDowntime()
 	verdict := rule.EvaluateRound(round)

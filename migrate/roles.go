@@ -80,8 +80,9 @@ type CapacityReserver interface {
 	// CheckCapacity returns an error if the destination lacks the capacity that Reserve has
 	// reserved.
 	CheckCapacity(ctx context.Context) error
-	// Release restores the guest's own protection level and run state, and drops the reservation.
-	// It may be called repeatedly. If it fails, the node retries in the background.
+	// Release drops the reservation, and restores the protection level and run state that the guest
+	// had before Reserve. It may be called repeatedly. If it fails, the node retries in the
+	// background.
 	Release() error
 }
 
@@ -143,8 +144,9 @@ type Destination interface {
 	Standby() (pending bool, failure string)
 	// Connect returns a connection for polling the guest's state. The caller must close it.
 	Connect() DestinationClient
-	// AwaitDiskFiles waits briefly until the destination has moved the guest's disks back into
-	// their path= files. It returns a warning for each disk that is still in another file.
+	// AwaitDiskFiles waits briefly until the destination has moved each disk that has a user-chosen
+	// location (the disk option path=) to that location. It returns a warning for each disk that is
+	// not there yet.
 	AwaitDiskFiles(ctx context.Context) (warnings []string)
 }
 

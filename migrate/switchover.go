@@ -10,16 +10,17 @@ import (
 // short because it adds to the measured downtime.
 const activationPollInterval = 10 * time.Millisecond
 
-// switchOver calls transfer, which transfers the ownership of a running guest and reports its
-// phases. It then waits until the guest runs on the destination. If the source still owns the guest
-// after transfer, the migration is aborted. resumedAt is zero if the transfer was not confirmed.
+// switchOver calls transfer to hand a running guest's ownership to the destination, and then waits
+// until the guest runs there. If the source still owns the guest afterwards, switchOver aborts the
+// migration. resumedAt is when the guest was seen running, or zero if the destination did not
+// confirm the transfer in time.
 func (m *machine) switchOver(ctx context.Context, transfer func(onPhase func(Phase)) error) (resumedAt time.Time, err error) {
 	ctx = context.WithoutCancel(ctx)
 	runs := make(chan error, 1)
 	var seenAt time.Time // when the guest was seen running; safe to read after receiving from runs
 	err = transfer(func(phase Phase) {
 		m.enter(phase)
-		if phase == Activation { // do not wait for the source's QEMU to exit
+		if phase == Activation { // poll the destination now, because transfer returns only after the source's QEMU has exited
 			go func() {
 				err := m.awaitRunning(ctx)
 				seenAt = time.Now()

@@ -9,9 +9,9 @@ import (
 	"vmctl/node/state"
 )
 
-// modeAlarmDelay is how long ha.AlarmModePending is delayed. That alarm means that the peer or the
-// witness has not yet stored which tiebreaker decides a guest's failover. A short wait is normal
-// whenever a guest becomes protected.
+// modeAlarmDelay is how long a guest may lack its configured tiebreaker (witness or fencing) before
+// ha.AlarmModePending is raised. Setting up the tiebreaker takes a moment whenever a guest becomes
+// protected.
 const modeAlarmDelay = 3 * time.Second
 
 // delayedAlarms postpones alarms of the lease protocol that are probably transient. It also
@@ -31,9 +31,9 @@ type heldAlarm struct {
 	since time.Time
 }
 
-// submit calls raise with the alarm, or postpones the alarm if it is being raised and the predicate
-// hold returns true. In both cases the alarm replaces any postponed alarm of the same kind and
-// guest.
+// submit passes an alarm's start or end to raise. If the alarm is starting and hold returns true,
+// submit postpones it instead. Any postponed alarm of the same kind and guest is discarded, so a
+// condition that ends while postponed never raises an alarm.
 func (e *delayedAlarms) submit(a ha.Alarm, now time.Time, hold func(heldAlarm) bool, raise func(ha.Alarm)) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -85,10 +85,9 @@ func shouldDelayAlarm(n *Node) func(heldAlarm) bool {
 // raised. Every guest is unprotected for a few seconds after it starts.
 const initialSyncGrace = 10 * time.Second
 
-// isInitialSync reports whether a guest's replica is in its first sync since the guest started or
-// failed over to this node, and has had no error so far. It returns false for a replica that became
-// outdated. It always returns true for a migrating guest, because the migration may rebuild the
-// replica and reports its own errors.
+// isInitialSync reports whether a guest's replica is still in its first, so far error-free, sync
+// since the guest started on this node. A migrating guest always counts as such, because the
+// migration may rebuild the replica and reports its own errors.
 func isInitialSync(now state.State) bool {
 	return now.Record().Move != nil || now.ReplicationPhaseReason() == "" && (now.ReplicationPhase() == state.Unreplicated || now.ReplicationPhase() == state.Connecting || now.ReplicationPhase() == state.Resync)
 }

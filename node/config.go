@@ -42,8 +42,8 @@ type Config struct {
 	// default is 5%.
 	MemoryReserve string `yaml:"memory-reserve"`
 
-	// Jail runs each guest's QEMU in a sandbox; nil means true. JailPaths are visible in the
-	// sandbox in addition to the system's programs.
+	// Jail runs each guest's QEMU in a sandbox; nil means true. JailPaths are host paths that QEMU
+	// may see in the sandbox, in addition to the system's programs.
 	Jail      *bool    `yaml:"jail"`
 	JailPaths []string `yaml:"jail-paths"`
 
@@ -70,8 +70,9 @@ type Config struct {
 	// KeptCopies is how many of a guest's newest copies are always retained: a number or "all". The
 	// default is 2.
 	//
-	// KeptFor is how long the older copies are retained at least. If KeptFor is zero, an older copy
-	// is retained for one week, and only if it holds acknowledged writes that the new owner lacks.
+	// KeptFor is the minimum time for which copies beyond KeptCopies are retained. If it is zero,
+	// such a copy is retained for one week if it holds acknowledged writes that the new owner
+	// lacks, and not at all otherwise.
 	KeptCopies string        `yaml:"kept-copies"`
 	KeptFor    time.Duration `yaml:"kept-for"`
 

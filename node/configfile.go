@@ -26,8 +26,8 @@ const alarmConfiguration = "configuration"
 // last successful start.
 const lastConfigName = "last-config.yaml"
 
-// RunWithConfigFile calls Run with the settings in the config file at path, after the caller's
-// callback has applied flags and defaults to them.
+// RunWithConfigFile runs the agent with the settings in the config file at path. applyFlags
+// overrides those settings with command-line flags and fills in defaults.
 //
 // A host without an agent loses its guests. If the agent cannot start with the file,
 // RunWithConfigFile therefore falls back to the settings of the last successful start and raises an
@@ -91,8 +91,8 @@ func extractStateDir(data []byte) string {
 // it. readLastConfig fails if the saved file equals data, or if startErr may concern the state
 // directory.
 func readLastConfig(stateDir string, data []byte, startErr error) (Config, time.Time, error) {
-	// The saved settings may belong to a state directory that the user has replaced. Never fall
-	// back to such a directory, because its failover votes are stale.
+	// Do not fall back if the user may have changed state-dir. The old state directory could hold
+	// stale lease records, with which a guest might run on both nodes.
 	if strings.Contains(api.AsError(startErr).Message, "state-dir") || stateDirKey.Match(data) && extractStateDir(data) == "" {
 		return Config{}, time.Time{}, errors.New("the error may concern the state directory")
 	}
@@ -141,7 +141,7 @@ func CheckConfigFile(path string, applyFlags func(*Config)) error {
 	applyFlags(&config)
 	config.Log = slog.New(slog.DiscardHandler)
 	if _, err := os.Stat(filepath.Join(config.StateDir, "vmctl.db")); err == nil && config.Name == "" {
-		config.Name = "node" // placeholder: the real name is in the database, which may be locked
+		config.Name = "node" // use a dummy node name: the real one is in the database, which a running agent keeps locked
 	}
 	if err := config.check(); err != nil {
 		return err

@@ -51,9 +51,9 @@ func (c *Config) dirsFiles() []string {
 	return files
 }
 
-// checkDirs rejects directory settings that would make the agent abandon its guests or forget its
+// checkDirs rejects directory settings with which the agent would lose track of its guests or its
 // cluster. Only errors about the state directory may contain the text "state-dir", because
-// readLastConfig recognizes those errors by that text.
+// readLastConfig matches that text.
 func (c *Config) checkDirs() error {
 	if point := disk.MissingFstabMount(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
 		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).WithHint("Mount it.")
@@ -71,9 +71,9 @@ func (c *Config) checkDirs() error {
 	return nil
 }
 
-// checkRunning fails if the running guest that l describes was started with other directories than
-// c configures. It ignores a guest that shares neither the state nor the runtime directory with c,
-// because that guest belongs to another agent.
+// checkRunning fails if an already running guest, described by l, uses a different state, runtime
+// or RAM directory than c configures. A guest whose state and runtime directories both differ
+// belongs to another agent on this host and is ignored.
 func (c *Config) checkRunning(l guard.LaunchConfig) error {
 	state, runtime := ancestor(l.ExitPath, 3), ancestor(l.ConfigPath, 3) // vm.Layout puts both files three levels below these directories
 	ownState, ownRuntime := sameDir(state, c.StateDir), sameDir(runtime, c.RuntimeDir)

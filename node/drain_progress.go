@@ -56,8 +56,8 @@ func (e *drainProgress) update(m api.Migration) {
 	}
 }
 
-// begin records that a guest's switchover has started. A migration that copies data reports further
-// detail through update.
+// begin lists a guest as being moved to the peer, in the phase stop-and-copy. If the guest needs a
+// full migration, update later reports the actual phase.
 func (e *drainProgress) begin(g *guest.Guest) {
 	e.update(api.Migration{VM: g.Name(), Phase: string(migrate.StopAndCopy), Phases: []api.MigrationPhase{}})
 }

@@ -52,7 +52,7 @@ func qemuVersion(program string) string {
 }
 
 // accelerator returns whether guests on this host use KVM or emulation. The result is provisional
-// until the startup test of KVM has finished.
+// while the agent is still testing whether KVM works.
 func (n *Node) accelerator() host.AccelProbeResult {
 	if n.accel == nil {
 		return host.AccelProbeResult{Accel: n.host.Accel}

@@ -32,8 +32,8 @@ func (n *Node) Maintenance(ctx context.Context, enable bool) (api.Maintenance, e
 		return report, nil
 	}
 	n.journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node migrates its guests to the peer")
-	// This call also tells the peer about the maintenance. It comes first, so that the peer does
-	// not report a failure if this node goes offline during the drain.
+	// Checking the peer also tells it that this node is in maintenance. Do that before the drain,
+	// so that the peer reports no failure if this node goes offline meanwhile.
 	refusal := n.checkPeerAcceptsGuests(ctx)
 	n.maintenanceMu.Lock()
 	defer n.maintenanceMu.Unlock()
@@ -107,9 +107,9 @@ type drainResult struct {
 	err   error
 }
 
-// evacuateAll migrates this node's guests to the peer. Guests that need no copying go first, one at
-// a time. refusal is the reason why the peer accepts no guests. If it is not nil, evacuateAll
-// migrates nothing and returns refusal as each guest's error.
+// evacuateAll moves this node's guests to the peer. Guests that are already fully replicated go
+// first, one at a time. If the peer refuses guests, the caller passes the reason in refusal;
+// evacuateAll then moves nothing and returns that error for each guest.
 func (n *Node) evacuateAll(ctx context.Context, refusal error) (all []*drainResult) {
 	for _, g := range n.guests.List() {
 		if g.IsOwner() {
@@ -148,9 +148,9 @@ func isReplicated(g *guest.Guest) bool {
 	return service.HasConfiguredProtection(g) && (!now.IsRunning() || now.ReplicationPhase() == state.Synced)
 }
 
-// evacuateGuest moves a running or stopped guest to the peer. A guest with disk-only protection has
-// a fallback: if its live migration fails and it is not paused, it is shut down and booted on the
-// peer.
+// evacuateGuest moves a running or stopped guest to the peer. If the live migration of a guest with
+// protection level restart fails, the guest is shut down and booted on the peer instead, unless the
+// user has paused it.
 func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	n.drain.begin(g)
 	defer n.drain.end(g)
@@ -161,7 +161,7 @@ func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 			return migrateErr
 		}
 		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s will be shut down and booted on the peer, because its live migration failed: %v", g.Name(), migrateErr))
-		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // the failed migration changed the protection level, so the replica must sync again
+		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // a migration changes the protection level temporarily, so the replica must resync after this one
 		defer cancel()
 		_ = g.Await(synced, func(s *state.State) bool { return s.ReplicationPhase() == state.Synced || !s.IsRunning() })
 		return g.SwitchOver(ctx)

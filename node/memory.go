@@ -46,8 +46,8 @@ func (n *Node) initMemoryBudget(reserve vm.Size) error {
 // memoryCheckInterval is how often the host's available memory is sampled.
 const memoryCheckInterval = 250 * time.Millisecond
 
-// watchMemory samples the host's available memory until ctx is done. When memory runs short,
-// n.budget picks one replica whose copy of guest RAM is dropped, and watchMemory records an event.
+// watchMemory samples the host's available memory until ctx is done. When memory runs short, the
+// node frees the checkpointed RAM that it holds for one of the peer's guests, and records an event.
 func (n *Node) watchMemory(ctx context.Context) {
 	failed := false // log only the first of consecutive failures
 	task.Every(ctx, memoryCheckInterval, func() {

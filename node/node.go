@@ -79,12 +79,12 @@ type Node struct {
 	shutdownMu    sync.Mutex // held during a drain for shutdown
 	maintenanceMu sync.Mutex // held during a drain for maintenance
 	shutdownOnce  sync.Once
-	adopted       chan struct{} // closed once the agent has reattached to the guests that were already running, or after adoptTimeout
+	adopted       chan struct{} // closed when the agent has reattached to QEMU processes left by the previous agent, or has timed out
 	shutdownDone  chan struct{} // closed after a node shutdown, to stop the agent
 }
 
-// Run runs the agent until ctx is done or the node is shut down. It calls the callback once the API
-// is being served. Guests keep running after Run returns, unless the node or its host is shutting
+// Run runs the agent until ctx is done or the node is shut down. It calls onReady once the API is
+// being served. Guests keep running after Run returns, unless the node or its host is shutting
 // down.
 func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
 	if config.Name == "" { // prefer the stored name, so that renaming the host does not rename the node

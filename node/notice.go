@@ -26,9 +26,9 @@ func (n *Node) onCoreNotice(action ha.Action) {
 	}
 }
 
-// raiseCoreAlarm raises or clears an alarm of the lease state machine. It passes the alarm about an
-// unreachable peer to [cluster.PeerMonitor] instead, which knows whether the peer announced a planned
-// absence.
+// raiseCoreAlarm raises or clears an alarm from the lease state machine. The alarm for an
+// unreachable peer goes through [cluster.PeerMonitor], which knows whether the peer announced
+// maintenance or a shutdown.
 func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 	if a.Kind == ha.AlarmPeerLost {
 		n.peer.SetContactLost(a.On, a.Text)

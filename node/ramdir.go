@@ -24,8 +24,8 @@ var fileSystemNames = map[int64]string{
 // written back constantly, would survive a host reboot, and its dirty pages could not be tracked.
 // checkRAMDir creates nothing: if dir does not exist, it checks the nearest existing ancestor.
 //
-// If the directory already holds guest RAM, the problem is only logged. Earlier releases accepted
-// such directories, and the guests would freeze without an agent.
+// If such a directory already holds guest RAM, the problem is only logged. Earlier releases
+// accepted these directories, and refusing to start would let the running guests' leases expire.
 func checkRAMDir(dir string, log *slog.Logger) error {
 	existing := dir
 	for {

@@ -49,8 +49,8 @@ func (n *Node) peerTransport(node string) http.RoundTripper {
 	return &http.Transport{DisableKeepAlives: true, DialContext: peerDialer(n.members, node, purposeAPI)}
 }
 
-// peerDialer returns a DialContext function that connects to the named node for the given
-// purpose.
+// peerDialer returns a DialContext function for http.Transport that connects to the named node.
+// purpose selects the service on that node, such as the API or the snapshot store.
 func peerDialer(members *cluster.Members, node, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
 		conn, err := members.Dial(ctx, node, purpose, "", wire.Options{})

@@ -105,9 +105,9 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 	for _, g := range pending {
 		wg.Go(func() {
 			switchoverErr := refusal
-			// Live migration is needed for a guest without a complete replica. It is also tried for
-			// a paused guest with disk-only protection, which a plain switchover would have to
-			// unpause and reboot.
+			// A guest without a complete replica needs a live migration. A paused guest with
+			// protection level restart also tries one, because the alternative is to unpause it,
+			// shut it down and boot it on the peer.
 			copied := isReplicated(g)
 			if switchoverErr == nil && (!copied || service.RebootsOnSwitchover(g) && service.IsPausedByUser(g)) {
 				copies <- struct{}{}
@@ -137,8 +137,8 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 	wg.Wait()
 }
 
-// migrateBefore migrates a guest that has no complete copy on the peer. It gives up at the
-// deadline, or as soon as the estimate shows that the deadline will be missed.
+// migrateBefore migrates a guest to the peer during a node shutdown. It gives up at the deadline,
+// or as soon as the migration's estimated remaining time exceeds the deadline.
 func (n *Node) migrateBefore(ctx context.Context, g *guest.Guest, deadline time.Time) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -170,9 +170,9 @@ func checkCopyFits(seconds float64, left time.Duration) error {
 	return fmt.Errorf("%w, which would take %v more", errNoTimeToCopy, time.Duration(seconds)*time.Second)
 }
 
-// switchOverOrStop switches one guest over to the peer. It shuts the guest down instead if the
-// switchover fails, or if switchoverErr, an earlier obstacle to it, is not nil. reason then
-// describes how the guest stopped and why.
+// switchOverOrStop switches one guest over to the peer, or shuts the guest down if that fails. A
+// non-nil switchoverErr means that a switchover is already known to be impossible. For a guest that
+// was shut down, reason says how it stopped and why.
 func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverErr error) (moved bool, reason string, err error) {
 	if switchoverErr == nil && g.IsOwner() {
 		switchoverErr = g.SwitchOver(ctx)
@@ -201,9 +201,9 @@ func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverE
 	return false, reason, nil
 }
 
-// powerdownTimeout returns how much of the time left a guest gets to shut down cleanly. The rest is
-// reserved for killing QEMU. total is the configured shutdown timeout, and the reserve shrinks if
-// total is very short.
+// powerdownTimeout returns how long a guest may take for a clean shutdown when the node's shutdown
+// has the time left remaining. It reserves some of that time for killing QEMU: killMargin, but at
+// most a tenth of total, the configured shutdown timeout.
 func powerdownTimeout(left, total time.Duration) time.Duration {
 	return max(left-min(killMargin, total/10), left/2, 0)
 }

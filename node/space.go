@@ -49,8 +49,8 @@ func (n *Node) watchSpace(ctx context.Context) {
 	})
 }
 
-// diskDirectories returns one directory per file system among the state directory and the
-// directories of relocated disks.
+// diskDirectories returns one directory on each file system that holds guest disks. It considers
+// the state directory and the directories of disks stored elsewhere.
 func (n *Node) diskDirectories() []string {
 	dirs := []string{n.config.StateDir}
 	for _, g := range n.guests.List() {

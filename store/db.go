@@ -140,8 +140,8 @@ func (db *DB) View(fn func(*Tx) error) (err error) {
 // was stored. Revisions and sequence numbers from a failed transaction may be issued again.
 func (db *DB) Update(fn func(*Tx) error) error { return db.update(fn, true) }
 
-// UpdateIfChanged is like Update, but skips the commit if fn wrote nothing. Success then does not
-// prove that the disk works.
+// UpdateIfChanged is like Update, but skips the commit if fn wrote nothing. Unlike with Update, a
+// nil error therefore does not show that the disk is writable.
 func (db *DB) UpdateIfChanged(fn func(*Tx) error) error { return db.update(fn, false) }
 
 func (db *DB) update(fn func(*Tx) error, alwaysCommit bool) (err error) {

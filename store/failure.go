@@ -54,8 +54,9 @@ func (db *DB) recoverDamage(err *error, isDamage func(any) bool) func() {
 // anyPanic treats every panic as corruption. Use it where only bbolt code runs.
 func anyPanic(any) bool { return true }
 
-// damageOnly recognizes memory faults (an unreadable sector, a truncated file) and bbolt's own
-// panic messages. Use it where the caller's code also runs.
+// damageOnly reports whether a panic indicates a damaged database: a memory fault (an unreadable
+// sector, a truncated file) or one of bbolt's own panics. Use it where a panic could also come from
+// the caller's code.
 func damageOnly(p any) bool {
 	switch p := p.(type) {
 	case interface{ Addr() uintptr }:

@@ -7,8 +7,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// ascend yields keys and raw records in order, starting at from. The caller may write to the bucket
-// during iteration. A nil key means that the transaction has ended.
+// ascend yields a bucket's keys and raw records in order, starting at the key from. The caller may
+// write to the bucket during iteration. If the transaction has ended, ascend yields a nil key.
 func (tx *Tx) ascend(bucket, from []byte) iter.Seq2[[]byte, []byte] {
 	return tx.walk(bucket, func(c *bolt.Cursor) ([]byte, []byte) { return c.Seek(from) }, func(c *bolt.Cursor, last []byte) ([]byte, []byte) {
 		k, v := c.Seek(last)

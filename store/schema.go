@@ -101,10 +101,10 @@ func setVersion(tx *bolt.Tx, version int) error {
 	return b.Put(schemaKey, []byte(strconv.Itoa(version)))
 }
 
-// syncMetaPage makes bbolt's current meta page durable. An earlier process may have written that
-// page but failed to sync it, so that the current state exists only in the page cache. The next
-// commit would then reuse pages of the previous state, which may be the one on disk. The page is
-// rewritten and not just synced, because the kernel marks it clean after a failed sync.
+// syncMetaPage forces bbolt's current meta page to disk, in case an earlier process wrote it but
+// failed to sync it. Otherwise the disk could still hold the previous state, whose pages the next
+// commit would overwrite. The page is written again first, because the kernel marks a page clean
+// after a failed sync.
 func (db *DB) syncMetaPage(current meta) error {
 	page := make([]byte, pageSize)
 	offset := int64(current.slot) * pageSize

@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// Table is a named set of records of type T, ordered by key. A field that an older version did not
-// store reads as its zero value, so that value must preserve the older version's behaviour. A Table
-// is a stateless handle.
+// Table is a stateless handle for a named set of records of type T, ordered by key. When you add a
+// field to T, old records decode it as zero, so the zero value must mean the old behaviour.
 type Table[T any] struct {
 	bucket []byte
 }
@@ -18,7 +17,8 @@ type Table[T any] struct {
 const SingletonKey = "this"
 
 // Row is one record of a table. Revision changes with every write and is never reused in the life
-// of the file. Epoch is the highest value passed to PutWithEpoch since the row was created.
+// of the file. Epoch is a fencing token: PutWithEpoch sets it, and refuses a write with a lower
+// one.
 type Row[T any] struct {
 	Key      string
 	Value    T

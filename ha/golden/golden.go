@@ -13,8 +13,8 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // own format.
 func IsUpdateFlagSet() bool { return *update }
 
-// Compare fails the test if got differs from the file name in testdata. With -update it rewrites
-// the file instead.
+// Compare fails the test if got differs from the contents of testdata/<goldenFile>. With -update it
+// rewrites the file instead.
 func Compare(t testing.TB, goldenFile, got string) {
 	t.Helper()
 	file := filepath.Join("testdata", goldenFile)

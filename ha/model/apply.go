@@ -113,8 +113,8 @@ func (w *world) fenceEvent(k TransitionKind, i int) {
 	}
 }
 
-// requestFence records a Fence action of node i. The fencing device may also still execute a
-// request that the node made before its agent restarted.
+// requestFence records that node i has asked the fencing device to power off its peer. An earlier
+// request that is still pending becomes stray: the device may execute it at any later time.
 func (w *world) requestFence(i int, a ha.Fence) {
 	s := &w.fences[i]
 	s.stray = s.stray || s.id != 0 && !s.executed

@@ -81,8 +81,9 @@ func (w *world) describe(c Transition) string {
 	return fmt.Sprintf(text, ids[c.A])
 }
 
-// choices returns the possible transitions from a state, in a fixed order. Every path begins with a
-// fault, because without faults every second is like the one before.
+// choices returns the transitions that the model checker can take from this state, in a fixed
+// order. In the initial state it returns only faults, because a healthy cluster just repeats
+// itself.
 func (w *world) choices(b SearchBounds) []Transition {
 	if w.faults == 0 {
 		return w.appendFaults(nil, b.Only)
@@ -128,8 +129,8 @@ func (w *world) choices(b SearchBounds) []Transition {
 	return list
 }
 
-// appendFaults appends the possible faults to list. If only is not nil, it appends only those
-// kinds.
+// appendFaults appends to list the faults that can occur in this state. A non-nil only argument
+// restricts them to the listed kinds.
 func (w *world) appendFaults(list []Transition, only []TransitionKind) []Transition {
 	add := func(k TransitionKind, a, b int) {
 		if only == nil || slices.Contains(only, k) {

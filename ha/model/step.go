@@ -24,7 +24,7 @@ func guestIndex(id ha.GuestID) int {
 	return -1
 }
 
-// start starts a new incarnation of host i's agent.
+// start starts the agent on host i from the host's stored state.
 func (w *world) start(i int) {
 	h := &w.host[i]
 	h.agent, h.paused, h.inbox = true, false, nil

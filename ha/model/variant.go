@@ -21,8 +21,8 @@ const (
 // Variants lists all unsafe variants of the protocol.
 var Variants = []UnsafeProtocolVariant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
 
-// extendFromReceipt implements LeaseFromReceipt: it counts a lease from the arrival of its
-// acknowledgement.
+// extendFromReceipt implements the unsafe variant LeaseFromReceipt: a lease starts when its
+// acknowledgement arrives, rather than when the heartbeat was sent.
 func (w *world) extendFromReceipt(i int, ev ha.Event) {
 	in, ok := ev.(ha.Received)
 	if !ok || w.variant != LeaseFromReceipt {
@@ -38,7 +38,8 @@ func (w *world) extendFromReceipt(i int, ev ha.Event) {
 	}
 }
 
-// gateway implements GatewayArbiter: it grants every request that reaches it.
+// gateway replaces the witness in the unsafe variant GatewayArbiter. Like a router used as a ping
+// target, it has no state and grants every request that reaches it.
 func gateway(ev ha.Event) []ha.Action {
 	in, ok := ev.(ha.Received)
 	if !ok {

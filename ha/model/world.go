@@ -34,7 +34,8 @@ func timing() ha.LeaseTiming {
 // leaseLengths are the lease lengths that can be set: the default, a shorter one and a longer one.
 var leaseLengths = [...]time.Duration{0, time.Second, 5 * time.Second}
 
-// rates lists by how much each host's clock may advance in one step.
+// rates lists the clock drift scenarios. Each row gives the nanoseconds by which each host's clock
+// advances in one simulated second.
 var rates = [...][hosts]ha.Time{
 	{1000e6, 1000e6, 1000e6},
 	{900e6, 1100e6, 1100e6},
@@ -109,22 +110,22 @@ type fenceRequest struct {
 	stray    bool   // the device may still execute a request that was abandoned or made before a restart
 }
 
-// world is one state of the model. Copies share the state machines until they step them (copy on
-// write).
+// world is the state of the whole modelled cluster at one point of the search. Copies of a world
+// share the nodes' and the witness's state machines, copy-on-write.
 type world struct {
 	variant       UnsafeProtocolVariant
 	guestCount    int // number of guests
 	core          [nodes]*ha.LeaseCore
 	witness       *ha.Witness
 	exclusive     [hosts]bool   // the state machine is not shared with another copy
-	agentKeys     [hosts]string // each agent's cached part of world.key; "" if stale
+	agentKeys     [hosts]string // cached encoding of each agent's state, for the key method; "" if stale
 	host          [hosts]host
 	link          [hosts][hosts]linkMode
 	held          []envelope
 	engine        [maxGuests]engine
 	fences        [nodes]fenceRequest
 	mode          ha.TiebreakerMode
-	lastHeartbeat [nodes]ha.Heartbeat // the peer's last heartbeat, for OldHeartbeat
+	lastHeartbeat [nodes]ha.Heartbeat // the last heartbeat that each node received; the unsafe variant OldHeartbeat replays it
 	topEpoch      [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
 	rate          int
 	gen           uint64
@@ -198,8 +199,8 @@ func (w *world) agentKey(i int) string {
 	return "" // the agent failed to start, which is already a violation
 }
 
-// key appends a canonical encoding of the state to b: states with equal keys have equal futures.
-// Most transitions change only one agent, so the other agents' parts come from a cache.
+// key appends to b an encoding of the state, by which the search recognizes states that it has
+// visited. Most transitions change only one agent, so each agent's encoding is cached.
 func (w *world) key(b []byte) []byte {
 	for i := range w.agentKeys {
 		if w.agentKeys[i] == "" {

@@ -17,8 +17,9 @@ type AttemptGuestStart struct {
 	ID    ha.GuestID
 	Epoch uint64
 	How   FailoverStartMethod // Resume or Restart
-	// Counts is set if a guest that fails within RecoveryTiming.StableAfter must be reported with
-	// StartFailed. Otherwise the guest's restart policy handles the failure.
+	// Counts is set if a crash soon after the start (within RecoveryTiming.StableAfter) counts as a
+	// failed attempt, which the caller must report with StartFailed. Otherwise the guest's restart
+	// policy handles such a crash.
 	Counts bool
 	Reason string
 }

@@ -11,8 +11,8 @@ const (
 	GuestCooldown = 6 * time.Hour
 
 	paybackPeriod  = 10 * time.Minute // a migration's CPU cost is spread over this period and weighed against its gain
-	minImprovement = 0.05             // the least by which a migration must lower the busier host's load, as a fraction of the threshold
-	copyRate       = 100 << 20        // bytes per second; a migration at this rate uses one CPU on each host
+	minImprovement = 0.05             // minimum drop in the busier host's load that justifies a migration, as a fraction of the threshold
+	copyRate       = 100 << 20        // assumed migration speed in bytes per second, at a cost of one CPU on each host
 )
 
 // CPUAndMemory is an amount of CPU, in processors, and of memory, in bytes.

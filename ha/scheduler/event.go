@@ -26,15 +26,16 @@ type GuestStateReport struct {
 	Epoch uint64 // the current owner's epoch
 	// Covered is set if the guest's protection level lets it fail over.
 	Covered bool
-	// Taking is set if this node has just taken the guest over and has not used its replica
-	// yet. If the peer is up at that moment, the planner treats it as a switchover.
+	// Taking is set if this node has just become the owner and has not yet started the guest from
+	// its replica. If the peer is up at that moment, the planner assumes a switchover rather than a
+	// failover.
 	Taking bool
 	// Resumable is set if Taking is set and there is a checkpoint to resume from.
 	Resumable bool
 	Running   bool // its QEMU runs on this node
-	// Looking is set while the agent does not know yet whether its predecessor left the guest
-	// running on this node, or while no lease has arrived. The planner decides nothing about the
-	// guest while Looking is set.
+	// Looking is set while the guest's state is still unknown: a restarted agent has not yet
+	// checked for a surviving QEMU, or no lease has arrived. The planner makes no decision about
+	// the guest meanwhile.
 	Looking bool
 	// GaveUp is why a planner stopped trying to start the guest, as stored by
 	// PersistStartAbandonedReason, or "".
@@ -94,16 +95,16 @@ type RecoveryTiming struct {
 	// DependencyTimeout is the longest that a guest waits for the guests that it depends on
 	// (RecoveryPolicy.After).
 	DependencyTimeout time.Duration
-	// FailoverTimeout is the longest that a guest waits, after its own failover, for
-	// higher-priority guests that the failed peer still owns.
+	// FailoverTimeout is the longest that a guest which has failed over delays its start so that
+	// higher-priority guests can fail over and start first.
 	FailoverTimeout time.Duration
 	// PriorityTimeout is the longest that a guest waits for higher-priority guests to start.
 	PriorityTimeout time.Duration
 	// StableAfter is how long a guest must run for its start to count as successful.
 	StableAfter time.Duration
-	// FailbackRetry is the delay after the first failed failback. MaxFailbackDelay is the upper
-	// limit of all failback delays. A completed failback also doubles the delay before the guest's
-	// next failback, until MaxFailbackDelay has passed.
+	// FailbackRetry is the delay after the first failed failback; it doubles with each further
+	// failure. MaxFailbackDelay caps that delay, and also the growing delay between repeated
+	// failbacks of one guest (see failbackDelay).
 	FailbackRetry, MaxFailbackDelay time.Duration
 }
 

@@ -13,7 +13,7 @@ func (p *RecoveryPlanner) ranks() map[ha.GuestID]int {
 	for _, g := range p.guests {
 		ranks[g.ID] = g.Policy.Priority
 	}
-	for range p.guests { // enough passes for the longest chain
+	for range p.guests { // no dependency chain is longer than the number of guests
 		changed := false
 		for _, g := range p.guests {
 			for _, name := range g.Policy.After {
@@ -55,9 +55,9 @@ func (p *RecoveryPlanner) ranked(match func(*guest) bool) (list []*guest, ranks 
 	return list, ranks
 }
 
-// dependsOn reports whether guest from must start after guest to, directly or indirectly. Cycles
-// are possible: a spec that closes a cycle is refused, but the two nodes may each accept one half
-// at the same time.
+// dependsOn reports whether guest from must start after guest to, directly or indirectly. It
+// tolerates cycles: each node refuses to create one, but concurrent edits on the two nodes still
+// can.
 func (p *RecoveryPlanner) dependsOn(from, to *guest) bool {
 	seen := map[*guest]bool{}
 	var visit func(*guest) bool

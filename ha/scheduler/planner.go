@@ -46,8 +46,8 @@ type guest struct {
 	failed       int     // consecutive failed attempts
 	resumeErr    string  // why the resume failed in this epoch
 	startPending bool    // the caller has not answered an AttemptGuestStart of this epoch
-	switchedOver bool    // the peer was up at the takeover, so it was a switchover
-	skipWait     bool    // start without waiting: a user's start or a retry
+	switchedOver bool    // this node got the guest while the peer was up, so by switchover rather than failover
+	skipWait     bool    // do not wait for other guests, because this is a user's start or a retry
 	byUser       bool    // the user asked for this start and is told its result
 	isRecovery   bool    // the planner, not a user, initiated this start
 

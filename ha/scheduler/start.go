@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 )
 
-// startReady starts every waiting guest that no longer needs to wait. Each start changes what the
-// others wait for, so the highest priority goes first.
+// startReady starts every waiting guest whose dependencies allow it. It goes in order of priority,
+// because starting one guest can make lower-priority guests wait.
 func (p *RecoveryPlanner) startReady() {
 	list, ranks := p.ranked(func(g *guest) bool { return g.phase == waiting })
 	for _, g := range list {
@@ -37,9 +37,9 @@ func (p *RecoveryPlanner) start(g *guest) {
 	p.emit(s)
 }
 
-// startMethod returns whether to resume or boot the guest now. The recovery policy's action applies
-// only after a failure, so a guest that was switched over resumes. A guest with the action Leave
-// also resumes when the user starts it.
+// startMethod returns whether to resume the guest from a checkpoint or to boot it. A guest that was
+// just taken over resumes if it has a checkpoint and no resume has failed yet. The exception is a
+// failover with the recovery policy Restart, which boots the guest.
 func (p *RecoveryPlanner) startMethod(g *guest) FailoverStartMethod {
 	if g.Taking && g.Resumable && g.resumeErr == "" && (g.switchedOver || g.Policy.Action != Restart) {
 		return Resume

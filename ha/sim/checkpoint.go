@@ -39,7 +39,8 @@ func (v *volume) noteReplication() {
 	}
 }
 
-// powerOff discards the replica's memory, and possibly its newest writes.
+// powerOff simulates a power loss on the replica's host: the checkpoint's memory is lost, and the
+// disks remain usable only if they had been flushed.
 func (r *replica) powerOff(now int64) {
 	r.flushed = r.complete && (r.flushed && !r.hasMemory || now-r.replicatedAt > int64(flushDelay))
 	r.hasMemory = false
@@ -120,8 +121,8 @@ func (v *volume) commit(peer *host, c checkpoint) bool {
 	return true
 }
 
-// reportCandidate sends ha.CandidateState to the standby's core, to report whether the guest could
-// be resumed from the replica.
+// reportCandidate tells the standby's lease state machine (ha.CandidateState) whether the guest
+// could fail over to the replica.
 func (v *volume) reportCandidate(h *host) {
 	r := v.replica[h.index]
 	h.deliverSoon(ha.CandidateState{Guest: v.id, Ready: r.complete && (r.hasMemory || r.flushed), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)

@@ -13,8 +13,8 @@ func (h *host) localAt(t int64) ha.Time {
 	return ha.Time(h.offset + t + t/1_000_000*h.ppm)
 }
 
-// readClock returns the time as the agent sees it. An event is timestamped on one thread and
-// handled on another, so a reading may be older than the previous one by less than a tick. The
+// readClock returns the time that the agent passes to its state machine. Under the StaleClock fault
+// the reading is up to one tick old, like that of an event timestamped on another thread. The
 // protocol allows for that by waiting one tick longer for a lease to expire.
 func (h *host) readClock() ha.Time {
 	now := h.local()
@@ -41,9 +41,9 @@ func (w *world) drawRate() int64 {
 	return w.rng.Int64N(2*maxPPM+1) - maxPPM
 }
 
-// drawTiming returns random protocol durations. It varies the clock drift most, so that every term
-// of ha.LeaseTiming.LeaseExpiryWait is needed in some run. Half of the runs use the production
-// values.
+// drawTiming returns random protocol durations; half of the runs use the production values. The
+// others mostly exaggerate clock drift, so that omitting any safety margin from the wait for a
+// lease's expiry would cause split brain in some run.
 func (w *world) drawTiming() ha.LeaseTiming {
 	t := ha.DefaultLeaseTiming()
 	switch w.rng.IntN(8) {

@@ -48,7 +48,7 @@ func (v *volume) assignNewID() {
 	v.id = ha.GuestID(fmt.Sprintf("g%d.%d", v.index, v.renames))
 }
 
-// onCreateReply handles a core's reply to create attempt n.
+// onCreateReply handles a node's reply to the simulated user's request number n to create a guest.
 func (w *world) onCreateReply(h *host, n int, r ha.Reply) {
 	a := &w.attempts[n]
 	switch {
@@ -61,8 +61,8 @@ func (w *world) onCreateReply(h *host, n int, r ha.Reply) {
 	}
 }
 
-// abandonCreate abandons an attempt whose guest may exist now or appear later. The user removes
-// such an orphan wherever it shows up.
+// abandonCreate gives up on the unanswered request number n to create a guest. The request may
+// still have taken effect, so the simulated user removes that guest wherever it appears.
 func (w *world) abandonCreate(n int) {
 	w.stats.Orphans++
 	w.attempts[n].done = true

@@ -6,7 +6,7 @@ import (
 	"vmctl/ha"
 )
 
-// act executes one non-durable action.
+// act executes one action of the lease state machine that does not write to the store.
 func (h *host) act(a ha.Action) {
 	w := h.w
 	if w.scripted != nil {

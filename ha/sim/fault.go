@@ -22,9 +22,9 @@ const (
 	DuplicateLink FaultKind = "copy"     // duplicate messages from Where to Other, delayed by up to For
 	NoisyLink     FaultKind = "noise"    // drop half and duplicate half of the messages from host Where to host Other
 	FailStore     FaultKind = "store"    // the store of Where fails intermittently
-	FullStore     FaultKind = "full"     // the store of Where is full, for the replica too
+	FullStore     FaultKind = "full"     // the disk of host Where is full, so neither lease records nor replicated data can be written
 	SlowStore     FaultKind = "slow"     // the store of Where is slow
-	StaleClock    FaultKind = "stale"    // the agent of Where reads the clock late and out of order
+	StaleClock    FaultKind = "stale"    // the agent of host Where gets clock readings that are up to a tick old
 	ClockRate     FaultKind = "rate"     // the clock of Where changes its rate, within the bound
 	StopGuard     FaultKind = "guard"    // stop the guard of guest Other on node Where, then continue it
 	KillQEMU      FaultKind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
@@ -112,9 +112,9 @@ func (w *world) applyFault(f Fault) bool {
 	return true
 }
 
-// applyProcessFault applies a fault to a host's processes. It stops a host's guard and agent
-// together only if BothStopped is set, because only a hardware watchdog could then prevent split
-// brain.
+// applyProcessFault applies a fault to a host's processes. It never stops a host's guard and agent
+// at the same time, because only a hardware watchdog could then prevent split brain. The option
+// Broken.BothStopped lifts that rule.
 func (w *world) applyProcessFault(f Fault, h *host, end func(func())) bool {
 	switch f.Kind {
 	case PowerOff:

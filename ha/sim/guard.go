@@ -128,8 +128,8 @@ func (h *host) wake() {
 	h.drain()
 }
 
-// start begins to boot a guest from its disks. The replica must be durably marked outdated before
-// the guest writes anything that the replica lacks.
+// start requests a boot of the guest from its disks on host h. The boot waits until the peer's
+// replica is durably marked outdated, because the guest's first writes are not replicated.
 func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	s := &v.starting[h.index]
 	again := s.on && s.epoch == epoch
@@ -143,7 +143,8 @@ func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	}
 }
 
-// finishBoot lets a guest begin to run from its disks.
+// finishBoot completes a pending boot of the guest on host h, unless its lease has expired or the
+// user has stopped it.
 func (v *volume) finishBoot(h *host, detached bool) {
 	s := v.starting[h.index]
 	v.starting[h.index] = pendingBoot{}

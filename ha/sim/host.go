@@ -67,7 +67,7 @@ func (h *host) startAgent() {
 	if h.oldRelease {
 		w.stats.Upgrades++
 	}
-	h.oldRelease = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // one seed bit per host decides; the three lowest bits already select Upgrades
+	h.oldRelease = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // one bit of the seed per host, above the three bits that OptionsForSeed uses
 	w.logf("%s agent starts, incarnation %d", h.id, h.boot)
 	if err := h.newStepper(); err != nil {
 		w.violate("%v", err)
@@ -142,7 +142,8 @@ func (h *host) powerOn() {
 	}
 }
 
-// tick sends the agent its periodic Tick. The witness needs ticks only to clear an alarm.
+// tick sends the agent a Tick event and schedules the next one. A witness ticks five times less
+// often, because it needs ticks only to clear an alarm.
 func (h *host) tick(agentGen uint64) {
 	if h.agentGen != agentGen {
 		return

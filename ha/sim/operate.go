@@ -6,8 +6,8 @@ import (
 	"vmctl/ha"
 )
 
-// Base IDs of the requests whose replies the simulator checks. A Promote request's ID is its base
-// plus the guest's index. A create request's ID is its base plus the attempt's number.
+// Request IDs, from which the simulator tells what a reply answers. A Promote request adds the
+// guest's index to its base ID, and a create request adds the attempt's number.
 const (
 	idSwitchover = 7
 	idUnsafe     = 100 // promote without confirming that the peer is off
@@ -116,9 +116,9 @@ func (w *world) promote(h *host, v *volume) {
 	h.deliver(ha.Promote{ID: uint64(idPromotion + v.index), Guest: v.id, ConfirmPeerOff: true})
 }
 
-// promoteUnsafely requests a promotion while the owner may be alive. Without confirmation that the
-// peer is off, the request must always be refused. A false confirmation is harmless as long as the
-// guest runs under leases and a reachable witness checks them.
+// promoteUnsafely simulates an operator who promotes a guest while its owner may be alive. Either
+// the operator does not confirm that the peer is off, and the request must be refused, or the
+// operator confirms it falsely, and the witness must prevent split brain.
 func (w *world) promoteUnsafely(v *volume) bool {
 	i := w.rng.IntN(nodes)
 	h := w.hosts[i]
@@ -139,7 +139,7 @@ func (w *world) promoteUnsafely(v *volume) bool {
 	return true
 }
 
-// onReply checks a core's reply to a promote or create request.
+// onReply checks a node's reply to a request to promote or create a guest.
 func (w *world) onReply(h *host, r ha.Reply) {
 	switch i := int(r.ID); {
 	case i >= idCreate:

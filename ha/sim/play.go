@@ -182,10 +182,10 @@ func (w *world) rejoin(h *host) {
 	w.after(int64(4*time.Second), func() { cutWitnesses(-1 << 21) })
 }
 
-// Limits of the recovery after the faults end. Delayed messages arrive within minRecovery, and the
-// cluster must be healthy within maxRecovery. The slowest case is a fence operation that has just
-// failed. The retry waits for LeaseTiming.Grace (10 s) and the fence delay (6.5 s), the device
-// takes 3 s, and the fenced host stays off for 8 s.
+// After the faults end, the simulation runs for at least minRecovery, so that delayed messages
+// arrive, and the cluster must be healthy within maxRecovery. The slowest case is a failed fence
+// operation: 10 s until the retry, 6.5 s of fence delay, 3 s for the device, and 8 s until the
+// fenced host boots.
 const (
 	minRecovery = 5 * time.Second
 	maxRecovery = 30 * time.Second

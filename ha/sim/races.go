@@ -3,8 +3,8 @@ package sim
 import "time"
 
 // drawRace returns faults that provoke a race around a failover. The basic race isolates one node
-// until the other node is about to take its guests over. It reconnects the two nodes while the
-// Claim is on its way to the witness, and sometimes restarts a node or the witness.
+// until the other is about to take its guests over. It then reconnects the nodes while the failover
+// request (Claim) is on its way to the witness, and sometimes restarts a node or the witness.
 func (w *world) drawRace(at time.Duration) []Fault {
 	a := w.rng.IntN(nodes)
 	b, witness := 1-a, nodes
@@ -42,8 +42,9 @@ func (w *world) drawRace(at time.Duration) []Fault {
 	return list
 }
 
-// restartRace lets the owner run on the witness's leases alone. The witness then restarts and loses
-// contact with the owner.
+// restartRace returns faults that test whether a restarted witness honours the leases that it
+// granted before. The nodes are cut off from each other, so that only the witness renews the
+// owner's lease. The witness then restarts and loses contact with the owner.
 func (w *world) restartRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.LeaseExpiryWait()
 	return []Fault{
@@ -53,9 +54,9 @@ func (w *world) restartRace(at time.Duration, a, b, witness int) []Fault {
 	}
 }
 
-// staleClaimRace reconnects the owner to the witness just as the standby's Claim arrives, so that
-// the witness refuses the Claim. A duplicate of the Claim stays in the network until the owner runs
-// on the standby's leases alone.
+// staleClaimRace returns faults that test whether a refused failover request (Claim) stays refused.
+// The owner reaches the witness just before the Claim, so the witness refuses it. A duplicate of
+// the Claim arrives later, when only the standby renews the owner's lease.
 func (w *world) staleClaimRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.LeaseExpiryWait()
 	reconnect := window + time.Duration(w.between(100*time.Millisecond, 500*time.Millisecond))
@@ -72,8 +73,9 @@ func (w *world) staleClaimRace(at time.Duration, a, b, witness int) []Fault {
 	return list
 }
 
-// incarnationRace restarts the owner's agent twice while acknowledgements are delayed, so that two
-// runs of the agent use the same heartbeat numbers. It then isolates the owner.
+// incarnationRace returns faults that test whether an agent ignores acknowledgements meant for its
+// predecessor. The owner's agent restarts twice while acknowledgements are delayed, so that two
+// processes use the same heartbeat numbers. The owner is then isolated.
 func (w *world) incarnationRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.LeaseExpiryWait()
 	second := at + time.Second + time.Duration(w.between(200*time.Millisecond, time.Second))

@@ -77,8 +77,8 @@ var hostVerbs = []verb{
 // fenceTime is how long a fencing device takes to power a host off and confirm it.
 const fenceTime = time.Second
 
-// fence simulates the fencing device. It powers the host off regardless of what happens to the
-// requesting node.
+// fence simulates the fencing device in a scripted scenario. The device powers the target off even
+// if the requesting node fails in the meantime.
 func (st *stage) fence(h *host, a ha.Fence) {
 	st.logf(string(h.id), "starts a fence operation against %s", a.Node)
 	agentGen := h.agentGen

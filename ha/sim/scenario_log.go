@@ -36,8 +36,8 @@ func (st *stage) logGuest(h *host, v *volume, format string, args ...any) {
 	st.logf(string(h.id), "%s: %s", v.id, fmt.Sprintf(format, args...))
 }
 
-// onAction logs an action, if it is of interest to a reader, and passes leases and alarms to the
-// host's planner.
+// onAction writes the significant actions of a lease state machine to the scenario's log. It also
+// passes leases and alarms to the host's recovery planner, which orders guest starts.
 func (st *stage) onAction(h *host, a ha.Action) {
 	who := string(h.id)
 	switch a := a.(type) {
@@ -95,7 +95,7 @@ func (st *stage) logTakeOver(h *host, a ha.TakeOver) {
 	}
 }
 
-// reply passes the core's reply to the user who sent the request.
+// reply passes a lease state machine's reply to the simulated user who sent the request.
 func (st *stage) reply(r ha.Reply) {
 	q, known := st.requests[r.ID]
 	if !known {
@@ -121,8 +121,8 @@ func (st *stage) logReply(text string, r ha.Reply) {
 	st.logf("user", "%s: %s", text, result)
 }
 
-// observe logs state changes of guards and guests, which no action reports, and passes them to the
-// planners.
+// observe logs guests that have started, frozen or stopped since the last event, and reports the
+// guests' state to each node's recovery planner.
 func (st *stage) observe() {
 	st.logTransitions()
 	for _, h := range st.w.hosts[:nodes] {

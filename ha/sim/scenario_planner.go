@@ -112,8 +112,8 @@ func (s *plannerDriver) reportNodes() {
 	}
 }
 
-// reportGuests reports changed guests to the planner. It reports the peer's state first, because
-// that distinguishes a failover from a switchover.
+// reportGuests reports changed guests to the recovery planner. It first reports whether the peer is
+// up, because the planner uses that to tell a switchover from a failover.
 func (s *plannerDriver) reportGuests() {
 	var events []scheduler.Event
 	for _, v := range s.st.w.guests {
@@ -146,9 +146,9 @@ type guestView struct {
 	gaveUp, alarm                  string
 }
 
-// viewOf returns a guest's current state. For a guest that was just taken over, it sets probing,
-// which makes the planner wait, until the core has emitted TakeOver. Before that, the guest has
-// neither a lease nor its memory.
+// viewOf returns a guest's current state for the recovery planner. On a new owner, the state has
+// probing set until the first lease arrives (ha.TakeOver), so that the planner does not start the
+// guest yet.
 func (s *plannerDriver) viewOf(v *volume, r ha.GuestRecord) guestView {
 	taking, ordered := s.taking[v.id]
 	g := guestView{rec: r, taking: ordered && taking.Epoch == r.Epoch, alive: s.h.machine[v.index].alive, alarm: s.alarm(v.id)}

@@ -37,15 +37,15 @@ type stage struct {
 	maintenance   map[*host]bool                             // nodes in maintenance
 }
 
-// request is a user's command that is waiting for the core's reply. The reply is logged if text is
-// not empty.
+// request is a simulated user's command that is waiting for the lease state machine's reply. The
+// reply is logged if text is not empty.
 type request struct {
 	text string
 	then func(ha.Reply)
 }
 
-// setupTime is the unlogged period before a scenario starts. It is long enough for the guests'
-// starts to count as stable.
+// setupTime is how long the simulation runs, unlogged, before a scenario's script starts. It
+// exceeds the time for which a guest must run before its start counts as successful.
 const setupTime = 15 * time.Second
 
 func newStage(s *Scenario) (*stage, error) {
@@ -231,7 +231,8 @@ func (st *stage) abortResync(v *volume) {
 	}
 }
 
-// outdate asks the core for permission to acknowledge writes that the standby lacks.
+// outdate asks the owner's lease state machine to mark the replica outdated, so that the guest may
+// write without replication.
 func (v *volume) outdate(h *host) {
 	v.engine.detachRequested = true
 	h.deliver(ha.ReplicaState{Guest: v.id, Epoch: v.engine.epoch})

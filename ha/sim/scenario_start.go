@@ -52,7 +52,8 @@ func (s *plannerDriver) start(a scheduler.AttemptGuestStart) {
 	v.start(s.h, a.Epoch, deadline)
 }
 
-// takeOver executes a TakeOver: it hands the guest to the planner, or leaves it stopped.
+// takeOver handles host h becoming the guest's owner in a scenario. A guest that should run is left
+// to the recovery planner to start; for a stopped guest, the replica is only promoted.
 func (st *stage) takeOver(h *host, v *volume, a ha.TakeOver) {
 	done := ha.TakenOver{Guest: v.id, Epoch: a.Epoch}
 	s := st.driverOf(h)

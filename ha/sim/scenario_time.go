@@ -13,7 +13,7 @@ import (
 type moment struct {
 	at      time.Duration // offset from the origin
 	from    origin
-	verdict ha.LeaseVerdict // the verdict to wait for, if the time counts from a verdict
+	verdict ha.LeaseVerdict // the logged decision to wait for, such as "claiming", if from is fromVerdict
 }
 
 type origin int
@@ -21,15 +21,16 @@ type origin int
 const (
 	fromLast      origin = iota // the time counts from the previous line
 	fromBeginning               // the time counts from the start of the scenario
-	fromVerdict                 // the time counts from the next Note with the given verdict
+	fromVerdict                 // the time counts from when a node next logs a given decision (verdict)
 )
 
-// verdictTimeout limits the wait for a verdict.
+// verdictTimeout limits how long a script line waits for a node to log a given decision (verdict).
 const verdictTimeout = 10 * time.Minute
 
-// parseMoment splits the time off a line. "3s" counts from the start of the scenario and "+1s" from
-// the previous line. "claiming" and "claiming+1ms" count from the next Note with that verdict. An
-// expectation without a time applies at the time of the previous line.
+// parseMoment splits the time off the start of a script line. "3s" counts from the start of the
+// scenario and "+1s" from the previous line. "claiming" and "claiming+1ms" count from when a node
+// next logs the decision (verdict) of that name. An expectation without a time applies at the time
+// of the previous line.
 func parseMoment(words []string) (m moment, rest []string, timed bool, err error) {
 	word := words[0]
 	verdict, after, hasOffset := strings.Cut(word, "+")
@@ -52,7 +53,8 @@ func parseMoment(words []string) (m moment, rest []string, timed bool, err error
 	return m, words[1:], true, err
 }
 
-// isWaitable reports whether a script can wait for the verdict.
+// isWaitable reports whether a script line may use the logged decision v, such as "claiming", as
+// its start time.
 func isWaitable(v ha.LeaseVerdict) bool {
 	switch v {
 	case ha.Asking, ha.Claiming, ha.Granted, ha.TookOver, ha.SwitchedOver, ha.Fencing, ha.Yielded, ha.Promoted,

@@ -111,7 +111,7 @@ var userVerbs = []verb{
 	}},
 }
 
-// sendRequest sends a request to a node's core and logs the reply.
+// sendRequest sends a request to a node's lease state machine and logs the reply.
 func (st *stage) sendRequest(h *host, text string, then func(ha.Reply), event func(id uint64) ha.Event) {
 	if !h.power || !h.agent {
 		st.logReply(text, ha.Reply{Code: ha.CodeUnreachable, Text: fmt.Sprintf("the agent of %s does not respond", h.id)})
@@ -122,8 +122,8 @@ func (st *stage) sendRequest(h *host, text string, then func(ha.Reply), event fu
 	h.deliver(event(st.lastRequestID))
 }
 
-// ownerFor returns the node that handles requests for a guest, or why there is none. The first node
-// with a running agent forwards the request to the owner that it knows.
+// ownerFor returns the node that would handle a user's request for a guest, or why there is none.
+// As in the product, the request goes to a running agent, which forwards it to the guest's owner.
 func (st *stage) ownerFor(v *volume) (*host, string) {
 	for _, h := range st.w.hosts[:nodes] {
 		if !h.running() {
@@ -152,8 +152,8 @@ func (st *stage) sendToOwner(command string, v *volume, event func(id uint64) ha
 	st.sendRequest(h, text, then, event)
 }
 
-// killOnSuccess returns a reply handler that kills the guest once the core has stored that it
-// should stop.
+// killOnSuccess returns a reply handler that kills the guest once its owner has accepted the
+// request to stop or remove it.
 func (st *stage) killOnSuccess(v *volume) func(ha.Reply) {
 	h, _ := st.ownerFor(v)
 	return func(r ha.Reply) {

@@ -19,7 +19,7 @@ type Stats struct {
 	Kinds                                                                      map[FaultKind]int // faults by kind
 }
 
-// Add adds the counters of o to s.
+// Add adds the counters of other to s.
 func (s *Stats) Add(other Stats) {
 	if s.Runs == 0 || other.FewestFaults < s.FewestFaults {
 		s.FewestFaults = other.FewestFaults
@@ -49,7 +49,7 @@ func (s *Stats) Add(other Stats) {
 	}
 }
 
-// Summary returns a summary of a few lines.
+// Summary formats the counters and the given number of invariant violations as a few lines of text.
 func (s Stats) Summary(violations int) string {
 	text := fmt.Sprintf("%d schedules, %d faults (at least %d each), %d state machine steps, %d violations\n",
 		s.Runs, s.Faults, s.FewestFaults, s.Steps, violations)

@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 )
 
-// execute executes a list of actions. A slow store interrupts the list, and a crash may then drop
-// the rest.
+// execute carries out the lease state machine's actions in order. A slow write to the store delays
+// the remaining actions, and they are lost if the agent crashes meanwhile.
 func (h *host) execute(list []ha.Action) {
 	agentGen := h.agentGen
 	sawNonDurable := false

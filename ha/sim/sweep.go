@@ -11,8 +11,7 @@ type FailedSeed struct {
 	Err  error
 }
 
-// maxFailures is the number of failed seeds after which SweepSeeds stops, since five failures are
-// as informative as a thousand.
+// maxFailures is the number of failed seeds after which SweepSeeds stops early.
 const maxFailures = 5
 
 // SweepSeeds runs one fault schedule for each of seedCount consecutive seeds, starting at

@@ -49,7 +49,7 @@ type engine struct {
 	epoch           uint64
 	detached        bool   // writes need not reach the standby
 	attached        bool   // the standby has every write
-	detachRequested bool   // the engine has sent ha.ReplicaState with InSync false
+	detachRequested bool   // the engine has asked for the replica to be marked outdated
 	inFlight        bool   // a checkpoint is being sent
 	lastAcked       uint64 // the last checkpoint that the standby acknowledged
 }
@@ -72,11 +72,11 @@ func (w *world) volume(id ha.GuestID) *volume {
 	return nil
 }
 
-// promoteReplica makes the standby's replica the guest, and reports whether the guest resumes with
-// its memory.
+// promoteReplica makes the replica on host h the guest's primary copy at a takeover, and reports
+// whether the guest resumes with its memory.
 func (v *volume) promoteReplica(h *host, a ha.TakeOver) (machine, bool) {
 	if a.Epoch <= v.topEpoch {
-		return machine{}, false // a repeated TakeOver; the checkpoint is already consumed
+		return machine{}, false // this takeover was already carried out and has used up the checkpoint
 	}
 	v.checkTakeOver(h, a.Epoch)
 	level := a.Level
@@ -98,8 +98,8 @@ func (v *volume) resetEngine(h *host, epoch uint64) {
 	v.engine = engine{host: h, agentGen: h.agentGen, epoch: epoch}
 }
 
-// agentStarted reports the local replica to a newly started agent, and gives a running guest a new
-// engine.
+// agentStarted simulates the start of host h's agent for this guest. It reports a usable local
+// replica to the lease state machine, and restarts replication if the guest is running.
 func (v *volume) agentStarted(h *host) {
 	if h.isWitness() {
 		return
@@ -162,8 +162,8 @@ func (v *volume) acceptsReplication(peer *host, epoch uint64) bool {
 	return ok && r.Epoch == epoch && r.Owner != peer.id && r.Promised == 0 && !r.Gone
 }
 
-// onDetached handles ha.ReplicaDetached: the guest may now boot, or continue writing without its
-// replica.
+// onDetached is called once the replica is durably marked outdated (ha.ReplicaDetached). The guest
+// may now boot, or continue writing, without replication.
 func (v *volume) onDetached(h *host, epoch uint64) {
 	e := &v.engine
 	if s := v.starting[h.index]; s.on && s.epoch == epoch {

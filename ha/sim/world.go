@@ -9,7 +9,7 @@ import (
 	"vmctl/ha"
 )
 
-// Options describes one run.
+// Options describes one run of the fault simulator.
 type Options struct {
 	Seed   uint64
 	Guests int               // 0 means one or two, depending on the seed
@@ -97,7 +97,8 @@ const (
 	witnesses = 2
 )
 
-// Run runs one schedule. The error is the first violation.
+// Run simulates a cluster under one schedule of faults. The error is the first violation of an
+// invariant.
 func Run(options Options) (Stats, error) {
 	w := newWorld(options)
 	w.play()
@@ -123,7 +124,8 @@ func (w *world) violate(format string, args ...any) {
 	}
 }
 
-// chance returns true with probability p. In a scenario it returns whether p exceeds one half.
+// chance returns true with probability p. A scripted scenario has no randomness, so there it
+// returns whether p exceeds one half.
 func (w *world) chance(p float64) bool {
 	if w.scripted != nil {
 		return p > 0.5
@@ -131,7 +133,8 @@ func (w *world) chance(p float64) bool {
 	return p > 0 && w.rng.Float64() < p
 }
 
-// between returns a random duration in nanoseconds. In a scenario it returns hi.
+// between returns a random duration from lo to hi, in nanoseconds. A scripted scenario has no
+// randomness, so there it returns hi.
 func (w *world) between(lo, hi time.Duration) int64 {
 	if w.scripted != nil {
 		return int64(hi)

@@ -131,8 +131,9 @@ func (p *MemoryPull) listChunks(reader *reader) (list []int64, err error) {
 	return list, nil
 }
 
-// fetchChunks fetches the chunks in left, with up to pipelineDepth requests in flight. It removes
-// each chunk from left on arrival.
+// fetchChunks fetches the chunks of guest memory whose numbers are in the list left, with up to
+// pipelineDepth requests in flight. It removes each chunk from the list on arrival, so that a new
+// connection can continue where this one failed.
 func (p *MemoryPull) fetchChunks(reader *reader, left *[]int64) error {
 	inFlight := 0
 	for len(*left) > 0 {

@@ -63,7 +63,7 @@ type MemoryPull struct {
 	done    chan struct{}
 
 	mu           sync.Mutex
-	zero         []uint64  // bitmap of known zero pages, installed only on a fault
+	zero         []uint64  // bitmap of pages known to be zero, which are given to QEMU only when the guest touches them
 	lastReceived time.Time // when data last arrived
 	received     int64     // bytes of background chunks received
 	total        int64

@@ -49,10 +49,10 @@ func (f chunkMap) has(n int64) bool {
 	return n/8 < int64(len(f.Chunks)) && f.Chunks[n/8]&(1<<(n%8)) != 0
 }
 
-// serveMemory answers requests for a memory file until the connection ends. The file must not be
-// written to any more. The first callback receives the payload size of each response. The second
-// returns the limit for background transfers in bytes per second, or 0 for none; page faults are
-// never delayed.
+// serveMemory answers the destination's requests for a guest's RAM file until the connection ends.
+// The file must not change any more. onSent receives the payload size of each response. rateLimit
+// returns the bandwidth limit for background transfers in bytes per second, or 0 for none; page
+// faults are never delayed.
 func serveMemory(ctx context.Context, conn *wire.Conn, memory *os.File, onSent func(bytes int), rateLimit func() int64) error {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	info, err := memory.Stat()
@@ -110,7 +110,8 @@ func serveMemory(ctx context.Context, conn *wire.Conn, memory *os.File, onSent f
 // time.
 const maxBurst = 50 * time.Millisecond
 
-// throttle waits until due, and returns when the next chunk is due.
+// throttle enforces a rate limit in bytes per second. It sleeps until due, when the current chunk
+// of the given size may be sent, and returns the time at which the next chunk may be sent.
 func throttle(ctx context.Context, due time.Time, bytes int, rate int64) time.Time {
 	if rate <= 0 {
 		return time.Time{}
@@ -125,7 +126,8 @@ func throttle(ctx context.Context, due time.Time, bytes int, rate int64) time.Ti
 	return due.Add(time.Duration(bytes) * time.Second / time.Duration(rate))
 }
 
-// scanChunks builds the chunkMap with SEEK_DATA, without reading the file.
+// scanChunks returns which chunks of the sparse RAM file may contain data. It uses SEEK_DATA and
+// does not read the file.
 func scanChunks(memory *os.File, size int64) (f chunkMap, err error) {
 	f.Chunks = make([]byte, (size/chunkSize+8)/8)
 	for at := int64(0); at < size; {

@@ -25,8 +25,8 @@ const (
 	retention = 5 * time.Minute
 	// touchInterval is how often the mtime of a file is refreshed while the file is being served.
 	touchInterval = 10 * time.Second
-	// inUseWindow is how long after the last mtime refresh the destination may still need a memory
-	// file. The destination tries to reconnect for one minute after it has detected a lost link.
+	// inUseWindow is how long a RAM file counts as in use after it was last served. It covers the
+	// minute for which the destination tries to reconnect after a lost connection.
 	inUseWindow = time.Minute + 2*touchInterval
 )
 
@@ -84,7 +84,7 @@ func (s SourceRAMFileStore) openWith(open func(string) (*os.File, error), guest,
 	if !tokenPattern.MatchString(token) || filepath.Base(guest) != guest {
 		return nil, fmt.Errorf("the memory of guest %q, %q: %w", guest, token, ErrGone)
 	}
-	stages := []string{stageStaged, stageCommitted} // this order tolerates a concurrent Commit
+	stages := []string{stageStaged, stageCommitted} // Commit renames the file from staged to committed, so this order cannot miss it
 	if committedOnly {
 		stages = stages[1:]
 	}
@@ -97,8 +97,9 @@ func (s SourceRAMFileStore) openWith(open func(string) (*os.File, error), guest,
 	return nil, ErrGone
 }
 
-// Serve answers the destination's requests for a memory file until the connection ends, and keeps
-// the file from being pruned meanwhile. The callbacks are those of the function that it wraps.
+// Serve answers the destination's requests for a guest's RAM file until the connection ends, and
+// keeps the file from being pruned meanwhile. onSent receives the size of each response. rateLimit
+// returns the bandwidth limit for background transfers in bytes per second, or 0 for none.
 func (s SourceRAMFileStore) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, onSent func(bytes int), rateLimit func() int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})

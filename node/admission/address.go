@@ -8,10 +8,10 @@ import (
 	"vmctl/vm"
 )
 
-// CheckMACs rejects a NIC whose MAC address another guest uses on the same bridge, because neither
-// guest would be reliably reachable. allowDuplicate turns that error into a warning. Networks with
-// different names may still be connected, so a duplicate there gives a warning. oldSpec is the spec
-// being replaced, or nil. NICs that oldSpec already has are not reported again.
+// CheckMACs rejects a NIC whose MAC address another guest uses on the same bridge; allowDuplicate
+// turns the error into a warning. A duplicate on another network only gives a warning, since the
+// two networks may or may not be connected. When a guest is edited, oldSpec is its previous spec,
+// and unchanged NICs are skipped.
 func (p HostPair) CheckMACs(operation string, spec vm.Spec, oldSpec *vm.Spec, allowDuplicate bool) (result CheckWarnings, err error) {
 	for i, nic := range spec.NICs {
 		if nic.Type == vm.NICUser || oldSpec != nil && hasNIC(*oldSpec, nic) { // user-mode networks are private to the guest

@@ -22,8 +22,8 @@ func (a *CheckWarnings) force(text string) {
 	a.Forced = append(a.Forced, text)
 }
 
-// maxGuests is how many guests a cluster may define. A witness stores 1,024 lease records per
-// cluster; the remainder is for guests that are being created or removed.
+// maxGuests is how many guests a cluster may define. It is slightly below a witness's limit of
+// 1,024 lease records per cluster, to leave room for guests that are being created or removed.
 const maxGuests = 1016
 
 // CheckNewGuest rejects a new guest that could never run on this host, or that would exceed

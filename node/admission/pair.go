@@ -39,9 +39,9 @@ func (p HostPair) Host(name string) Host {
 }
 
 // ResourcesNeededIfPeerFails returns the resources that a node needs if its peer fails: those of
-// its own guests and of the peer's protected guests. Only guests that run or are meant to run
-// count. If addedGuest has a name, it counts as a guest of p.Self and replaces any guest with the
-// same UUID.
+// its own guests plus the peer's protected guests, not counting stopped guests. To test a new or
+// edited guest, pass its spec as addedGuest; it then counts as running on p.Self. Otherwise pass a
+// spec without a name.
 func (p HostPair) ResourcesNeededIfPeerFails(node string, addedGuest vm.Spec) (need vm.ResourceRequirements) {
 	add := func(spec vm.Spec, owner string) {
 		if owner == node || spec.Protection.Level != vm.ProtectNone {

@@ -11,8 +11,8 @@ type DiskReservation struct {
 	Unreachable time.Duration // how long the node that made the reservation has been unreachable; 0 for this node
 }
 
-// reservationTimeout is how long a reservation lasts after the last contact with the node that made
-// it. That node has aborted its migration long before, and reports the abort when it returns.
+// reservationTimeout is how long disk space stays reserved for an incoming migration after its
+// source node has become unreachable. By then the source has long since aborted the migration.
 const reservationTimeout = 10 * time.Minute
 
 // ReservedBytes returns how much of the free space the unexpired reservations still claim.

@@ -54,8 +54,8 @@ type Config struct {
 	// OnOffset is called when the guest's clock lags the host's by more than the guest's pauses
 	// explain.
 	OnOffset func(behind time.Duration)
-	// OnPoll, if not nil, is called after each successful exchange, so that the caller can send its
-	// own queries.
+	// OnPoll, if not nil, is called after each successful clock check, so that the caller can use
+	// the same connection to query the guest agent.
 	OnPoll func(context.Context, GuestAgent)
 	// Resumed is set if the guest was resumed from a checkpoint. The clock is then checked as soon
 	// as possible. The caller must report the downtime with RecordGuestPause.
@@ -79,14 +79,15 @@ type GuestAgentStatus struct {
 type GuestClockSyncer struct {
 	config Config
 	agent  GuestAgent // nil when disconnected; Run goroutine only
-	// behind is the largest lag that the GuestClockSyncer has tried to correct since the last
-	// success. It is retained after a failed attempt, because the guest agent may have set the
-	// clock and then stopped answering. Only the Run goroutine uses it.
+	// behind is the largest clock lag that a correction has tried to remove, and is reported to
+	// OnSet on success. It survives a failed attempt, which may have set the clock anyway. Only the
+	// Run goroutine uses it.
 	behind time.Duration
-	// offset is how far the clock is behind this host's for reasons other than lost time. Either
-	// clock may be wrong, so the offset is never corrected. Only the Run goroutine uses it.
+	// offset is the part of the guest clock's lag behind the host that the guest's pauses do not
+	// explain. It is never corrected, because the host's clock may be the wrong one. Only the Run
+	// goroutine uses it.
 	offset         time.Duration
-	offsetReported bool // OnOffset was called; Run goroutine only
+	offsetReported bool // the caller was told (OnOffset) of the current offset; Run goroutine only
 
 	requests chan accessRequest
 
@@ -94,7 +95,7 @@ type GuestClockSyncer struct {
 	lost          time.Duration // time that the guest has spent paused since the last successful sync
 	since         time.Time     // when lost became nonzero
 	resumePending bool          // the guest was resumed from a checkpoint, and its clock has not been checked since
-	lateReported  bool          // OnLate was called
+	lateReported  bool          // the caller was told (OnLate) that the clock cannot be corrected
 	status        GuestAgentStatus
 }
 
@@ -221,9 +222,9 @@ func (k *GuestClockSyncer) syncOnce(ctx context.Context) (err error) {
 	return nil
 }
 
-// updateOffset updates k.offset, the part of the measured lag late that the pause time lost does
-// not explain. It ignores small differences, because the latency of each correction would otherwise
-// add up to a drift.
+// updateOffset updates k.offset, the part of the guest clock's lag that pauses do not explain. late
+// is the measured lag, and lost is the time for which the guest was paused. Small changes are
+// ignored, because the latency of each correction would otherwise add up to a drift.
 func (k *GuestClockSyncer) updateOffset(late, lost time.Duration, resumePending bool) {
 	switch unexplained := late - lost; {
 	case unexplained > k.offset+tolerance:
@@ -264,7 +265,8 @@ func (k *GuestClockSyncer) set(ctx context.Context) (time.Duration, error) {
 	return late, nil
 }
 
-// recordSuccess records a successful sync that accounted for the given lost time.
+// recordSuccess records a successful check of the guest's clock. lost is the pause time that is now
+// corrected, and late is the lag that remains.
 func (k *GuestClockSyncer) recordSuccess(lost, late time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

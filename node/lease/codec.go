@@ -89,9 +89,9 @@ func (d *Decoder) DecodeFrame(kind wire.FrameKind, body []byte) (ha.Message, err
 	return message, nil
 }
 
-// remember stores a heartbeat in compact form, so that repeatLast can reproduce it. It returns an
-// equal message that shares its strings with the stored copy, so a caller that retains the
-// message's lease records uses no extra memory for them.
+// remember stores a heartbeat in compact form, because the sender may later send only "same as
+// before". It returns a copy of m whose strings share memory with the stored form, so that the
+// caller can retain them at no extra cost.
 func (d *Decoder) remember(m ha.Heartbeat) ha.Message {
 	if d.packed = pack(&m); d.packed != "" {
 		d.last = nil

@@ -6,10 +6,10 @@ import (
 	"vmctl/ha"
 )
 
-// compact reduces the memory use of a decoded heartbeat that exceeds maxPacked. It makes equal
-// names share one string and trims the spare capacity of slices. Decoding allocates a string for
-// every name, although nearly all are the same three. The saving matters because the Decoder
-// retains the heartbeat and the lease state machine retains its records.
+// compact reduces the memory use of a decoded heartbeat that is too large for pack. Every guest
+// record in a heartbeat repeats the same few node names, each decoded into its own string; compact
+// makes them share one. It also trims the spare capacity of slices. This matters because the
+// heartbeat stays in memory until the next one differs.
 func compact(m *ha.Heartbeat) {
 	var names []ha.NodeID
 	intern := func(id *ha.NodeID) {

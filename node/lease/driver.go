@@ -157,8 +157,8 @@ func (d *Driver) WithCore(ctx context.Context, query func(*ha.LeaseCore)) error 
 	}
 }
 
-// SubmitAndWait sends a request to the lease state machine and waits for the reply. The callback
-// builds the request event, given the ID that the reply will carry.
+// SubmitAndWait sends a request to the lease state machine and waits for the reply. newRequestEvent
+// builds the request, which must carry the given ID.
 func (d *Driver) SubmitAndWait(ctx context.Context, newRequestEvent func(id uint64) ha.Event) error {
 	reply := d.newReplyChan()
 	err := d.WithCore(ctx, func(*ha.LeaseCore) {
@@ -288,8 +288,9 @@ func storeDecision(tx *store.Tx, action ha.Action) error {
 	return fmt.Errorf("no way to store %T", action)
 }
 
-// storeEpochEnd checks whether next gives a guest a new owner. If so, it records the previous
-// owner's last epoch and whether the replica was in sync at that time.
+// storeEpochEnd does nothing unless the lease record next gives a guest a new owner. It then stores
+// the old owner's epoch and whether the replica was in sync, which later shows whether the failover
+// lost any writes.
 func storeEpochEnd(tx *store.Tx, next ha.GuestRecord) error {
 	before, err := records.Leases.Get(tx, string(next.Guest))
 	if errors.Is(err, store.ErrNotFound) || err == nil && before.Value.Owner == next.Owner {

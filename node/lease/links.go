@@ -12,8 +12,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Purpose identifies the connections that carry the lease protocol. They carry nothing else, so
-// that bulk data cannot delay a renewal.
+// Purpose is the connection type, sent in the handshake, of connections that carry the lease
+// protocol. They carry nothing else, so that bulk data cannot delay a lease renewal.
 const Purpose = "lease"
 
 const (
@@ -21,9 +21,8 @@ const (
 	// spans five heartbeats, and leaves time to reconnect before the lease expires.
 	peerTimeout = time.Second
 	// witnessTimeout is how long a lease connection to a witness may be silent before it is closed.
-	// An idle node contacts the witness every third of a lease. The timeout must tolerate a
-	// heartbeat that is two clock ticks late, and must leave time to reconnect before the lease
-	// expires.
+	// It exceeds the interval between heartbeats to the witness (a third of a lease) plus two late
+	// ticks, yet leaves time to reconnect before the lease expires.
 	witnessTimeout = 1300 * time.Millisecond
 	// minLinkTimeout is the lower limit for a connection's timeout. It spans three heartbeats at
 	// the shortest lease duration.
@@ -128,7 +127,8 @@ func (l *VoterLinks) Send(to ha.NodeID, message ha.Message) {
 	}
 }
 
-// maintainLink keeps a link to a target connected for as long as messages are sent to it.
+// maintainLink keeps a connection open to the peer or a witness, and redials after failures. It
+// returns when no message has been sent for linkIdleTimeout.
 func (l *VoterLinks) maintainLink(to ha.NodeID, out *sendQueue) {
 	defer func() {
 		l.mu.Lock()

@@ -8,13 +8,13 @@ import (
 	"vmctl/ha"
 )
 
-// maxPacked is the maximum size of a heartbeat that pack serializes into one string. The strings of
-// an unpacked lease record point into that string, and keep all of it in memory until the lease
-// state machine replaces the record. The limit bounds that waste.
+// maxPacked is the largest heartbeat, in bytes, that pack serializes into one string. The limit
+// bounds wasted memory: unpack returns substrings, so one retained guest record keeps the whole
+// string alive.
 const maxPacked = 1 << 10
 
-// wellKnownNames lists the common strings that pack writes as an index instead of in full. The
-// sender's name is treated the same way, with the index just before this list's first.
+// wellKnownNames lists the common strings that pack encodes as a small number instead of in full.
+// Number 1 stands for the sender's name, and this list starts at 2.
 var wellKnownNames = [...]string{
 	"", string(ha.LevelNone), string(ha.LevelRestart), string(ha.LevelResume), string(ha.LevelFT),
 	string(ha.ModeWitness), string(ha.ModeFence), string(ha.ModeBias), string(ha.FenceVote),

@@ -7,9 +7,9 @@ import (
 	"vmctl/ha"
 )
 
-// defaultWindow is how long a node must be silent before a failover may begin, at the default lease
-// duration. A peer or witness that has been silent for longer is shown as unreachable, even if a
-// long lease makes the protocol wait longer.
+// defaultWindow is the longest silence after which the peer or the witness still counts as
+// reachable. It equals the failover delay at the default lease length, and does not grow with a
+// longer configured lease.
 var defaultWindow = ha.Time(ha.DefaultLeaseTiming().LeaseExpiryWait())
 
 // IsVoterReachable reports whether the peer or witness whose last message arrived at lastSeen still

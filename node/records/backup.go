@@ -19,9 +19,9 @@ type BackupCatalogEntry struct {
 	Damage *DamagedBackups `msgpack:"damage,omitempty"`
 }
 
-// NewerThan reports whether b supersedes other. The later change wins. If both have the same time,
-// a backup target that has a session token, CA or further keys wins over one that has none, because
-// an older agent drops those fields.
+// NewerThan reports whether catalog entry b supersedes other. The later change wins. Of two copies
+// of the same change to a backup target, the one that has SessionToken, CA or OtherKeys wins,
+// because an older agent drops those fields when it stores its copy.
 func (b BackupCatalogEntry) NewerThan(other BackupCatalogEntry) bool {
 	if b.Changed.Equal(other.Changed) && b.Place != nil && other.Place != nil {
 		return b.Place.SessionToken+b.Place.CA+b.Place.OtherKeys != "" && other.Place.SessionToken+other.Place.CA+other.Place.OtherKeys == ""
@@ -34,8 +34,8 @@ type BackupTarget struct {
 	Name string `msgpack:"name"`
 	URL  string `msgpack:"url"`
 	Key  string `msgpack:"key,omitempty"` // encrypts the repository
-	// OtherKeys are the keys of other disks that are rotated through the same path, separated by
-	// NUL bytes.
+	// OtherKeys are the encryption keys of further repositories at the same path, as when several
+	// removable disks take turns at one mount point. The keys are separated by NUL bytes.
 	OtherKeys string `msgpack:"other_keys,omitempty"`
 	// Credentials and settings of an S3 bucket.
 	AccessKey string `msgpack:"access_key,omitempty"`
@@ -48,7 +48,8 @@ type BackupTarget struct {
 	Limit int64 `msgpack:"limit,omitempty"` // maximum size of all backups in bytes; 0 for no limit
 }
 
-// BackupStatus is the state of one guest's backups on one target, which Place names.
+// BackupStatus is the state of one guest's backups on one backup target. Place is the target's
+// name.
 type BackupStatus struct {
 	VM    string `msgpack:"vm"`
 	Place string `msgpack:"place"`
@@ -76,12 +77,14 @@ type DamagedBackups struct {
 // DamagedBackupsKey returns the key of a target's DamagedBackups.
 func DamagedBackupsKey(target string) string { return "damage/" + target }
 
-// BackupMarkPrefix starts the keys of catalog entries that have no content and serve as flags. Such
-// a flag survives an older peer, which would drop a field that it does not know.
+// BackupMarkPrefix starts the keys of backup catalog entries that serve as flags and have no
+// content. A flag is a key rather than a field because a peer on an older release keeps unknown
+// keys but drops unknown fields.
 const BackupMarkPrefix = "mark/"
 
-// StandaloneBackupOriginKey returns the key of a flag in the backup catalog. The flag says that a
-// node of this cluster wrote backups under originID while the node was standalone.
+// StandaloneBackupOriginKey returns the key of a flag in the backup catalog. The flag marks backups
+// written under originID as this cluster's own: one of its nodes wrote them before it joined a
+// cluster.
 func StandaloneBackupOriginKey(originID string) string {
 	return BackupMarkPrefix + "origin/" + originID
 }

@@ -6,7 +6,8 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// BackupPlan is the schedule and retention policy for backups to the target that Place names.
+// BackupPlan is the schedule and retention policy for backups to one backup target. Place is the
+// target's name.
 type BackupPlan struct {
 	Place    string          `msgpack:"place"`
 	VM       string          `msgpack:"vm,omitempty"` // empty for all guests without their own plan on the target

@@ -6,12 +6,13 @@ import (
 	"vmctl/vm"
 )
 
-// InstantRestore identifies the backup from which a guest streams its missing disk blocks. It
-// exists until the disks are complete. Both nodes store it, so that neither deletes that backup.
+// InstantRestore identifies the backup of an instant restore, in which a guest runs while its disks
+// are still being streamed from the backup. Both nodes store the record until the disks are
+// complete, so that neither deletes that backup.
 type InstantRestore struct {
 	Place  string     `msgpack:"place" json:"place"`
 	Backup string     `msgpack:"backup" json:"backup"` // the backup's ID
-	Key    string     `msgpack:"key" json:"key"`       // the backup's key on the target that Place names
+	Key    string     `msgpack:"key" json:"key"`       // the backup's object key on the backup target
 	Time   time.Time  `msgpack:"time" json:"time"`     // the point in time that the backup captures
 	Disks  []DiskSize `msgpack:"disks" json:"disks"`
 	// OnCrash and Protection are applied to the guest when the restore completes.

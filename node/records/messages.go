@@ -5,7 +5,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Purposes of the connections from a guest's primary to its secondary.
+// The types (purposes) of the replication connections from the node that runs a guest, the primary,
+// to the node that holds its replica, the secondary.
 const (
 	PurposeDisks       = "disks"
 	PurposeCheckpoint  = "checkpoint"
@@ -19,9 +20,9 @@ type OpenReplicaRequest struct {
 	Disks []DiskSize `msgpack:"disks"`
 	// Grow asks only to enlarge the replica's disks to the given sizes. No stream follows.
 	Grow bool `msgpack:"grow,omitempty"`
-	// From is the point at which the secondary, then the guest's owner, switched the guest over to
-	// this primary. It is set only if all of the primary's disks descend from that point. If From
-	// is nil, the primary's disks may lack writes that the secondary has.
+	// From identifies the switchover at which this primary received the guest from the secondary,
+	// when both had identical disks. It is nil unless all of the primary's disks derive from that
+	// state; the secondary may then have writes that the primary lacks.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Spec identifies the primary's record of the guest. Older versions do not send it.
 	Spec *GuestRecordRevision `msgpack:"spec,omitempty"`
@@ -70,9 +71,9 @@ type MissingBootFiles struct {
 	Names []string `msgpack:"names"`
 }
 
-// QEMUCompatCheckRequest starts the check whether the secondary's QEMU can load the guest's state. It
-// asks for the identity of that QEMU. The primary then sends the guest's state, unless it already
-// knows the result for that QEMU and the guest's hardware.
+// QEMUCompatCheckRequest starts a check whether the peer's QEMU can load a guest's device state.
+// The peer answers with its QEMUIdentity. The guest's owner then sends the state as a test, unless
+// it has already tested that QEMU with the same virtual hardware.
 type QEMUCompatCheckRequest struct {
 	// Spec identifies the record whose hardware is checked. Older versions do not send it.
 	Spec *GuestRecordRevision `msgpack:"spec,omitempty"`

@@ -1,6 +1,6 @@
 package records
 
-// Purposes of the connections of a post-copy migration.
+// The types (purposes) of the two connections that a post-copy migration opens.
 const (
 	PurposePostCopy = "arrive" // source to destination: start a QEMU, then load the device state
 	PurposePages    = "pages"  // destination to source: fetch memory
@@ -26,7 +26,8 @@ type PostCopyAbort struct{}
 // not have it.
 type PostCopyPagesRequest struct {
 	Token string `msgpack:"token"`
-	// Given asks the source to serve the memory only if it has committed the guest's switchover.
+	// Given asks the source to serve the memory only if it has already transferred the guest's
+	// ownership to the destination.
 	Given bool `msgpack:"given"`
 	// Arrived reports that all memory has been received. No page requests follow.
 	Arrived bool `msgpack:"arrived,omitempty"`

@@ -8,8 +8,9 @@ import (
 	"vmctl/vm"
 )
 
-// Guest is the record of a guest that both nodes store. The owner writes it and sends it to the
-// peer. Ownership itself is in the lease core's record.
+// Guest is a guest's configuration and desired state, which both nodes store. The node that owns
+// the guest writes the record and sends it to the peer. Which node that is, is stored separately,
+// in ha.GuestRecord.
 type Guest struct {
 	Spec    vm.Spec   `msgpack:"spec"`
 	Epoch   uint64    `msgpack:"epoch"`   // epoch of the owner that wrote the record
@@ -17,14 +18,14 @@ type Guest struct {
 	Run     bool      `msgpack:"run"`     // the user wants the guest to run
 	Removed bool      `msgpack:"removed"` // tombstone, kept until the peer knows
 	Created time.Time `msgpack:"created"`
-	// Paused is the user's last pause or unpause of the running guest. It is stored because a
-	// failover may resume from an older checkpoint. If it is nil, because there was no such command
-	// or an older agent wrote the record, the checkpoint's run state applies.
+	// Paused records whether the user last paused (true) or unpaused (false) the guest. It
+	// overrides the run state in a checkpoint, which may predate that command. It is nil if there
+	// was no such command, or if an older agent wrote the record.
 	Paused *bool `msgpack:"paused,omitempty"`
 	// Move is the migration that is in progress or not yet finalized, if any.
 	Move *Migration `msgpack:"move,omitempty"`
-	// Single is set for an unprotected guest after a migration, successful or not. It tells the
-	// peer to delete its copy of the guest.
+	// Single tells the peer to delete its copy of the guest. It is set when the migration of an
+	// unprotected guest has ended, successfully or not, because such a guest needs only one copy.
 	Single bool `msgpack:"single,omitempty"`
 	// Snapshots are the snapshots from which the guest's state descends, nearest first.
 	Snapshots []string `msgpack:"snapshots,omitempty"`
@@ -35,8 +36,8 @@ type Guest struct {
 	Filling *InstantRestore `msgpack:"filling,omitempty"`
 }
 
-// Migration records a migration and the settings to restore afterwards. The guest has a temporary
-// protection level meanwhile.
+// Migration records a migration in progress. A migration temporarily changes the guest's protection
+// level in order to replicate it; Protection is the setting to restore afterwards.
 type Migration struct {
 	From       string        `msgpack:"from"` // the source node
 	Protection vm.Protection `msgpack:"protection"`
@@ -50,8 +51,9 @@ type Migration struct {
 	Takes int64 `msgpack:"takes,omitempty"`
 }
 
-// NewerThan reports whether r supersedes other. At the same epoch and version the record with more
-// settings wins, because an older vmctl drops settings that it does not know.
+// NewerThan reports whether guest record r supersedes other. Of two copies of the same version, the
+// one with more settings wins, because a node on an older release drops unknown settings from its
+// copy.
 func (r Guest) NewerThan(other Guest) bool {
 	if r.Epoch != other.Epoch || r.Version != other.Version {
 		return r.Epoch > other.Epoch || r.Epoch == other.Epoch && r.Version > other.Version
@@ -59,9 +61,8 @@ func (r Guest) NewerThan(other Guest) bool {
 	return r.newerSettings() > other.newerSettings()
 }
 
-// newerSettings counts the record's settings that an older vmctl does not know and would drop.
-// Spec.FieldsUnknownToLastRelease covers those that change the machine. The others, such as the
-// load balancing settings, are counted here.
+// newerSettings counts the settings in the record that a node on the previous release does not know
+// and would drop: new hardware settings, plus new load balancing and protection settings.
 func (r Guest) newerSettings() int {
 	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom)
 	if r.Spec.Recovery.Pinned {
@@ -78,8 +79,9 @@ type LocalState struct {
 	// Replica is set if the disks are a replica, or were one before this node took over. Such disks
 	// are raw images in the guest's directory, whatever the spec says.
 	Replica bool `msgpack:"replica"`
-	// Epoch is the epoch in which this node last ran the guest from these disks, or 0 if never. A
-	// replica of a later epoch must not be mixed with them.
+	// Epoch is the guest's ownership epoch, which rises with every change of owner, when it last
+	// ran from these disks, or 0 if it never did. Replicated writes of a later epoch must not be
+	// mixed into these disks.
 	Epoch uint64 `msgpack:"epoch"`
 	// Sizes are the disk sizes when the guest last ran here with protection.
 	Sizes []DiskSize `msgpack:"sizes"`
@@ -100,15 +102,16 @@ type LocalState struct {
 	Resuming string `msgpack:"resuming,omitempty"`
 	// Arriving is set while a post-copy migration to this node is still fetching memory.
 	Arriving *IncomingPostCopy `msgpack:"arriving,omitempty"`
-	// Giving is the epoch in which a switchover of the running guest began, or 0. If that
-	// switchover was interrupted, the guest may still be paused.
+	// Giving is set to the guest's epoch when this node begins to switch the running guest over to
+	// the peer, and is 0 otherwise. After an interrupted switchover, it shows that the guest may
+	// still be paused.
 	Giving uint64 `msgpack:"giving,omitempty"`
-	// Prepared is the epoch of the owner for which this node has set up the replica's disks, or 0
-	// if this node has no replica.
+	// Prepared is nonzero if this node has set up the disks of a replica. It is the guest's
+	// ownership epoch for which the replica was set up.
 	Prepared uint64     `msgpack:"prepared"`
 	Disks    []DiskSize `msgpack:"disks"` // sizes of the replica's disks
-	// Was holds the previous sizes while the replica's images are being enlarged to Disks, and is
-	// nil afterwards.
+	// Was holds the old disk sizes while the replica's images are being enlarged to the sizes in
+	// the field Disks. It is nil otherwise.
 	Was    []DiskSize `msgpack:"was,omitempty"`
 	BootID string     `msgpack:"boot_id"` // this host's boot ID when replication last connected
 	// Moved lists the disks of the guest or replica that are not at their default path.
@@ -118,19 +121,21 @@ type LocalState struct {
 	// Inodes maps the path of each user-supplied (path=) file that the replica has opened to the
 	// file's disk.FileID. It is valid only while Prepared is not 0.
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
-	// Former lists where the relocated disks were before this node deleted its copy of the guest.
-	// They go to the same directories if the guest returns.
+	// Former lists the custom locations that the guest's disks had before this node deleted its
+	// copy of the guest. If the guest returns, its disks are created in the same directories.
 	Former []RelocatedDisk `msgpack:"former,omitempty"`
-	// Unused lists the source and destination files of relocations. Once no relocation is in
-	// progress, those that are not a disk of the guest are deleted.
+	// Unused lists files that may be left over from moving a disk to another directory: the old
+	// file and the new one. Once no move is in progress, those that the guest does not use are
+	// deleted.
 	Unused []string `msgpack:"unused,omitempty"`
 	// Restore is the pending snapshot restore, if any.
 	Restore *PendingRestore `msgpack:"restore,omitempty"`
-	// Retained is set while the disks that this node wrote before a failover can still be rebuilt,
-	// from the replica and a log of the blocks that differ.
+	// Retained is set after the guest has failed over from this node, for as long as this node can
+	// reconstruct its disks as they were before the failover. It does so from the replica and a log
+	// of the blocks that differ.
 	Retained *DivergedBlockLog `msgpack:"retained,omitempty"`
-	// Standing is set while a disk relocation keeps the running guest paused, until QEMU has
-	// switched to the file that this record names for the disk.
+	// Standing is set while the running guest is paused to finish moving a disk to another file.
+	// The pause lasts until QEMU has switched to the new file, which this record already names.
 	Standing bool `msgpack:"standing,omitempty"`
 }
 
@@ -138,9 +143,9 @@ type LocalState struct {
 // in which it owned the guest.
 func (p LocalState) HasDisks() bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }
 
-// DivergedBlockLog describes the log of blocks in which a former owner's disks, as they were before a
-// failover, differ from the replica that replaced them. The log is kept up to date as the replica
-// changes.
+// DivergedBlockLog describes a log that preserves a former owner's disks after a failover. Those
+// disks become the replica, and the log saves the old contents of each block that replication
+// overwrites.
 type DivergedBlockLog struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Resynced bool   `msgpack:"resynced"` // the resync has finished, so all blocks that had diverged are in the log

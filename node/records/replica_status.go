@@ -38,11 +38,12 @@ type DivergedDisks struct {
 	Path  string    `msgpack:"path"`
 	Bytes int64     `msgpack:"bytes"` // space used
 	Since time.Time `msgpack:"since"`
-	// Whole is set if the node that took over had every acknowledged write. That node then lacks
-	// only what any failover loses.
+	// Whole is set if the node that took over had every acknowledged write, so that the failover
+	// lost no more than the guest's protection level allows.
 	Whole bool `msgpack:"whole,omitempty"`
-	// Blocks is set if only the blocks that differ from the replica are retained. Inexact is set if
-	// those blocks have stopped tracking changes to the replica. See api.Kept.
+	// Blocks is set if the disks are not a full copy, but only the blocks that differ from this
+	// node's replica. Inexact is set if the replica has since changed without its old blocks being
+	// saved, so the disks cannot be rebuilt exactly. See api.Kept.
 	Blocks  bool `msgpack:"blocks,omitempty"`
 	Inexact bool `msgpack:"inexact,omitempty"`
 }

@@ -12,7 +12,7 @@ import (
 type PendingRestore struct {
 	Snapshot string          `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
 	Place    string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
-	From     []string        `msgpack:"from"`            // the new value of Guest.Snapshots
+	From     []string        `msgpack:"from"`            // the snapshots from which the restored guest descends (Guest.Snapshots)
 	Name     string          `msgpack:"name"`            // the snapshot's display name
 	Epoch    uint64          `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
 	Spec     vm.Spec         `msgpack:"spec"`            // the guest's spec after the restore
@@ -29,8 +29,9 @@ type StagedDisk struct {
 	To   string `msgpack:"to"`
 }
 
-// SwitchToRestoredDisks makes the snapshot's disks the guest's disks in local. It is idempotent. A
-// restore without memory is then complete and is cleared.
+// SwitchToRestoredDisks updates the guest's LocalState to use the disk files restored from the
+// snapshot. It is idempotent. If the snapshot has no memory, that completes the restore, so the
+// pending restore is cleared too.
 func (r PendingRestore) SwitchToRestoredDisks(local *LocalState) {
 	local.Moved, local.Sizes = r.Disks, nil
 	local.UserFiles = slices.DeleteFunc(slices.Clone(local.UserFiles), func(f UserSuppliedDiskFile) bool { return !f.Outdated || !f.IsInSpec(r.Spec) })

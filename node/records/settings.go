@@ -73,7 +73,7 @@ func (s Settings[T]) Set(name string, value *T) (err error) {
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
-		if !next.Changed.After(row.Value.Changed) { // the peer's clock is ahead
+		if !next.Changed.After(row.Value.Changed) { // the stored value's timestamp is in the future (clock skew), but this write must still win
 			next.Changed = row.Value.Changed.Add(1)
 		}
 		_, err = table.Put(tx, key, next)

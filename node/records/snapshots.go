@@ -11,5 +11,5 @@ type PeerSnapshotCopyStatus struct {
 	Remove bool `msgpack:"remove,omitempty"`
 }
 
-// SnapshotCopies is keyed by snapshot ID.
+// SnapshotCopies stores, by snapshot ID, the status of each snapshot's copy on the peer.
 var SnapshotCopies = store.NewTable[PeerSnapshotCopyStatus]("snapshots")

@@ -16,7 +16,8 @@ type UserSuppliedDiskFile struct {
 	Name   string `msgpack:"name" json:"name"` // the disk's name
 	Path   string `msgpack:"path" json:"path"`
 	Format string `msgpack:"format" json:"format"`
-	// Outdated is set while the disk is in another file, on either node.
+	// Outdated is set while this file is stale, because the disk's current data is in another file
+	// on either node.
 	Outdated bool `msgpack:"outdated,omitempty" json:"outdated,omitempty"`
 	// Fingerprint identifies the file's state when it became outdated. A file that has changed
 	// since then is not overwritten.

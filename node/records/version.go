@@ -16,7 +16,7 @@ func VersionOf(record Guest) GuestRecordVersion {
 	return GuestRecordVersion{record.Epoch, record.Version, record.newerSettings(), record.Removed}
 }
 
-// NewerThan orders versions as Guest.NewerThan orders their records.
+// NewerThan reports whether v supersedes other, by the same rule as Guest.NewerThan.
 func (v GuestRecordVersion) NewerThan(other GuestRecordVersion) bool {
 	return cmp.Or(cmp.Compare(v.Epoch, other.Epoch), cmp.Compare(v.Number, other.Number), cmp.Compare(v.Words, other.Words)) > 0
 }

@@ -20,9 +20,9 @@ const renewTimeout = 500 * time.Millisecond
 // guardKillTimeout limits the killing of an unresponsive guard.
 const guardKillTimeout = time.Second
 
-// guardGrace is how long after a lease deadline the agent checks that the guard has frozen the
-// guest. Together with guardStatusTimeout it stays within the time that a failover allows for
-// stopping the guest.
+// guardGrace is how long after a lease expires the agent asks the guard whether it has frozen the
+// guest, and guardStatusTimeout is how long it waits for the answer. Their sum must stay below
+// ha.LeaseTiming.Stop, the time that the peer allows for stopping the guest before a failover.
 const (
 	guardGrace         = 50 * time.Millisecond
 	guardStatusTimeout = 100 * time.Millisecond
@@ -39,7 +39,7 @@ func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch
 	return task.Start(context.Background(), func(ctx context.Context) {
 		defer r.WatchGuard(guardClient.LaunchConfig())()
 		var sent int64
-		enforced := guardClient.LaunchConfig().DeadlineNS // the last deadline that the guard accepted; 0 once the freeze after it was checked
+		enforced := guardClient.LaunchConfig().DeadlineNS // the last deadline that the guard accepted; 0 once it has passed and the agent has checked the freeze
 		isolation := guardClient.LaunchConfig().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
@@ -105,8 +105,9 @@ func statusWithin(ctx context.Context, client vm.Guard, timeout time.Duration) (
 	return client.Status(ctx)
 }
 
-// updateIsolation sends a changed isolation setting to a running guard. A guard started by an older
-// vmctl keeps its current setting.
+// updateIsolation tells a running guard what to do with the guest when its lease expires, after the
+// user has changed that setting (isolation). A guard started by an older vmctl keeps its current
+// setting.
 func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.LeaseExpiryPolicy) {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
@@ -126,7 +127,7 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	if s.PendingGuardArmRequestID() != 0 { // a guard accepts an earlier deadline only after Forever, and a new witness's lease may be shorter
+	if s.PendingGuardArmRequestID() != 0 { // the new tiebreaker's lease may end sooner, and a guard lowers its deadline only from Forever
 		err = client.RenewLease(ctx, s.Epoch(), guard.Forever)
 	}
 	if err == nil {

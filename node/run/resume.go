@@ -23,8 +23,8 @@ type SavedState struct {
 	// state. It runs concurrently with QEMU's startup.
 	Fill      func(context.Context) (devices []byte, err error)
 	ShouldRun func() bool // reports whether to continue the guest after loading
-	// Commit is the last callback before the guest continues, after which the saved state cannot be
-	// used again.
+	// Commit is called just before the guest continues. From then on, the saved state cannot be
+	// used for another resume.
 	Commit func(context.Context) error
 }
 
@@ -83,8 +83,8 @@ func (s *SavedState) startFill(ctx context.Context) (wait func(abort bool) error
 // Resume loads saved into a QEMU process that is waiting for incoming state, puts the process under
 // the lease, and continues the guest if it should run.
 func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, epoch uint64, saved SavedState) error {
-	// Connect first, because a bridge takes a moment to start forwarding on a new port and the
-	// guest's first packets must not be lost. The port stays silent until the guest continues.
+	// Attach the NICs first, because a bridge takes a moment to start forwarding on a new port, and
+	// the guest's first packets must not be lost. The NICs send nothing until the guest continues.
 	if err := m.ConnectNICs(); err != nil {
 		return err
 	}
@@ -129,10 +129,9 @@ func mustBlockOutput(g *state.Guest) bool {
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// BlockNetworkOutputIfRequired blocks the guest's NICs if the guest may send nothing while it is
-// unprotected, as at level ft with degraded=hold. Such a guest must not run if
-// BlockNetworkOutputIfRequired fails. The error wraps vm.ErrMissingPrerequisite, so the failure is
-// blamed on the host and the guest's saved state is retained.
+// BlockNetworkOutputIfRequired holds back the network output of a guest that may send nothing while
+// unprotected (level ft with degraded=hold). If it fails, the guest must not run. The error wraps
+// vm.ErrMissingPrerequisite, so that the caller blames the host and keeps the guest's saved state.
 func BlockNetworkOutputIfRequired(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !mustBlockOutput(g) {
 		return nil

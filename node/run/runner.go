@@ -31,9 +31,9 @@ type Runner struct {
 // failure of the guest.
 var ErrNoLease = errors.New("there is no lease: neither the peer nor the witness has confirmed that this node may run the guest")
 
-// guestOOMScoreAdj is the oom_score_adj of a guest. It makes the OOM killer choose processes
-// unrelated to vmctl first. The agent's unit sets -800, so the agent is killed before a guest of
-// the same size: the agent restarts within a lease, and no guest notices.
+// guestOOMScoreAdj is the oom_score_adj of a guest's QEMU. The OOM killer picks unrelated processes
+// first, then the agent (-800), and guests last. Killing the agent does little harm, because it
+// restarts before the guests' leases expire.
 const guestOOMScoreAdj = -850
 
 // Boot boots the guest from its disks under its current lease.

@@ -20,17 +20,17 @@ type RequestQueueLimits struct {
 	Active, Queued ConcurrencyLimit // maximum numbers of requests in progress and of waiting requests
 	Timeout        time.Duration    // maximum wait for an Active slot, and again for one of the Workers
 
-	// These fields limit CPU use. A request needs one of the Workers to run. It occupies the worker
-	// until the first byte of its response, but for at most MaxWorkerTime, because it may be
-	// waiting for QEMU or the peer. The worker then idles for IdleFactor times the CPU time used,
-	// so the requests consume at most Workers/(1+IdleFactor) CPUs.
+	// These fields limit CPU use to Workers/(1+IdleFactor) CPUs. Each request takes one of the
+	// Workers until the first byte of its response, or at most for MaxWorkerTime, since it may just
+	// be waiting for QEMU or the peer. That worker then stays idle for IdleFactor times the CPU
+	// time that the request used.
 	Workers, IdleFactor int
 	MaxWorkerTime       time.Duration
 
 	MaxBodyBytes int           // maximum request body size in bytes
 	Bandwidth    int           // bytes per second for all responses; 0 is unlimited
 	WriteTimeout time.Duration // a write of the response that takes longer aborts the request; 0 disables this
-	Anonymous    bool          // clients are not authenticated, so new connections may evict theirs even during a request
+	Anonymous    bool          // clients are not authenticated, so their connections may be closed mid-request to make room for others
 }
 
 const (
@@ -38,7 +38,7 @@ const (
 	largeBody     = 64 << 10 // only a few requests with a larger body may run at once
 	bodyTimeout   = 30 * time.Second
 	paceChunkSize = 32 << 10 // the bandwidth limit is applied to pieces of a response of this size
-	flushCost     = 1 << 10  // bytes that a flush counts against the bandwidth limit; it costs about as much as copying them
+	flushCost     = 1 << 10  // each flush counts as this many bytes against the bandwidth limit, to reflect its CPU cost
 )
 
 // ErrBody is wrapped by errors for a request body that is too large or incomplete.
@@ -144,8 +144,9 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 	return len(body), nil
 }
 
-// acquireWorker waits for one of the lane's workers, the tokens that limit CPU use. Calling done
-// returns the worker, after an idle period in proportion to the CPU time used. done is idempotent.
+// acquireWorker waits for a worker, one of the tokens that limit the CPU use of requests. The
+// caller calls done when its work is finished; the token becomes free after an idle period
+// proportional to the CPU time used. done is idempotent.
 func (l *Lane) acquireWorker(ctx context.Context, client string) (done func(), err error) {
 	leave, err := l.workers.Enter(ctx, client)
 	if err != nil {
@@ -174,7 +175,7 @@ func RefusalHTTPStatus(w http.ResponseWriter, err error) int {
 	return http.StatusServiceUnavailable
 }
 
-// pacedWriter writes a response within its lane's bandwidth limit.
+// pacedWriter writes an HTTP response within the bandwidth limit of its request queue (Lane).
 type pacedWriter struct {
 	http.ResponseWriter
 	ctx           context.Context

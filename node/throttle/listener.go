@@ -11,8 +11,8 @@ import (
 )
 
 // LimitServer applies the connection limits to an HTTP server, whose Handler must already be set.
-// It returns a wrapped listener, which the server must use. The server's own WithSocketCredentials
-// hook still receives the unwrapped connections.
+// It returns a wrapped listener, which the server must use. The server's existing ConnContext hook
+// still receives the unwrapped connections.
 func (t *ConnLimiter) LimitServer(server *http.Server, listener net.Listener) net.Listener {
 	next, annotate := server.Handler, server.ConnContext
 	server.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
@@ -94,10 +94,9 @@ type conn struct {
 	endHandshake atomic.Pointer[func()] // releases the handshake slot taken by beginHandshake
 }
 
-// beginHandshake waits until no other TLS handshake is being computed. The connection then has its
-// turn until the server writes its reply. Handshakes are serialized because Go runs goroutines in
-// the order they became ready, so hundreds of parallel handshakes would all run before a lease
-// renewal.
+// beginHandshake waits until no other TLS handshake is being computed, and blocks other handshakes
+// until the server first writes to this connection. Without this, hundreds of parallel handshakes
+// could fill Go's run queue and delay a lease renewal.
 func (c *conn) beginHandshake(signing *fairSemaphore) error {
 	if err := c.entry.WaitUntilHandshakeAllowed(); err != nil {
 		return err

@@ -113,8 +113,9 @@ func (t *ConnLimiter) Track(conn net.Conn) *TrackedConn {
 	return e
 }
 
-// grow makes e count as weight more connections, and closes other connections as needed. It reports
-// whether the limits are met afterwards.
+// grow adds weight to the number of connections that e counts as; each concurrent HTTP/2 request
+// counts as one. It closes other connections to stay within the limits, and reports whether that
+// succeeded.
 func (t *ConnLimiter) grow(e *TrackedConn, weight int) bool {
 	t.uses++
 	e.used = t.uses

@@ -32,8 +32,9 @@ type DialTarget struct {
 	Fingerprint []byte // pins the certificate of a witness
 }
 
-// Dial connects to a remote for the given purpose. guest names the guest that the connection
-// concerns, if any.
+// Dial opens a mutual-TLS connection to the peer or a witness. purpose selects the service at the
+// other end, such as leases or disk replication. guest names the guest that the connection is for,
+// if any.
 func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	check := func(chain []*x509.Certificate) error { return verifyMember(id.authority, chain, to.Name) }
 	if len(to.Fingerprint) > 0 {
@@ -91,9 +92,9 @@ func dialTLS(ctx context.Context, addr string, cert *tls.Certificate, check func
 	return conn, nil
 }
 
-// verifyPinned returns a verifier that accepts only the certificate with the given fingerprint, or
-// a certificate signed by it. A join token pins the cluster's CA and names no node, so any member
-// may answer a join.
+// verifyPinned returns a verifier that accepts the certificate with the given fingerprint, as for a
+// witness, or a certificate signed by it. The second case serves join tokens, which carry the
+// fingerprint of the cluster's CA so that any member can answer.
 func verifyPinned(fingerprint []byte) func([]*x509.Certificate) error {
 	return func(chain []*x509.Certificate) error {
 		for i, cert := range chain {

@@ -11,7 +11,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Connection purposes and frame kinds that this package implements.
+// The connection types (purposes) for joining a cluster and for enrolling with a witness, and the
+// frame kinds of their request-reply exchange.
 const (
 	PurposeJoin   = "join"
 	PurposeEnrol  = "enrol"
@@ -36,8 +37,8 @@ type JoinReply struct {
 	Extra  []byte      `msgpack:"extra"`
 }
 
-// JoinCluster asks the cluster member at the given address to admit this node. It returns this
-// node's new identity and JoinReply.Extra.
+// JoinCluster asks the cluster member at memberAddr to admit this node. It returns this node's new
+// TLS identity, and the cluster's members and settings in encoded form.
 func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, ownName, ownAddr string) (_ *TLSIdentity, clusterState []byte, _ error) {
 	key, err := NewPrivateKeyDER()
 	if err != nil {
@@ -107,8 +108,8 @@ func (id *TLSIdentity) EnrolWithWitness(ctx context.Context, addr string, token 
 }
 
 // callPinned makes one request on a new connection to a server that is known only by the
-// certificate fingerprint in a token. No lease renewal waits for the request, so it uses the long
-// handshakeTimeout instead of dialTimeout. That allows for slow links, such as those of ships.
+// certificate fingerprint in a token. It serves joining and enrolment, which are not urgent, so it
+// allows the longer handshakeTimeout for the sake of slow links.
 func callPinned(ctx context.Context, addr string, cert *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
 	raw, err := dialTLS(ctx, addr, cert, verifyPinned(fingerprint), handshakeTimeout)
 	if err != nil {

@@ -20,10 +20,10 @@ type cluster struct {
 	writer *writer
 	log    *slog.Logger
 
-	// coreLock guards core and usage. It is held while a message is processed, until the resulting
-	// votes are stored. It is a channel rather than a mutex, so that a goroutine can stop waiting
-	// when its connection is dropped. Otherwise reconnecting nodes would pile up goroutines behind
-	// a stalled disk.
+	// coreLock guards core, the cluster's lease state machine, and usage. It is held from the
+	// arrival of a message until the resulting changes are on disk. Unlike a mutex, a channel lets
+	// a goroutine stop waiting when its connection drops, so goroutines do not pile up behind a
+	// stalled disk.
 	coreLock chan struct{}
 	core     *ha.Witness
 	usage    coreUsage
@@ -73,7 +73,7 @@ func (c *cluster) load(db *store.DB) (records []ha.GuestRecord, err error) {
 	return records, nil
 }
 
-// put applies one Persist or Erase action to the store.
+// put stores or deletes one guest's lease record, as the ha.Persist or ha.Erase action says.
 func (c *cluster) put(tx *store.Tx, action ha.Action) error {
 	switch a := action.(type) {
 	case ha.Persist:

@@ -14,7 +14,7 @@ import (
 const (
 	maxLinks       = 4       // concurrent lease connections
 	maxNodes       = 64      // distinct node names seen since startup
-	maxGuests      = 1024    // stored lease records; separately, guests for which a node has requested a failover
+	maxGuests      = 1024    // stored lease records; also limits the number of guests with failover requests
 	maxIDLength    = 128     // bytes in a guest or node ID
 	maxFrame       = 1 << 20 // bytes in one message
 	maxMessageRate = 200     // messages per second and connection
@@ -65,9 +65,9 @@ func checkIDLengths(list ...string) error {
 	return nil
 }
 
-// coreUsage counts what a cluster's state machine remembers indefinitely: node names, and claims,
-// which are a node's requests to take over a guest. The map of claims is allocated on demand,
-// because most clusters have two nodes and never fail over.
+// coreUsage tracks the entries that a cluster's lease state machine never frees, so that they can
+// be limited: node names, and claims (a node's requests to take over a guest). The claims map is
+// allocated on demand, because most clusters never fail over.
 type coreUsage struct {
 	nodes  []ha.NodeID
 	claims map[claimant]struct{}

@@ -83,7 +83,8 @@ type witnessServer struct {
 	clusters map[string]*cluster
 }
 
-// Run runs a witness until ctx is done. Once it listens, it calls the callback with its address.
+// Run runs a witness until ctx is done. It calls onListening with the listening address once the
+// socket is open.
 func Run(ctx context.Context, config Config, onListening func(addr string)) (err error) {
 	if err := config.check(); err != nil {
 		return err

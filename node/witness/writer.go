@@ -8,8 +8,8 @@ import (
 	"vmctl/store"
 )
 
-// writer persists votes. It commits the votes of all waiting clusters in one transaction, so that
-// they share one disk flush.
+// writer stores the changed lease records of all clusters that the witness serves. It commits the
+// changes of all waiting clusters in one transaction, so that they share one disk flush.
 type writer struct {
 	db      *store.DB
 	log     *slog.Logger
@@ -36,9 +36,9 @@ func (w *writer) persist(c *cluster, actions []ha.Action) error {
 	return <-done
 }
 
-// run executes the writes that persist queues until the channel is closed, and returns the first
-// fatal database error. After such an error, only a restart can tell what is on the disk. run
-// therefore calls stopWitness before it answers the waiting writes.
+// run executes queued writes until the channel w.writes is closed, and returns the first fatal
+// database error. Such an error leaves the state on disk unknown, so run calls stopWitness before
+// it reports the error to the waiting clusters.
 func (w *writer) run(stopWitness func()) (fatal error) {
 	for first := range w.writes {
 		batch := w.collect(first)
@@ -54,9 +54,8 @@ func (w *writer) run(stopWitness func()) (fatal error) {
 	return fatal
 }
 
-// collect returns the write first together with all other writes that are waiting in the channel.
-// The channel cannot be closed meanwhile, because the goroutine that sent first is still waiting
-// for its result.
+// collect returns a batch of first and every other write that is waiting in w.writes. The channel
+// cannot be closed meanwhile, because the sender of first is still waiting for its result.
 func (w *writer) collect(first write) []write {
 	batch := []write{first}
 	for {

@@ -1,6 +1,6 @@
-// Command soak runs many fault schedules over the production cores, in blocks and on all CPUs, and
-// prints their statistics. It can be interrupted: the state file records the progress, and -resume
-// continues from there.
+// Command soak runs the fault simulator (ha/sim) with many seeds on all CPUs, and prints
+// statistics. It can be interrupted: the state file records the progress, and -resume continues
+// from there.
 //
 //	go run ./ha/sim/soak -count 1000000 -state .cache/soak.json -resume
 //
