@@ -105,16 +105,23 @@ func (r *Receiver) Stop() {
 	r.broadcast()
 }
 
-// Sync makes all applied writes durable, undo logs before data. A failed sync may have lost any of
-// those writes, so it gives the replica a new identity.
-func (r *Receiver) Sync() error {
+// Sync makes all applied writes durable. A failed sync may have lost any of those writes, so it
+// gives the replica a new identity. The markers' undo logs stay in the page cache: a power cut also
+// takes the memory of the checkpoints that they belong to.
+func (r *Receiver) Sync() error { return r.syncDisks((*undo.Disk).SyncImage) }
+
+// syncForFailover is like Sync, but also flushes the undo logs. A rollback must flush them first,
+// and that would otherwise add to the downtime.
+func (r *Receiver) syncForFailover() error { return r.syncDisks((*undo.Disk).Sync) }
+
+func (r *Receiver) syncDisks(sync func(*undo.Disk) error) error {
 	r.syncMu.Lock()
 	defer r.syncMu.Unlock()
 	r.mu.Lock()
 	r.dirty = false
 	r.mu.Unlock()
 	for name, disk := range r.opts.Disks {
-		if err := disk.Sync(); err != nil {
+		if err := sync(disk); err != nil {
 			r.mu.Lock()
 			r.dirty = true
 			r.mu.Unlock()
@@ -167,7 +174,7 @@ func (r *Receiver) invalidateContent(err error) error {
 // markClean flushes the disks after a stream has ended and marks the replica clean, so that its
 // identity survives a reboot. It does not mark the replica if another stream is about to write.
 func (r *Receiver) markClean(token uint64) error {
-	if err := r.Sync(); err != nil {
+	if err := r.syncForFailover(); err != nil {
 		return err
 	}
 	return r.opts.Identity.MarkClean(token, r.currentUntil(time.Now()))

@@ -7,12 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
 
+	"vmctl/snapshot/durable"
 	"vmctl/snapshot/undo"
 	"vmctl/snapshot/wire"
 )
@@ -199,6 +201,48 @@ func TestWritesAreFlushedSoon(t *testing.T) {
 		time.Sleep(1100 * time.Millisecond)
 		if dirty() {
 			t.Error("dirty after more than a second")
+		}
+		owner.Close()
+		<-served
+	})
+}
+
+// TestUndoLogsAreFlushedOnlyInAPause proves that a steady writer does not pay for flushing the undo
+// logs, and that a failover finds them flushed.
+func TestUndoLogsAreFlushedOnlyInAPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var imageSyncs, logSyncs atomic.Int64
+		path := filepath.Join(t.TempDir(), "d")
+		disk, err := undo.OpenWithFileSystem(durable.FileSystem{Watch: func(c durable.FileChange) error {
+			if c.Kind == durable.Sync && c.Path == path {
+				imageSyncs.Add(1)
+			} else if c.Kind == durable.Sync {
+				logSyncs.Add(1)
+			}
+			return nil
+		}}, path, replicaSize)
+		must(t, err)
+		defer disk.Close()
+		must(t, disk.SetRollbackMarker(1))
+		r := NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}}, discardLogger())
+		owner, peer := pipe()
+		served := make(chan error, 1)
+		go func() { served <- r.Serve(context.Background(), peer) }()
+		must(t, owner.Send(KindHello, hello()))
+		imageSyncs.Store(0)
+		for id := range uint64(35) {
+			must(t, owner.Send(KindWrite, &Write{ID: id + 1, Data: []byte("x")}))
+			_, _, err := owner.Receive()
+			must(t, err)
+			time.Sleep(100 * time.Millisecond)
+		}
+		must(t, r.Sync()) // as in a commit
+		if image, log := imageSyncs.Load(), logSyncs.Load(); image != 4 || log != 0 {
+			t.Errorf("under steady writes, the image was flushed %d times and the undo log %d times, want 4 and 0", image, log)
+		}
+		time.Sleep(1250 * time.Millisecond)
+		if logSyncs.Load() != 1 {
+			t.Errorf("after the writes stopped, the undo log was flushed %d times, want 1", logSyncs.Load())
 		}
 		owner.Close()
 		<-served

@@ -256,11 +256,12 @@ func (s *session) hashLoop(ctx context.Context) error {
 	}
 }
 
-// flushLoop flushes applied writes every FlushInterval. It ends the session if the owner has gone
-// silent.
+// flushLoop flushes applied writes every FlushInterval. When the frames pause, the owner may have
+// failed, so the loop flushes the undo logs too. It ends the session if the owner has gone silent.
 func (s *session) flushLoop(ctx context.Context) error {
 	tick := time.NewTicker(s.r.opts.FlushInterval)
 	defer tick.Stop()
+	preparedAt := s.r.lastFrame.Load() // the value of lastFrame at the last syncForFailover
 	for {
 		select {
 		case <-tick.C:
@@ -273,10 +274,13 @@ func (s *session) flushLoop(ctx context.Context) error {
 		s.r.mu.Lock()
 		dirty := s.r.dirty
 		s.r.mu.Unlock()
-		if !dirty {
-			continue
+		var err error
+		if last := s.r.lastFrame.Load(); last != preparedAt && time.Since(time.Unix(0, last)) >= s.r.opts.FlushInterval/4 {
+			preparedAt, err = last, s.r.syncForFailover()
+		} else if dirty {
+			err = s.r.Sync()
 		}
-		if err := s.r.Sync(); err != nil {
+		if err != nil {
 			return err
 		}
 	}

@@ -232,10 +232,26 @@ func (d *Disk) checkRange(off, length int64) error {
 func (d *Disk) Sync() error {
 	d.syncMu.Lock()
 	defer d.syncMu.Unlock()
-	d.syncRetained()
 	if err := d.syncLog(); err != nil {
 		return err
 	}
+	return d.syncImage()
+}
+
+// SyncImage is like Sync, but leaves the markers' undo records in the page cache. Most records are
+// dropped within a second, and then never cost a write to the drive.
+func (d *Disk) SyncImage() error {
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
+	return d.syncImage()
+}
+
+// syncImage implements SyncImage. d.syncMu must be held, which also keeps Close out.
+func (d *Disk) syncImage() error {
+	if d.closed {
+		return fmt.Errorf("sync %s: %w", d.path, ErrClosed)
+	}
+	d.syncRetained()
 	if err := d.image.SyncData(); err != nil {
 		return fmt.Errorf("sync %s: %w", d.path, err)
 	}
